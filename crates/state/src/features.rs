@@ -193,6 +193,7 @@ mod tests {
             let record = MetaRecord { feature_level, applied: 9, time, quotas, malformed: 0, id_base };
             (key.clone(), records::encode(&record))
         };
+        assert_eq!(load(&[meta(FeatureLevel(0))]), None);
         assert_eq!(load(&[meta(NEXT)]), Some(Unsupported::FeatureLevel(NEXT)));
         assert_eq!(load(&[(key.clone(), vec![99])]), Some(Unsupported::Records { found: 99, known: RECORDS_VERSION }));
         assert_eq!(load(&[(key.clone(), vec![RECORDS_VERSION])]), None);

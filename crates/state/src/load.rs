@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use restante_proto::sharing::{InboxSettings, is_filter};
-use restante_proto::{BadName, Id, IdBase, Name, ReplicaId, RequestId, Scope, ShardId};
+use restante_proto::{BadName, FeatureLevel, Id, IdBase, Name, ReplicaId, RequestId, Scope, ShardId};
 use rustc_hash::FxHashMap;
 
 use super::StateMachine;
@@ -118,6 +118,9 @@ impl Loader {
                     BadRecord::Version { found, known } => Unsupported::Records { found, known }.into(),
                     error => bad("state")(error),
                 })?;
+                if record.feature_level < FeatureLevel::INITIAL {
+                    return Err(LoadError::Inconsistent("the feature level is 0"));
+                }
                 Unsupported::check_level(record.feature_level)?;
                 self.state.feature_level = record.feature_level;
                 self.meta = true;

@@ -99,12 +99,12 @@ pub enum BadRecord {
 /// The state's global fields.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct MetaRecord {
-    pub feature_level: FeatureLevel,
     pub applied: u64,
     pub time: Stamp,
     pub quotas: Quotas,
     pub malformed: u64,
     pub id_base: IdBase,
+    pub feature_level: FeatureLevel,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -104,7 +104,7 @@ impl StateMachine {
         server: &str,
         emit: EffectSink<'_>,
     ) -> Result<Response, ErrorCode> {
-        let (name, server) = (checked_name(name)?, checked_name(server)?);
+        let (name, server) = (checked_name(name)?, checked_server(server)?);
         if let Some(key) = self.registry.key_of(&name) {
             let client = self.registry.get(key);
             let registration = client.id;
@@ -257,7 +257,7 @@ impl StateMachine {
         prefetch: u32,
         emit: EffectSink<'_>,
     ) -> Result<Response, RequestError> {
-        let server = checked_name(server)?;
+        let server = checked_server(server)?;
         let consumer = Consumer { request_id, prefetch, connected: true, server: Some(server.clone()), stream: None };
         let before = self.registry.key_of(name).map(|key| self.registry.get(key).presence());
         let (key, response) = self.attach(consumer, name, resumes, expected, resumes.is_some(), emit)?;
@@ -277,7 +277,7 @@ impl StateMachine {
         stream: Option<&str>,
         emit: EffectSink<'_>,
     ) -> Result<Response, RequestError> {
-        let stream = stream.map(checked_name).transpose()?;
+        let stream = stream.map(checked_server).transpose()?;
         let key = self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?;
         let before = self.registry.get(key).presence();
         let consumer = Consumer { request_id, prefetch, connected: true, server: None, stream: stream.clone() };
@@ -297,7 +297,7 @@ impl StateMachine {
         server: &str,
         emit: EffectSink<'_>,
     ) {
-        let (Some(key), Ok(server)) = (self.registry.key(registration), Name::new(server)) else { return };
+        let (Some(key), Ok(server)) = (self.registry.key(registration), Name::server(server)) else { return };
         let client = self.registry.get_mut(key);
         let before = client.presence();
         if client.inbox.epoch() == epoch && client.inbox.open_stream(server.clone()) {
@@ -381,7 +381,7 @@ impl StateMachine {
         instead_of: Option<&str>,
         emit: EffectSink<'_>,
     ) -> Result<Response, RequestError> {
-        let server = checked_name(server)?;
+        let server = checked_server(server)?;
         let key = self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?;
         let client = self.registry.get(key);
         let registration = client.id;
@@ -430,7 +430,7 @@ impl StateMachine {
             return Ok(());
         }
         let servers: Vec<Name> =
-            to.iter().filter(|server| **server != from).filter_map(|server| Name::new(server).ok()).collect();
+            to.iter().filter(|server| **server != from).filter_map(|server| Name::server(server).ok()).collect();
         if servers.is_empty() {
             return Ok(());
         }
@@ -492,7 +492,7 @@ impl StateMachine {
         address: &str,
         disk: RequestId,
     ) -> Result<Response, ErrorCode> {
-        let server = checked_name(server)?;
+        let server = checked_server(server)?;
         check_address(address)?;
         // A delayed join from a retired disk must not displace its replacement.
         if self.is_retired(context.origin.replica_id) {
@@ -509,7 +509,7 @@ impl StateMachine {
     }
 
     fn add_server(&mut self, request_id: RequestId, server: &str, address: &str) -> Result<Response, ErrorCode> {
-        let server = checked_name(server)?;
+        let server = checked_server(server)?;
         check_address(address)?;
         self.servers.add(request_id, server, address).map(|()| Response::ServerAdded)
     }
@@ -537,4 +537,8 @@ fn check_address(text: &str) -> Result<(), ErrorCode> {
 
 fn checked_name(text: &str) -> Result<Name, ErrorCode> {
     Name::new(text).map_err(|bad| ErrorCode::Malformed(bad.to_string()))
+}
+
+fn checked_server(text: &str) -> Result<Name, ErrorCode> {
+    Name::server(text).map_err(|bad| ErrorCode::Malformed(bad.to_string()))
 }

@@ -207,7 +207,13 @@ fn a_damaged_checkpoint_is_rejected() {
         if key[2] != Kind::Contents as u8 {
             bad.insert(key.clone(), [&[99], &value[1..]].concat().into());
             let error = verify(&bad).err();
-            assert!(matches!(error, Some(LoadError::Record { source: BadRecord::Version { found: 99, .. }, .. })));
+            // The metadata record comes first, so its version stands for that of the whole checkpoint.
+            let is_expected = match error {
+                Some(LoadError::Unsupported(Unsupported::Records { found: 99, .. })) => key[2] == Kind::Meta as u8,
+                Some(LoadError::Record { source: BadRecord::Version { found: 99, .. }, .. }) => true,
+                _ => false,
+            };
+            assert!(is_expected, "{key:?}: {error:?}");
         }
     }
     // An inbox with an impossible size.

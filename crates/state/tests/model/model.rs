@@ -300,14 +300,15 @@ impl Model {
                 if let Some(client) = self.client(*registration).filter(|client| client.epoch == epoch.0)
                     && client.consumer.is_some()
                     && client.session_server.is_none()
-                    && Name::is_valid(server)
+                    && Name::server(server).is_ok()
                 {
                     client.server = (*server).to_owned();
                     (client.stream, client.last_seen) = (Some(client.server.clone()), time);
                 }
             }
             Command::ReassignClients { from, to, until } => {
-                let servers: Vec<&str> = to.iter().copied().filter(|to| to != from && Name::is_valid(to)).collect();
+                let servers: Vec<&str> =
+                    to.iter().copied().filter(|to| to != from && Name::server(to).is_ok()).collect();
                 if self.time > until.0 || servers.is_empty() {
                     return;
                 }

@@ -63,12 +63,13 @@ impl Model {
         effects: &mut Effects,
     ) -> Result<Response, ErrorCode> {
         let (time, bytes_max) = (self.time, self.quotas.inbox_bytes);
+        let server_is_good = |name: &str| Name::server(name).map(drop).map_err(|e| ErrorCode::Malformed(e.to_string()));
         let name_is_good = |name: &str| Name::new(name).map(drop).map_err(|e| ErrorCode::Malformed(e.to_string()));
         match *command {
             Command::Register { request_id, name, server } => {
                 let id = Id(id.0 + self.id_base);
                 name_is_good(name)?;
-                name_is_good(server)?;
+                server_is_good(server)?;
                 match self.named(name) {
                     Some(known) if known.request_id == request_id => {
                         return Ok(Response::Registered { registration: known.id });
@@ -165,14 +166,14 @@ impl Model {
                 Ok(Response::ProducerClosed)
             }
             Command::Attach { request_id, name, server, expected, resumes, prefetch } => {
-                name_is_good(server)?;
+                server_is_good(server)?;
                 let consumer = (request_id, prefetch, Some(server));
                 let answer = self.attach(consumer, name, resumes, expected, resumes.is_some(), effects)?;
                 self.clients.iter_mut().find(|c| c.name == name).expect("it is registered").server = server.to_owned();
                 Ok(answer)
             }
             Command::AttachSessionless { request_id, name, registration, expected, prefetch, stream } => {
-                stream.map(name_is_good).transpose()?;
+                stream.map(server_is_good).transpose()?;
                 let held = self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id;
                 let answer = self.attach((request_id, prefetch, None), name, registration, expected, false, effects)?;
                 if let (Some(server), Some(client)) = (stream, self.client(held)) {
@@ -254,7 +255,7 @@ impl Model {
                 Ok(Response::Done)
             }
             Command::AssignServer { name, server, instead_of, .. } => {
-                name_is_good(server)?;
+                server_is_good(server)?;
                 let registration = self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id;
                 let client = self.client(registration).expect("it is registered");
                 let current = client.server().to_owned();
@@ -288,7 +289,7 @@ impl Model {
                 Ok(Response::Detached)
             }
             Command::Join { server, address, disk } => {
-                name_is_good(server)?;
+                server_is_good(server)?;
                 address_is_good(address)?;
                 if self.retired.contains(&origin.replica_id) {
                     return Err(ErrorCode::NoLeader);
@@ -310,7 +311,7 @@ impl Model {
                 Ok(Response::Joined { replica_id })
             }
             Command::AddServer { request_id, server, address } => {
-                name_is_good(server)?;
+                server_is_good(server)?;
                 address_is_good(address)?;
                 if self.added_by.get(server) == Some(&request_id) {
                     return Ok(Response::ServerAdded);
