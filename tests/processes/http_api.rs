@@ -283,7 +283,7 @@ fn errors_are_problem_documents_with_codes() {
     let address = cluster.address(0);
     for (method, target, status, code) in [
         ("GET", "/nothing", 404, "no_such_path"),
-        ("GET", "/clients/no%20name", 404, "invalid"),
+        ("GET", "/clients/no%09name", 404, "invalid"),
         ("GET", "/clients?limit=0", 400, "invalid"),
         ("GET", "/clients/bob/inbox?wait=x", 400, "invalid"),
         ("GET", "/clients/bob/inbox?consumer=1", 400, "invalid"),

@@ -98,7 +98,7 @@ async fn malformed_frames_are_rejected_without_affecting_other_clients() {
     let send =
         Command::Send { producer: ProducerId::default(), sequence: Sequence(1), confirmed: Sequence(0), to: "bob" };
     let long = command::encode_content(&Headers::new(), &vec![0; limits::PAYLOAD_BYTES_MAX + 1]);
-    let bad_name = Command::OpenProducer { request_id: 1, name: "no such/name" };
+    let bad_name = Command::OpenProducer { request_id: 1, name: "no\tname" };
     let mut request = BytesMut::new();
     let hello = Request::Hello { versions: CLIENT_VERSIONS, cluster: None, agent: String::new() };
     frame::put(&mut request, REQUEST_KIND, &hello, &[]);
