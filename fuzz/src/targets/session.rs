@@ -34,6 +34,7 @@ enum Step {
         name: u8,
     },
     CloseProducer(u8),
+    /// A batch of up to four messages if `producer` is 128 or more.
     Send {
         producer: u8,
         bytes: u8,
@@ -155,6 +156,12 @@ impl Run {
                     assert!(self.waiting.remove(&token), "duplicate or unsolicited response");
                     match result {
                         Ok(Response::ProducerOpened(key)) => self.producers.push(key),
+                        Ok(Response::Batch(outcomes)) => {
+                            for ack in outcomes.iter().flatten() {
+                                let was_acked = self.acked_by_server.contains(&(ack.sequence.0, ack.offset.0));
+                                assert!(was_acked, "the server never sent {ack:?}");
+                            }
+                        }
                         Ok(Response::ConsumerAttached(key)) => {
                             self.last_delivered.remove(&key);
                             self.consumers.push(key);
@@ -240,6 +247,12 @@ impl Run {
                 let Some(key) = pick(&self.producers, producer) else { return };
                 let token = self.token();
                 let message = Message::from("x".repeat(bytes.into()));
+                if let count @ 1.. = usize::from(producer / 32).saturating_sub(3) {
+                    if self.session.send_batch(now, key, &name(bytes), &vec![message; count], token).is_err() {
+                        self.waiting.remove(&token);
+                    }
+                    return;
+                }
                 match self.session.send(now, key, &name(bytes), &message, token) {
                     SendAttempt::Sent(_) => {}
                     SendAttempt::InFlightLimit | SendAttempt::BufferFull | SendAttempt::Failed(_) => {
@@ -382,8 +395,9 @@ impl Run {
         let (command, _) = restante_state::check_command(command::KIND, &frame.payload).expect("a good command");
         self.request_ids.extend(command.request_id());
         match command {
-            Command::Send { producer, sequence, .. } => {
-                let last = self.last_sent.insert(producer.0, sequence.0).unwrap_or(0);
+            Command::Send { producer, sequence, .. } | Command::SendBatch { producer, sequence, .. } => {
+                let end = sequence.0 + u64::from(command.id_count()) - 1;
+                let last = self.last_sent.insert(producer.0, end).unwrap_or(0);
                 let missing = (last + 1..sequence.0).find(|between| !self.settled.contains(&(producer.0, *between)));
                 assert_eq!(missing, None, "sequence {sequence} of producer {producer} was sent out of order");
             }
