@@ -87,7 +87,8 @@ pub fn records(data: &[u8]) {
         let entry = entry(state.time().0 + delay_ms, state.last_sequence(ORIGIN).wrapping_add(1), &commands);
         match state.apply_entry(state.applied() + 1, &entry, &mut |_| {}) {
             Ok(()) => {}
-            Err(ApplyError::Read(_)) => return assert!(state.has_failed() && state.take_changes().is_err()),
+            // A corrupt feature level makes commands unsupported.
+            Err(ApplyError::Read(_) | ApplyError::Unsupported(_)) => return assert!(state.has_failed() && state.take_changes().is_err()),
             Err(error) => panic!("a valid entry was rejected: {error}"),
         }
     }

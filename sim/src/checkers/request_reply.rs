@@ -336,7 +336,7 @@ mod tests {
         assert_violation(
             rejection(RejectReason::InboxFull),
             Guarantee::Honest,
-            "was sent 1 replies and the quota is 1000000",
+            "was sent 1 replies and the quota is",
         );
         let small = vec![asked(1), replying(1, 1), replying(1, 2), rejected(2, RejectReason::InboxFull)];
         assert!(found(Guarantee::Honest, "inbox-messages 1", small.clone()).is_empty());

@@ -299,12 +299,17 @@ fn comparable<'a>(effects: impl Iterator<Item = &'a str>) -> Vec<String> {
 /// Chooses the guarantee to blame for a mismatch. A `Batch` effect precedes the effects of its commands, so a `Batch`
 /// opposite another kind means that the other effect is extra or missing.
 fn guarantee_of(expected: Option<&str>, seen: Option<&str>) -> Guarantee {
+    let is_duplicate = |effect: Option<&str>| effect.is_some_and(|effect| effect.contains("duplicate: true"));
+    if is_duplicate(expected) && seen.is_some_and(|seen| seen.contains("duplicate: false")) {
+        return Guarantee::Deduplicated;
+    }
     let kind = |effect: &str| effect.split([' ', '(']).next().unwrap_or_default().to_owned();
     let (expected, seen) = (expected.map(kind), seen.map(kind));
     match (expected.as_deref(), seen.as_deref()) {
         (Some("Batch"), Some("Batch")) => Guarantee::Deduplicated,
         (None | Some("Batch"), Some(extra)) => guarantee_of_one(extra, false),
         (Some(missing), None | Some("Batch")) => guarantee_of_one(missing, true),
+        (Some(_), Some("DeliveryReceipt")) => Guarantee::Honest,
         (Some("Appended"), Some(other)) if other != "Appended" => Guarantee::Durable,
         (Some(_), Some("Appended")) => Guarantee::Deduplicated,
         (Some(expected), Some(seen)) => match guarantee_of_one(expected, true) {
