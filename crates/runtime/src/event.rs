@@ -48,6 +48,8 @@ pub enum Event {
     Applied { index: u64, term: u64, digest: u64 },
     /// The content and effects of an applied entry. Reported only if [`wants_entry`](crate::wants_entry) asks for it.
     EntryEffects(Box<EntryEffects>),
+    /// Entry `index` was only partly applied. Its effects so far may reach clients, but are not reported.
+    ApplyFailed { index: u64 },
     /// A membership entry is about to be applied to a state at index `applied` with this id base. `quotas` are the
     /// encoded bootstrap quotas, and `members` holds each replica's id, name and address.
     MembershipApplying { applied: u64, id_base: u64, quotas: Option<Vec<u8>>, members: Vec<(u64, String, String)> },
@@ -249,6 +251,7 @@ impl Event {
             Self::EntryStamped { .. } => "entry.stamped",
             Self::Applied { .. } => "apply",
             Self::EntryEffects(_) => "entry.effects",
+            Self::ApplyFailed { .. } => "apply.failed",
             Self::MembershipApplying { .. } => "entry.membership",
             Self::Servers { .. } => "servers",
             Self::SnapshotReceiving { .. } => "snapshot.receiving",
@@ -284,7 +287,7 @@ impl fmt::Display for Event {
             Self::ReplicaStarted { replica_id, boot, cluster } => {
                 write!(f, "replica_id={replica_id} boot={boot} cluster={cluster:032x}")
             }
-            Self::StateLoaded { index } => write!(f, "index={index}"),
+            Self::StateLoaded { index } | Self::ApplyFailed { index } => write!(f, "index={index}"),
             Self::MemberStatus { replica_id, is_voter } => write!(f, "replica_id={replica_id} voter={is_voter}"),
             Self::Role { term, is_leader } => {
                 write!(f, "term={term} role={}", if *is_leader { "leader" } else { "follower" })

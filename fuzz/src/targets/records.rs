@@ -88,7 +88,9 @@ pub fn records(data: &[u8]) {
         match state.apply_entry(state.applied() + 1, &entry, &mut |_| {}) {
             Ok(()) => {}
             // A corrupt feature level makes commands unsupported.
-            Err(ApplyError::Read(_) | ApplyError::Unsupported(_)) => return assert!(state.has_failed() && state.take_changes().is_err()),
+            Err(ApplyError::Read(_) | ApplyError::Unsupported(_)) => {
+                return assert!(state.has_failed() && state.take_changes().is_err());
+            }
             Err(error) => panic!("a valid entry was rejected: {error}"),
         }
     }

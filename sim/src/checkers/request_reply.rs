@@ -333,11 +333,7 @@ mod tests {
         let rejection = |why| vec![asked(1), replying(1, 1), rejected(1, why)];
         assert_violation(rejection(RejectReason::NoSuchClient), Guarantee::Honest, "client1 is still waiting for it");
         passes(vec![asked(1), replying(1, 1), not_replied(1), rejected(1, RejectReason::NoSuchClient)]);
-        assert_violation(
-            rejection(RejectReason::InboxFull),
-            Guarantee::Honest,
-            "was sent 1 replies and the quota is",
-        );
+        assert_violation(rejection(RejectReason::InboxFull), Guarantee::Honest, "was sent 1 replies and the quota is");
         let small = vec![asked(1), replying(1, 1), replying(1, 2), rejected(2, RejectReason::InboxFull)];
         assert!(found(Guarantee::Honest, "inbox-messages 1", small.clone()).is_empty());
         assert_eq!(found(Guarantee::Honest, "inbox-messages 2", small).len(), 1);

@@ -107,6 +107,7 @@ pub const PROBES: &[Probe] = &[
     explicit(Explicit::DataQuarantined).rare(),
     explicit(Explicit::DirectoryQuarantined).rare(),
     explicit(Explicit::CheckpointDamageFoundOnRead).rare(),
+    inferred("ApplyFailed", "apply.failed", "").rare(),
     explicit(Explicit::SnapshotOfUnreadableCheckpoint).rare(),
     // Recovery checks on disk copies.
     inferred("RecoveryChecked", "restart", "recovered after two power cuts"),

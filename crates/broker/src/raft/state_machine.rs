@@ -250,6 +250,7 @@ impl StateStore {
                     self.listener.effect(effect);
                 });
                 if let Err(error) = applied {
+                    runtime::observe(|| Event::ApplyFailed { index: id.index });
                     return self.halt(id.index, error).map(|()| 0);
                 }
                 if let Some(effect_log) = effect_log {

@@ -54,6 +54,8 @@ pub(crate) struct ModelChecker {
     pooled: PooledProducers,
     /// Index of the last entry applied to the model.
     last: u64,
+    /// Index of the last entry that some server applied in part. Beyond `last`, clients may know more than the model.
+    last_partial: u64,
     /// The registration of each attachment.
     attached: BTreeMap<u64, Id>,
     /// Each attachment's acks that are not yet confirmed as durable.
@@ -79,6 +81,10 @@ impl ModelChecker {
             }
             // Only the first server to apply an entry is checked here. The Raft checker compares the others' digests.
             Event::EntryEffects(entry) if self.model.is_some() && entry.index > self.last => self.follow(host, entry),
+            Event::ApplyFailed { index } => {
+                self.last_partial = self.last_partial.max(*index);
+                Ok(())
+            }
             _ => Ok(()),
         }
     }
@@ -100,7 +106,7 @@ impl ModelChecker {
             Observation::Acked { session, from, to, .. } => {
                 self.acked.entry(*session).or_default().push(*from..=*to);
             }
-            Observation::Confirmed { session, inbox, to } => {
+            Observation::Confirmed { session, inbox, to } if self.last_partial <= self.last => {
                 let registration = self.attached.get(session);
                 let client =
                     self.model.as_mut().zip(registration).and_then(|(model, id)| model.client(*id)).map(|it| &*it);

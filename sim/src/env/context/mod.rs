@@ -115,7 +115,7 @@ pub(crate) struct Context {
     observed: RefCell<BTreeMap<HostIndex, ServerState>>,
     /// The first violation that a workload detected itself.
     violation: RefCell<Option<Violation>>,
-    /// Index of the last log entry whose effects a server was asked to report.
+    /// Index of the last log entry whose effects a server has reported.
     last_reported_entry: Cell<u64>,
     /// Observed events that the runner has not checked yet.
     unread_events: RefCell<Vec<Observed>>,
@@ -465,6 +465,9 @@ impl Context {
             self.trace(&Event { kind: event.kind(), subject: "", fields: &[], text: &event.to_string() });
         }
         self.observed.borrow_mut().entry(self.current.get()).or_default().update(&event);
+        if let restante_runtime::Event::EntryEffects(entry) = &event {
+            self.last_reported_entry.set(entry.index);
+        }
         let is_accept = matches!(event, restante_runtime::Event::ConnectionAccepted { .. });
         let (ahead, _) = self.clock_drift();
         let observed = Observed {
@@ -487,13 +490,9 @@ impl Context {
         self.violation.take()
     }
 
-    /// Returns true for the first server that asks about log entry `index`, so each entry is reported once.
+    /// Returns true until a server has reported log entry `index`, so each entry is reported once.
     pub(crate) fn wants_entry(&self, index: u64) -> bool {
-        let wanted = index > self.last_reported_entry.get();
-        if wanted {
-            self.last_reported_entry.set(index);
-        }
-        wanted
+        index > self.last_reported_entry.get()
     }
 
     /// Clears what a host reported about its previous process.
