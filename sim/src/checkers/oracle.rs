@@ -82,9 +82,8 @@ impl Oracle for Checkers {
             self.promotions.read(&self.raft, host, event, observed.local_ms).map_err(unavailable)?;
             self.quarantines.read(&self.raft, host, event).map_err(unavailable)?;
             quotas::read(&self.plan, host, event).map_err(|text| violation(Guarantee::Bounded, text))?;
-            self.memory
-                .read(observed, context.has_undamaged_disk)
-                .map_err(|text| violation(Guarantee::Bounded, text))?;
+            let has_healthy_disk = context.has_undamaged_disk && !context.has_disk_errors;
+            self.memory.read(observed, has_healthy_disk).map_err(|text| violation(Guarantee::Bounded, text))?;
             protocol::read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;
             self.model.read(host, event).map_err(|violation| Verdict::Safety(vec![violation]))?;
             self.reads.read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;

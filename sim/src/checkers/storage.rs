@@ -20,14 +20,14 @@ pub(super) struct MemoryChecker {
 }
 
 impl MemoryChecker {
-    /// Checks one event from a server. Damage prevents checkpoints, so it excuses any excess.
+    /// Checks one event from a server. Damage and I/O errors prevent checkpoints, so they excuse any excess.
     ///
     /// # Errors
     /// Fails if an excess lasts although the disk is neither slow nor full.
-    pub(super) fn read(&mut self, observed: &Observed, has_undamaged_disk: bool) -> Result<(), String> {
+    pub(super) fn read(&mut self, observed: &Observed, has_healthy_disk: bool) -> Result<(), String> {
         let host = &*observed.host;
         let excess = match &observed.event {
-            Event::Resources(resources) if has_undamaged_disk && !observed.slow_disk => {
+            Event::Resources(resources) if has_healthy_disk && !observed.slow_disk => {
                 resources.others.iter().find(|(name, _)| *name == "excess_unflushed_bytes").map_or(0, |it| it.1)
             }
             Event::Resources(_)
@@ -74,10 +74,10 @@ mod tests {
     fn lasting_excess_needs_a_checkpoint_or_an_excuse() {
         let others = vec![("excess_unflushed_bytes", 1)];
         let excess = observed(Event::Resources(Resources { others, ..Resources::default() }));
-        let passes = |between: Event, has_undamaged_disk| {
+        let passes = |between: Event, has_healthy_disk| {
             let (mut checker, between) = (MemoryChecker::default(), observed(between));
             let mut events = (0..EXCESS_REPORTS_MAX).map(|_| &excess).chain([&between, &excess]);
-            events.all(|event| checker.read(event, has_undamaged_disk).is_ok())
+            events.all(|event| checker.read(event, has_healthy_disk).is_ok())
         };
         assert!(!passes(Event::Probe(Probe::LogPurged), true));
         assert!(passes(Event::Probe(Probe::LogPurged), false));

@@ -278,9 +278,10 @@ impl Runner<'_> {
                 drive.mark_damaged_if_unreadable();
             }
             let has_undamaged_disk = drive.is_some_and(Drive::is_undamaged);
+            let has_disk_errors = drive.is_some_and(Drive::has_failed);
             self.oracle.check_event(
                 &observed,
-                EventContext { now: self.sim.elapsed(), is_idle: self.is_idle, has_undamaged_disk },
+                EventContext { now: self.sim.elapsed(), is_idle: self.is_idle, has_undamaged_disk, has_disk_errors },
             )?;
         }
         self.context.take_violation().map_or(Ok(()), |violation| Err(Verdict::Safety(vec![violation])))

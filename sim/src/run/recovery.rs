@@ -32,7 +32,7 @@ const MEAN_COPY_INTERVAL: Duration = Duration::from_millis(1500);
 /// Probability of a copy after a log open, a snapshot install or a checkpoint.
 const COPY_CHANCE_AFTER_RARE_EVENT: f64 = 0.1;
 /// Probability of a copy after a log purge, which deletes files one by one.
-const COPY_CHANCE_AFTER_PURGE: f64 = 0.3;
+const COPY_CHANCE_AFTER_PURGE: f64 = 0.2;
 /// Probability of a copy after a log truncation.
 const COPY_CHANCE_AFTER_TRUNCATION: f64 = 0.5;
 /// This many purges after a truncation always trigger a copy, since truncated entries may remain in old segments.

@@ -18,6 +18,8 @@ pub struct EventContext {
     pub is_idle: bool,
     /// Whether the host has a disk that no fault has ever damaged.
     pub has_undamaged_disk: bool,
+    /// Whether the host's process has received an injected I/O error.
+    pub has_disk_errors: bool,
 }
 
 /// Checks one run, step by step and at its end.
