@@ -115,7 +115,7 @@ fn start(arguments: &Arguments) -> Result<(), Failure> {
         _ => 1,
     };
     if is_server {
-        crate::common::memory::limit_arenas(threads + 1);
+        crate::common::memory::limit_arenas(threads);
     }
     let mut builder = match threads {
         1 => tokio::runtime::Builder::new_current_thread(),

@@ -72,8 +72,8 @@ mod allocator {
         malloc_trim(0);
     }
 
-    /// Makes all threads share `count` heaps. Each disk I/O thread would otherwise keep the buffers that it has freed.
-    /// Call it before starting threads.
+    /// Makes all threads share `count` heaps. Each disk I/O thread would otherwise keep the buffers that it has freed,
+    /// because [`release`] shortens only the first heap. Call it before starting threads.
     pub fn limit_arenas(count: usize) {
         mallopt(M_ARENA_MAX, c_int::try_from(count).unwrap_or(c_int::MAX));
     }

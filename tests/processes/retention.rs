@@ -246,10 +246,16 @@ fn http_delays_configures_inboxes_and_reports_presence() {
     assert_eq!(changes["events"][0]["client"]["name"], "alice");
     let settings = "/clients/bob/inbox/settings";
     let first = call("GET", settings, None).expect_status(200);
-    assert_eq!(first, json!({ "overflow": "reject", "retain_messages": 0, "retain_ms": 0, "max_bytes": null, "retained": 0 }));
+    assert_eq!(
+        first,
+        json!({ "overflow": "reject", "retain_messages": 0, "retain_ms": 0, "max_bytes": null, "retained": 0 })
+    );
     let set =
         call("PUT", settings, Some(json!({ "overflow": "drop-oldest", "retain_messages": 10 }))).expect_status(200);
-    assert_eq!(set, json!({ "overflow": "drop-oldest", "retain_messages": 10, "retain_ms": 0, "max_bytes": null, "retained": 0 }));
+    assert_eq!(
+        set,
+        json!({ "overflow": "drop-oldest", "retain_messages": 10, "retain_ms": 0, "max_bytes": null, "retained": 0 })
+    );
     for bad in [json!({ "retain_messages": 100_001 }), json!({ "overflow": "explode" }), json!({ "more": 1 })] {
         assert_eq!(call("PUT", settings, Some(bad)).status, 400);
     }

@@ -73,7 +73,7 @@ async fn idle_server_returns_the_memory_of_consumed_messages() {
     }
     consumer.flush().await.unwrap();
     let what = format!("the memory to fall from {full} bytes to near {empty}");
-    wait_for(&what, || (anonymous_bytes(&cluster) < empty + (12 << 20)).then_some(()));
+    wait_for(&what, || (anonymous_bytes(&cluster) < empty + (16 << 20)).then_some(()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -174,8 +174,12 @@ pub(crate) async fn run_compaction(replica: Arc<Replica>) {
     }
 }
 
-/// Unflushed bytes beyond their limit. The next checkpoint frees them.
+/// Unflushed bytes beyond their limit. The next checkpoint frees them. After a storage failure there is none, because
+/// the server is stopping.
 pub(crate) fn excess_unflushed_bytes(replica: &Replica) -> u64 {
+    if replica.store.failure.is_fatal() {
+        return 0;
+    }
     replica.store.state_machine.lock().unflushed_bytes().saturating_sub(replica.settings.unflushed_bytes)
 }
 

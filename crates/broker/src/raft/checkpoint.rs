@@ -90,7 +90,7 @@ impl StateStore {
 
     /// The caller must hold `writing`. Changes that are not reported as durable are part of the next checkpoint again.
     async fn write_checkpoint(&self) -> io::Result<()> {
-        if self.damage().is_some() {
+        if self.damage().is_some() || self.failure.is_fatal() {
             return Ok(());
         }
         // Collecting changes blocks apply, so after a shortage free space is checked before collecting them again.
