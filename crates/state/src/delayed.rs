@@ -97,7 +97,7 @@ impl StateMachine {
             let sender = self.client_mut(sender);
             sender.scheduled = sender.scheduled.saturating_sub(1);
         }
-        let bytes = self.messages.runs.run_mut(id)?.sizes.total() as u32;
+        let bytes = self.messages.runs.get_mut(id)?.sizes.total() as u32;
         let (mut ended, mut lookups) = (0, 0);
         self.recipients.clear();
         match to {
@@ -128,7 +128,7 @@ impl StateMachine {
                 self.free_capacity_for_recipients(bytes, None, emit)?;
             }
         }
-        let run = self.messages.runs.run_mut(id)?;
+        let run = self.messages.runs.get_mut(id)?;
         if let Some(tracked) = run.extra.as_mut().and_then(|extra| extra.tracked.as_mut()) {
             tracked.outcome.ended = tracked.outcome.ended.saturating_add(ended);
         }

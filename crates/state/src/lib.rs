@@ -13,7 +13,6 @@
 mod apply;
 mod capacity;
 mod checkpoint;
-mod contents;
 mod deadline;
 mod delayed;
 mod effect;
@@ -35,6 +34,7 @@ mod requests;
 mod restore;
 mod retention;
 mod revisions;
+mod run_store;
 mod runs;
 mod send;
 mod serialize;

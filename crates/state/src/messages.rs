@@ -9,10 +9,10 @@ use restante_proto::MessageId;
 use restante_proto::records::Change;
 use serde::{Deserialize, Serialize};
 
-use super::contents::Contents;
 use super::log::{Located, Log, Span, Spans};
 use super::records::Kind;
-use super::runs::{Run, Runs};
+use super::run_store::RunStore;
+use super::runs::Run;
 use super::store::SharedStore;
 use super::table::{CHANGED_ROW_BYTES, Row, Summary, Table};
 use super::timers::{TimerCounts, Timers};
@@ -56,11 +56,10 @@ pub(super) struct MessagesRecord {
 
 #[derive(Debug, Default)]
 pub(super) struct Messages {
-    pub runs: Runs,
+    pub runs: RunStore,
     pub spans: Spans,
     pub retained: Table<2, RetainedMessage>,
     pub timers: Timers,
-    pub contents: Contents,
     pub counts: Counts,
     /// Number of spans in the tails of logs.
     pub tail_spans: u64,
@@ -77,11 +76,10 @@ impl Messages {
     /// Creates tables with the totals and checksums in `record`, without reading from `store`.
     pub fn described(store: &SharedStore, record: &MessagesRecord, applied: u64) -> Self {
         Self {
-            runs: Table::open(store.clone(), record.runs),
+            runs: RunStore::open(Table::open(store.clone(), record.runs), applied),
             spans: Table::open(store.clone(), record.spans),
             retained: Table::open(store.clone(), record.retained),
             timers: Timers::new(Table::open(store.clone(), record.timers), record.timer_counts),
-            contents: Contents::stored(applied),
             counts: record.counts,
             tail_spans: 0,
         }
@@ -89,28 +87,22 @@ impl Messages {
 
     /// Stores a run. Its `contents` must be part of `entry`, unless they are empty.
     pub fn insert(&mut self, id: MessageId, run: Run, entry: &Bytes, contents: &[u8]) {
-        if !contents.is_empty() {
-            self.contents.insert(id, entry, contents);
-        }
         self.counts.messages += run.live_messages();
         self.counts.content_bytes += contents.len() as u64;
         self.counts.tracked += u64::from(run.wants_receipt());
-        self.runs.insert([id.0], run);
+        self.runs.insert(id, run, entry, contents);
     }
 
     /// Calls `change` to change the references to a run, and removes the run if none is left.
     pub fn update<T>(&mut self, id: MessageId, change: impl FnOnce(&mut Run) -> io::Result<T>) -> io::Result<T> {
-        let run = self.runs.run_mut(id)?;
+        let run = self.runs.get_mut(id)?;
         let before = run.live_messages();
         let changed = change(run)?;
         self.counts.messages = (self.counts.messages + run.live_messages()).saturating_sub(before);
         if run.live_messages() == 0 {
             let bytes = run.sizes.total();
-            self.runs.remove([id.0])?;
+            self.runs.remove(id)?;
             self.counts.content_bytes = self.counts.content_bytes.saturating_sub(bytes);
-            if bytes > 0 {
-                self.contents.remove(id);
-            }
         }
         Ok(changed)
     }
@@ -138,8 +130,7 @@ impl Messages {
 
     /// Approximate memory that a flush would free, in bytes.
     pub fn unflushed_bytes(&self) -> u64 {
-        self.contents.held_bytes()
-            + self.runs.changed_bytes()
+        self.runs.unflushed_bytes()
             + self.spans.changed_bytes()
             + self.tail_spans * CHANGED_ROW_BYTES
             + self.retained.changed_bytes()
@@ -160,16 +151,14 @@ impl Messages {
 
     /// Appends the changes since the last durable flush, and returns the record to write with them.
     pub fn take_changes(&mut self, applied: u64, out: &mut Vec<Change>) -> MessagesRecord {
-        let record = MessagesRecord {
+        MessagesRecord {
             counts: self.counts,
             timer_counts: self.timers.counts(),
-            runs: self.runs.take_changes(out),
+            runs: self.runs.take_changes(applied, out),
             spans: self.spans.take_changes(out),
             retained: self.retained.take_changes(out),
             timers: self.timers.table.take_changes(out),
-        };
-        self.contents.take_changes(applied, out);
-        record
+        }
     }
 
     /// Drops what was last taken from memory.
@@ -178,6 +167,5 @@ impl Messages {
         self.spans.changes_durable();
         self.retained.changes_durable();
         self.timers.table.changes_durable();
-        self.contents.changes_durable();
     }
 }

@@ -369,7 +369,7 @@ impl StateMachine {
         if page.messages >= page.max_messages {
             return Ok(false);
         }
-        let run = self.messages.runs.run(found.span.run)?;
+        let run = self.messages.runs.get(found.span.run)?;
         let indexes = run.indexes(found.span)?;
         let skip = indexes.start;
         let mut sizes = indexes.clone().map(|index| run.sizes.get(index)).take_while(|size| page.try_add(*size));
@@ -391,7 +391,7 @@ impl StateMachine {
         let is_whole = deliveries.count() == indexes.len();
         let start = run.sizes.sum(0..skip) as usize;
         let range = start..start + deliveries.content_bytes() as usize;
-        let content = match self.messages.contents.get(found.span.run, range.clone()) {
+        let content = match self.messages.runs.contents(found.span.run, range.clone()) {
             Some(bytes) => Content::Memory(bytes),
             None if range.is_empty() => Content::Memory(Bytes::new()),
             None => Content::Stored { run: found.span.run, range },

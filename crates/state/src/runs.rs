@@ -4,20 +4,19 @@
 //! A run is stored once, however many logs refer to it, and is removed with its last reference. A message with several
 //! recipients or with options is a run of its own.
 
-use std::borrow::Cow;
 use std::io;
 use std::ops::Range;
 
 use restante_proto::limits::{CONTENT_BYTES_MAX, RUN_MESSAGES_MAX};
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt};
-use restante_proto::{Id, MessageId, Name, ProducerId, Sequence, Timestamp};
+use restante_proto::{Id, Name, ProducerId, Sequence, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::deadline::Deadline;
 use super::log::{LogId, Span};
 use super::records::Kind;
 use super::store::inconsistent;
-use super::table::{Row, Table};
+use super::table::Row;
 
 /// The metadata of a run. Its key is the id of its first message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,23 +153,4 @@ impl Run {
             && self.sizes.total() <= CONTENT_BYTES_MAX as u64
             && self.live_messages() > 0
     }
-}
-
-/// All runs.
-pub(super) type Runs = Table<1, Run>;
-
-impl Runs {
-    /// The run that a span or timer refers to.
-    pub fn run(&self, id: MessageId) -> io::Result<Cow<'_, Run>> {
-        self.get([id.0])?.ok_or_else(missing_run)
-    }
-
-    /// The mutable form of [`Self::run`].
-    pub fn run_mut(&mut self, id: MessageId) -> io::Result<&mut Run> {
-        self.get_mut([id.0])?.ok_or_else(missing_run)
-    }
-}
-
-fn missing_run() -> io::Error {
-    inconsistent("a run is missing")
 }
