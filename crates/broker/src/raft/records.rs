@@ -39,3 +39,26 @@ impl RecordStore for CheckpointRecords {
         self.is_detached.store(true, Ordering::SeqCst);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::ops::ControlFlow;
+    use std::sync::Arc;
+
+    use restante_storage::testing::{FaultDisk, TestRuntime};
+
+    use super::*;
+    use crate::raft::StorageFailure;
+
+    #[test]
+    fn reads_of_detached_records_fail_without_stopping_the_server() {
+        TestRuntime::install(1);
+        let records = CheckpointRecords::new(Checkpoint::open(Arc::new(FaultDisk::new())).unwrap());
+        assert_eq!(records.get(b"key").unwrap(), None);
+        records.detach();
+        let scanned = records.scan(b"a", b"z", &mut |_, _| ControlFlow::Continue(()));
+        let failure = StorageFailure::default();
+        assert!(failure.track(records.get(b"key")).is_err() && failure.track(scanned).is_err());
+        assert_eq!(failure.cause(), None);
+    }
+}
