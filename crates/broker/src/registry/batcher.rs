@@ -1,6 +1,6 @@
 //! Batches this server's commands on their way into the Raft log.
 //!
-//! Commands accumulate in one open batch. It is sealed when it is full or when fewer than [`MAX_IN_FLIGHT`] batches are
+//! Commands accumulate in one open batch. It is sealed when it is full or when fewer than [`in_flight_max`] batches are
 //! in flight, so batching adds no latency on an idle server. Sealed batches are kept until they are applied, and are
 //! resent in order whenever they may have been lost.
 
@@ -14,13 +14,22 @@ use restante_proto::{Origin, RequestId, command, frame, limits};
 use restante_runtime::Instant;
 use restante_state::BatchOutcome;
 
-/// With this many batches in flight, the open batch keeps accumulating commands.
-const MAX_IN_FLIGHT: usize = 4;
+/// A pipeline with this many commands in flight is busy.
+const BUSY_COMMANDS: u64 = 128;
 /// How long a non-urgent command may wait for other commands to share its batch. Every log entry costs each server a
 /// write, an fsync and messages, however small it is.
 const LINGER: Duration = Duration::from_millis(5);
 /// Initial capacity of the open batch's buffer. Consecutive small batches share one allocation.
 const INITIAL_BUFFER_BYTES: usize = 64 << 10;
+
+/// How many batches or log entries may be in flight, given the `commands` in them. At the limit, further commands
+/// accumulate in the next one.
+///
+/// A deep pipeline has the lowest latency under light load. Under heavy load it only makes entries smaller, and every
+/// entry costs a write and an ack on the connection of each consumer that it has messages for.
+pub(crate) fn in_flight_max(commands: u64) -> usize {
+    if commands < BUSY_COMMANDS { 4 } else { 2 }
+}
 
 /// The open batch and the sealed batches that are not yet applied.
 #[derive(Debug)]
@@ -169,17 +178,23 @@ impl Batcher {
         (self.cursor - self.first_unapplied()) as usize
     }
 
+    /// Whether the open batch may be sealed before it is full.
+    fn may_seal_early(&self) -> bool {
+        let commands = self.sealed.iter().map(|batch| u64::from(batch.header.commands)).sum();
+        self.sealed.len() < in_flight_max(commands)
+    }
+
     /// Whether a batch can be forwarded, now or after lingering, without waiting for another to be applied.
     pub fn can_forward(&self) -> bool {
         let in_flight = self.in_flight();
-        in_flight < self.sealed.len() || (self.open_commands > 0 && in_flight < MAX_IN_FLIGHT)
+        in_flight < self.sealed.len() || (self.open_commands > 0 && self.may_seal_early())
     }
 
     /// Returns the next batch to forward. The batcher keeps a copy until it is applied.
     pub fn next(&mut self, now: Instant) -> Option<Batch> {
         let in_flight = self.in_flight();
         let is_due = self.urgent || self.linger_deadline().is_some_and(|until| until <= now);
-        if is_due && in_flight == self.sealed.len() && in_flight < MAX_IN_FLIGHT {
+        if is_due && in_flight == self.sealed.len() && self.may_seal_early() {
             self.seal();
         }
         let batch = self.sealed.get(in_flight)?.clone();
@@ -381,6 +396,17 @@ mod tests {
         let fifth = batches.next(now()).expect("one batch was applied");
         assert_eq!((fifth.header.sequence, fifth.header.commands), (5, 3));
         assert_eq!(batches.next(now()), None);
+    }
+
+    #[test]
+    fn busy_server_keeps_fewer_batches_in_flight() {
+        let mut batches = batcher();
+        for _ in 0..BUSY_COMMANDS {
+            batches.push(&Command::Tick);
+        }
+        assert_eq!(push_and_forward(&mut batches, 3), [1, 2]);
+        batches.applied_up_to(1);
+        assert_eq!(push_and_forward(&mut batches, 4), [3, 4, 5], "the load is light again");
     }
 
     #[test]

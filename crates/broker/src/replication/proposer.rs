@@ -1,6 +1,6 @@
 //! The leader's proposer: combines queued batches into log entries and stamps them with the time.
 //!
-//! Batches that arrive while [`MAX_IN_FLIGHT`] entries are replicating form the next entry.
+//! Batches that arrive while [`in_flight_max`] entries are replicating form the next entry.
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,11 +23,10 @@ use tokio::sync::mpsc;
 use crate::raft::EntryBody;
 use crate::raft::link::Link;
 use crate::registry::SessionRegistry;
+use crate::registry::batcher::in_flight_max;
 use crate::replica::Replica;
 use crate::trace;
 
-/// Maximum uncommitted entries.
-const MAX_IN_FLIGHT: usize = 4;
 /// Pause after an entry was lost.
 const LOSS_BACKOFF: Duration = Duration::from_millis(20);
 /// How often to check for isolation while waiting for entries to commit.
@@ -65,15 +64,23 @@ impl Proposer {
     }
 }
 
+/// An entry in flight.
+struct ProposedEntry {
+    /// The origin and sequence of each batch.
+    batches: Vec<(Origin, u64)>,
+    bytes: u64,
+    commands: u64,
+}
+
 /// Runs the proposer until Raft stops.
 pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionRegistry>, proposer: Arc<Proposer>) {
     let Some(mut queue) = proposer.queue.lock().take() else { return };
     let mut in_flight = FuturesOrdered::new();
-    // The batch ids and size of each entry in flight.
-    let mut proposed = VecDeque::new();
+    let mut proposed = VecDeque::<ProposedEntry>::new();
     let mut left_over: Option<Batch> = None;
     let mut losses = 0;
     loop {
+        let is_at_limit = in_flight.len() >= in_flight_max(proposed.iter().map(|entry| entry.commands).sum());
         // Handle results first: after a loss, the queued batches are useless.
         let first = tokio::select! {
             biased;
@@ -86,13 +93,13 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
                 }
                 continue;
             }
-            batch = next(&mut left_over, &mut queue), if in_flight.len() < MAX_IN_FLIGHT => match batch {
+            batch = next(&mut left_over, &mut queue), if !is_at_limit => match batch {
                 Some(batch) => batch,
                 None => return,
             },
             // Entries never complete while the leader is isolated. Discard the queue, or every forwarder's retry would
             // stay blocked here with its connection.
-            () = runtime::sleep(ISOLATION_CHECK_INTERVAL), if in_flight.len() >= MAX_IN_FLIGHT => {
+            () = runtime::sleep(ISOLATION_CHECK_INTERVAL), if is_at_limit => {
                 if is_isolated(&replica) {
                     left_over = None;
                     discard_queued(&proposer, &registry, &mut losses, &mut queue).await;
@@ -125,7 +132,7 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
         // Check disk space again: earlier entries may have used it, and a failed append poisons the WAL. Batches that
         // do not fit are resent by their servers.
         let mut bytes = size(&batches);
-        let is_out_of_space = !replica.can_append(bytes + proposed.iter().map(|(_, bytes)| bytes).sum::<u64>());
+        let is_out_of_space = !replica.can_append(bytes + proposed.iter().map(|entry| entry.bytes).sum::<u64>());
         if is_out_of_space {
             runtime::probe(Probe::DiskFullDelayedEntry);
             let mut all_committed = true;
@@ -161,7 +168,8 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
             // Raft has stopped, which the node detects.
             return;
         }
-        proposed.push_back((batches.iter().map(id).collect(), bytes));
+        let commands = batches.iter().map(|batch| u64::from(batch.header.commands)).sum();
+        proposed.push_back(ProposedEntry { batches: batches.iter().map(id).collect(), bytes, commands });
         in_flight.push_back(async move { matches!(result.await, Ok(Ok(_))) });
         if is_out_of_space {
             discard_queued(&proposer, &registry, &mut losses, &mut queue).await;
@@ -205,14 +213,14 @@ fn id(batch: &Batch) -> (Origin, u64) {
 
 /// Drops batches that are already applied or in flight. Servers resend after a timeout, and logging the duplicates
 /// would worsen the overload that caused it. A dropped batch that turns out to be lost is resent again.
-fn drop_duplicates(replica: &Replica, in_flight: &VecDeque<(Vec<(Origin, u64)>, u64)>, batches: &mut Vec<Batch>) {
+fn drop_duplicates(replica: &Replica, in_flight: &VecDeque<ProposedEntry>, batches: &mut Vec<Batch>) {
     let state = replica.store.state_machine.lock();
     let mut taken = Vec::with_capacity(batches.len());
     batches.retain(|batch| {
         let id = id(batch);
         let is_known = state.last_sequence(id.0) >= id.1
             || taken.contains(&id)
-            || in_flight.iter().any(|(entry, _)| entry.contains(&id));
+            || in_flight.iter().any(|entry| entry.batches.contains(&id));
         if is_known {
             runtime::probe(Probe::DuplicateBatchNotProposed);
         }
