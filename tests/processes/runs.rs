@@ -150,10 +150,14 @@ fn runs_are_delivered_from_the_checkpoint_over_every_protocol() {
     assert_eq!(payloads(&page), texts(591..=610), "a page that starts and ends within runs");
     let legacy = ask(&address, "GET", "/inbox/bob", None).expect_status(200).to_string();
     assert!(legacy.contains(&format!("\"{}\"", text(7))), "{legacy}");
-    let mut events = Events::open(&address, "/v1/clients/bob/inbox/events");
+    // Few events, because `Events` cannot read past the first chunk of a large page.
+    let mut events =
+        Events::open(&address, &format!("/v1/clients/bob/inbox/events?after=590&registration={registration}"));
+    for expected in texts(591..=610) {
+        assert_eq!(events.next("message").expect("an event")["payload"], expected);
+    }
     let mut frames = socket(&address, "/clients/bob/inbox/socket");
     for expected in texts(1..=LAST) {
-        assert_eq!(events.next("message").expect("an event")["payload"], expected);
         assert_eq!(next_frame(&mut frames, "message").expect("a frame")["payload"], expected);
     }
 
