@@ -112,6 +112,11 @@ pub trait File: Debug + Send + Sync + 'static {
         let _ = (offset, bytes);
     }
 
+    /// Hints that this range was written and will be synced, so that the OS can start writing it to the device.
+    fn start_writeback(&self, offset: u64, bytes: u64) {
+        let _ = (offset, bytes);
+    }
+
     /// Writes all of `bytes` at `offset`, growing the file if needed.
     ///
     /// # Errors

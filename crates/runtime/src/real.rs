@@ -357,6 +357,11 @@ impl File for RealFile {
         self.advise(offset, bytes, rustix::fs::Advice::DontNeed);
     }
 
+    fn start_writeback(&self, offset: u64, bytes: u64) {
+        // Linux starts writing the dirty pages of the range, without waiting for them.
+        self.evict_cache(offset, bytes);
+    }
+
     fn prefetch(&self, offset: u64, bytes: u64) {
         // Linux cuts each hint down to the device's read-ahead size, which is 128 KiB by default.
         const HINT_BYTES: u64 = 128 << 10;

@@ -85,6 +85,7 @@ impl Appender {
         changes: &'a [Change],
         inventory: &mut Inventory,
     ) -> Result<Vec<Edit<'a>>, StorageError> {
+        let before = self.open.as_ref().map(|open| (open.number, open.written));
         let mut edits = Vec::with_capacity(changes.len());
         for change in changes {
             edits.push(match change {
@@ -97,6 +98,13 @@ impl Appender {
                 Change::Remove { key } => Edit::Remove(key),
                 Change::RemoveRange { from, to } => Edit::RemoveRange(from, to),
             });
+        }
+        // The disk would otherwise idle while a segment arrives, and the transfer while it is synced.
+        if let (Some(_), Some(open)) = (self.snapshot, &self.open) {
+            let from = before.filter(|(number, _)| *number == open.number).map_or(0, |(_, written)| written);
+            if open.written > from {
+                open.file.start_writeback(from, open.written - from);
+            }
         }
         Ok(edits)
     }
