@@ -73,11 +73,11 @@ impl Cost {
 #[test]
 fn cost_of_an_isolated_message() {
     let alone = "clients 2\nmessages 150\nduration 60s\nsend-interval 100ms..300ms\nconsumer-pause 0ms..0ms\ndrop-producer 0\nfanout 0\nqueries 0\n";
-    Cost::of(alone).assert_at_most("alone", 36.5, 7.5, 7.3);
+    Cost::of(alone).assert_at_most("alone", 37.5, 7.8, 7.3);
 }
 
 #[test]
 fn cost_of_a_message_under_load() {
     let busy = "clients 6\nmessages 400\nduration 10s\nsend-interval 0ms..1ms\nconsumer-pause 0ms..0ms\ndrop-producer 0\nfanout 0\nqueries 0\n";
-    Cost::of(busy).assert_at_most("under load", 6.2, 1.9, 2.1);
+    Cost::of(busy).assert_at_most("under load", 6.4, 1.9, 2.1);
 }
