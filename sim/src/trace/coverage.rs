@@ -81,7 +81,7 @@ pub const PROBES: &[Probe] = &[
     inferred("RemovedLeaderTransferred", "membership", "TransferLeadership").rare(),
     explicit(Explicit::JointMembership),
     // The log, the checkpoint and snapshots.
-    explicit(Explicit::LogTruncated).rare(),
+    explicit(Explicit::LogTruncated),
     explicit(Explicit::TornTailTruncated).rare(),
     explicit(Explicit::CheckpointWritten),
     explicit(Explicit::CheckpointForFastRestart),
@@ -152,7 +152,7 @@ pub const PROBES: &[Probe] = &[
     explicit(Explicit::ConsumerFenced),
     explicit(Explicit::ConsumerDetached),
     explicit(Explicit::ConsumerDeregistered).rare(),
-    explicit(Explicit::StaleConsumerDetached).rare(),
+    explicit(Explicit::StaleConsumerDetached),
     inferred("Redelivered", "client.delivered", "redelivered: true"),
     inferred("ClientConnected", "client_connection", ""),
     // Assigned servers.
@@ -162,7 +162,7 @@ pub const PROBES: &[Probe] = &[
     explicit(Explicit::ClientsReassignedFromDrainedServer).rare(),
     // HTTP requests.
     explicit(Explicit::PooledProducerReopened).rare(),
-    explicit(Explicit::ClientBackpressured).rare(),
+    explicit(Explicit::ClientBackpressured),
     explicit(Explicit::SendsThrottled).rare(),
     explicit(Explicit::SlowTransferEvicted).rare(),
     explicit(Explicit::DiskFullRejectedHttpSend).rare(),
