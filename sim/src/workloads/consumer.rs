@@ -242,7 +242,8 @@ impl ConsumerWorkload {
                 None => {}
                 Some(Some(Ok(Received::One(delivery)))) => self.take(*delivery),
                 Some(Some(Ok(Received::Batch(batch)))) => {
-                    if self.take_batch(&batch)? {
+                    let is_handled = self.take_batch(&batch)?;
+                    if is_handled {
                         continue;
                     }
                 }

@@ -3,11 +3,14 @@
 use super::schema::Setting;
 
 /// Sample values for deployment-specific settings, which have no default.
-const SAMPLES: [(&str, &str); 6] = [
+const SAMPLES: [(&str, &str); 9] = [
     ("name", "\"a\""),
     ("listen", "\"127.0.0.1:8080\""),
     ("cluster", "[\"a=127.0.0.1:8080\", \"b=127.0.0.1:8081\", \"c=127.0.0.1:8082\"]"),
     ("data", "\"/var/lib/restante/a\""),
+    ("memory-limit", "\"1GiB\""),
+    ("inbox-messages", "1000000"),
+    ("inbox-bytes", "\"10GiB\""),
     ("threads", "2"),
     ("log", "\"info,restante_broker::raft=debug\""),
 ];

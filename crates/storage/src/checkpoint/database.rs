@@ -16,6 +16,9 @@ use super::inventory::{Inventory, Pointer};
 use restante_proto::frame;
 use restante_runtime::{Disk, OpenMode};
 
+/// Receives the key and value of each record in a scan.
+pub type RecordVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
+
 const STATE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("state");
 const META: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("meta");
 /// The version of our key and value layout, independent of redb's file format.
@@ -377,7 +380,7 @@ impl View {
         &self,
         (from, to): (&[u8], &[u8]),
         last: &mut Option<Vec<u8>>,
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+        visit: RecordVisitor<'_>,
     ) -> Result<(), StorageError> {
         let from = last.as_deref().map_or(Bound::Included(from), Bound::Excluded);
         let mut range = catch_redb_panic(|| Ok(self.state.range::<&[u8]>((from, Bound::Included(to)))?))?;

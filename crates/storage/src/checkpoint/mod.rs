@@ -46,6 +46,7 @@ pub use version::Records;
 
 use appender::Appender;
 use compaction::Compaction;
+pub use database::RecordVisitor;
 use database::{Edit, RedbFile, View};
 use inventory::Inventory;
 use restante_proto::limits;
@@ -217,12 +218,7 @@ impl Checkpoint {
     ///
     /// # Errors
     /// Fails at the first damaged record or on an I/O error.
-    pub fn scan_range(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) -> Result<(), StorageError> {
+    pub fn scan_range(&self, from: &[u8], to: &[u8], visit: RecordVisitor<'_>) -> Result<(), StorageError> {
         let mut last = None;
         self.read(|version| version.scan((from, to), &mut last, visit))
     }

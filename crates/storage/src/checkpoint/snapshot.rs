@@ -1,6 +1,6 @@
 //! A checkpoint on its way to another server, in chunks.
 
-use std::ops::{Bound, ControlFlow};
+use std::ops::Bound;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
@@ -9,7 +9,7 @@ use restante_proto::records::{Change, Chunk, ChunkRecords};
 
 use super::appender::Appender;
 use super::compaction::Compaction;
-use super::database::RedbFile;
+use super::database::{RecordVisitor, RedbFile};
 use super::error::StorageError;
 use super::inventory::Inventory;
 use super::version::{Records, Version, value_bytes};
@@ -71,12 +71,7 @@ impl SnapshotReader {
     ///
     /// # Errors
     /// Fails at the first damaged record or on an I/O error.
-    pub fn scan_range(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
-    ) -> Result<(), StorageError> {
+    pub fn scan_range(&self, from: &[u8], to: &[u8], visit: RecordVisitor<'_>) -> Result<(), StorageError> {
         self.version.scan((from, to), &mut None, visit)
     }
 

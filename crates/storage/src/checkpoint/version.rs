@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use restante_proto::records::holds_contents;
 
-use super::database::{Entries, RedbFile, View};
+use super::database::{Entries, RecordVisitor, RedbFile, View};
 use super::error::StorageError;
 use super::inventory::{Inventory, Pointer};
 use super::segments::{HEADER_BYTES, READ_BYTES, Segments};
@@ -70,7 +70,7 @@ impl Version {
         self: &Arc<Self>,
         (from, to): (&[u8], &[u8]),
         last: &mut Option<Vec<u8>>,
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+        visit: RecordVisitor<'_>,
     ) -> Result<(), StorageError> {
         if from > to {
             return Ok(());
