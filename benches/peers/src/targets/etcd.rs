@@ -175,7 +175,7 @@ async fn consume(client: Client, prefix: &str, sink: &Sink) -> Result<()> {
                 acks.send(entry.key().to_vec())?;
             }
         }
-        Ok(())
+        anyhow::Ok(())
     };
     let ack = async move {
         let mut keys = Vec::new();

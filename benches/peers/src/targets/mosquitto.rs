@@ -53,7 +53,7 @@ impl Mosquitto {
     pub async fn start() -> Result<Self> {
         let cluster = Cluster::new("mosquitto")?;
         std::fs::create_dir(format!("{}/data", cluster.directory))?;
-        let config = [
+        let config: &[&str] = &[
             &format!("listener {PORT} 127.0.0.1"),
             "allow_anonymous true",
             // Has an effect only when run as root, where Mosquitto would switch to a user that cannot write its data.
