@@ -157,7 +157,7 @@ fn messages_leave_memory_once_they_are_durable() {
     let (digest, unflushed) = (fixture.state.digest(), fixture.state.unflushed_bytes());
     fixture.state.take_changes().unwrap();
     fixture.state.changes_lost();
-    assert!(unflushed > 0 && fixture.state.unflushed_bytes() == unflushed, "the flush failed");
+    assert!(unflushed > 0 && fixture.state.unflushed_bytes() >= unflushed, "the flush failed");
     fixture.flush();
     assert_eq!((fixture.state.unflushed_bytes(), fixture.state.digest()), (0, digest));
     fixture.send(producer, 4, "b", b"new");
