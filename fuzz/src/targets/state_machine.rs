@@ -167,7 +167,7 @@ impl SmallId {
 pub fn state_machine(data: &[u8]) {
     let mut input = Unstructured::new(data);
     let mut run = Run::default();
-    // An unknown command stops a state machine for good.
+    // After an unknown command, the state machine applies no more entries.
     while !input.is_empty() && !run.restarting.has_failed() {
         let Ok(step) = input.arbitrary::<Step>() else { break };
         run.step(step);

@@ -329,7 +329,7 @@ impl Session {
         }
     }
 
-    /// Hands the outcome of a send to whoever waits for it.
+    /// Reports the outcome of a send to its waiter.
     fn report(&mut self, waiter: Option<AckWaiter>, sequence: Sequence, result: Result<PublishAck, SendError>) {
         match waiter {
             None => self.outputs.push_back(Output::PublishAck { token: None, sequence, result }),

@@ -56,7 +56,7 @@ async fn invalid_batch_sends_nothing_and_rejected_batch_names_its_messages() {
     let oversized = vec![0; restante_proto::limits::PAYLOAD_BYTES_MAX + 1];
     assert!(matches!(producer.send_batch(&bob, [vec![0], oversized]).await, Err(Error::TooLarge { .. })));
     assert_eq!(producer.send_batch(&bob, Vec::<Message>::new()).await.unwrap().await, Ok(Vec::new()));
-    let error = within(producer.send_batch("nobody", ["a", "b"]).await.unwrap()).await.unwrap_err();
+    let error = within(producer.send_batch("absent", ["a", "b"]).await.unwrap()).await.unwrap_err();
     assert_eq!(error.outcomes, vec![Err(SendRejection::NoSuchClient.into()); 2]);
     assert!(error.to_string().starts_with("2 of 2 messages got no publish ack; the first, at index 0: rejected"));
     assert!(cluster.payloads("bob").is_empty());
