@@ -163,7 +163,7 @@ impl Session {
             let command = message.command(Id(0), Sequence(0), Sequence(0));
             self.check_command(&command, &message.content).map_err(RequestError::Rejected)?;
         }
-        if self.node.replica.wal.disk_full() {
+        if self.node.replica.is_disk_full() {
             runtime::probe(Probe::DiskFullRejectedHttpSend);
             self.metrics().hit(Limit::Disk);
             return Err(RequestError::Unavailable(ErrorCode::DiskFull));
@@ -173,6 +173,7 @@ impl Session {
 
     /// Checks a run of encoded commands from the pipeline `id`, and batches them in order as capacity allows.
     pub(crate) async fn admit_run(&self, id: SessionId, run: &[Bytes]) -> Result<(), SubmitError> {
+        self.wait_for_reader(id).await;
         // Decode outside the registry's lock. The commands before an invalid one are still submitted.
         let mut commands = Vec::with_capacity(run.len());
         let checked = run.iter().try_for_each(|encoded| {
@@ -180,11 +181,41 @@ impl Session {
             Ok(())
         });
         commands.retain(|(command, _)| !self.skip_empty_poll(id, command));
-        if !self.node.registry.is_within_window(id) {
-            self.metrics().hit(Limit::Pending);
-            self.node.registry.wait_for_window(id).await;
-        }
         let mut rest = &commands[..];
+        while !rest.is_empty() {
+            let count = self.node.registry.count_within_window(id, rest);
+            if count == 0 {
+                self.metrics().hit(Limit::Pending);
+                self.node.registry.wait_for_window(id).await;
+                continue;
+            }
+            self.admit_commands(id, &rest[..count]).await?;
+            rest = &rest[count..];
+            if !rest.is_empty() {
+                self.wait_for_reader(id).await;
+            }
+        }
+        checked.map_err(SubmitError::Rejected)
+    }
+
+    /// Waits until the client of the pipeline `id` has read enough of its events for more input to be accepted.
+    pub(crate) async fn wait_for_reader(&self, id: SessionId) {
+        let registry = &self.node.registry;
+        if registry.is_keeping_up(id) {
+            return;
+        }
+        self.metrics().hit(Limit::Pending);
+        loop {
+            let drained = registry.outbox_drained.notified();
+            if registry.is_keeping_up(id) {
+                return;
+            }
+            drained.await;
+        }
+    }
+
+    /// Batches checked commands in order as capacity allows.
+    async fn admit_commands(&self, id: SessionId, mut rest: &[EncodedCommand<'_>]) -> Result<(), SubmitError> {
         while !rest.is_empty() {
             if !self.node.registry.has_capacity() {
                 if self.node.registry.submit_to_reserve(id, &rest[0]) {
@@ -196,7 +227,7 @@ impl Session {
             }
             rest = &rest[self.batch_commands(id, rest)?..];
         }
-        checked.map_err(SubmitError::Rejected)
+        Ok(())
     }
 
     /// Offers a command of the pipeline `id` the chance to overtake earlier ones that wait under backpressure.
@@ -226,13 +257,13 @@ impl Session {
     /// limit. Returns how many it took, which is at least one.
     fn batch_commands(&self, id: SessionId, commands: &[EncodedCommand<'_>]) -> Result<usize, SubmitError> {
         let (replica, metrics) = (&self.node.replica, self.metrics());
-        let disk_full = replica.wal.disk_full();
+        let disk_full = replica.is_disk_full();
         let mut registry = self.node.registry.lock();
         if registry.session(id).is_none_or(|outbox| outbox.ending) {
             return Err(SubmitError::Closed);
         }
         let pending_before = registry.batcher.bytes();
-        let (mut taken, mut batched, mut routed) = (0, false, None);
+        let (mut taken, mut replies, mut routed) = (0, 0, None);
         for entry @ (command, encoded) in commands {
             taken += 1;
             if disk_full && let Some((producer, sequence)) = first_send(command) {
@@ -245,21 +276,21 @@ impl Session {
             }
             trace::received(command);
             // Sample one message per call.
-            if !batched
+            if replies == 0
                 && metrics.sampler.is_watched()
                 && let Some((producer, to)) = flow_sample(command)
             {
                 metrics.sampler.record(Sender::Producer(producer), to, encoded.len() / command.id_count() as usize);
             }
             registry.submit(id, entry, &mut routed);
-            batched = true;
+            replies += command.id_count() as usize;
             if registry.batcher.bytes() > replica.settings.max_pending_bytes {
                 break;
             }
         }
-        if batched {
+        if replies > 0 {
             let added = registry.batcher.bytes() - pending_before;
-            registry.note_pending(id, added);
+            registry.note_pending(id, added, replies);
             metrics.batch_started(registry.batcher.next_sequence(), runtime::now());
         }
         let can_forward = registry.batcher.can_forward();

@@ -10,7 +10,6 @@ use tokio::sync::Notify;
 
 use crate::api::broker::Broker;
 use crate::api::session::{Position, Session};
-use crate::metrics::limits::Limit;
 use crate::pool::{Holder, PoolPermit};
 use crate::registry::outbox::{Drained, Permit, SessionEvent};
 use crate::registry::{SessionId, SessionRegistry};
@@ -131,7 +130,7 @@ impl Pipeline {
     /// # Errors
     /// [`SubmitError::Closed`] if the pipeline is closing.
     pub async fn ready(&self) -> Result<(), SubmitError> {
-        self.wait_for_reader().await;
+        self.session.wait_for_reader(self.id).await;
         let is_closed = self.session.node.registry.lock().session(self.id).is_none_or(|outbox| outbox.ending);
         if is_closed { Err(SubmitError::Closed) } else { Ok(()) }
     }
@@ -143,7 +142,6 @@ impl Pipeline {
     /// # Errors
     /// The pipeline is closing, or a command is invalid.
     pub async fn submit(&self, commands: &[Bytes]) -> Result<(), SubmitError> {
-        self.wait_for_reader().await;
         self.session.admit_run(self.id, commands).await
     }
 
@@ -191,21 +189,6 @@ impl Pipeline {
     /// Waits until there may be new events.
     pub async fn woken(&self) {
         self.wake.notified().await;
-    }
-
-    async fn wait_for_reader(&self) {
-        let registry = &self.session.node.registry;
-        if registry.is_keeping_up(self.id) {
-            return;
-        }
-        self.session.metrics().hit(Limit::Pending);
-        loop {
-            let drained = registry.outbox_drained.notified();
-            if registry.is_keeping_up(self.id) {
-                return;
-            }
-            drained.await;
-        }
     }
 }
 

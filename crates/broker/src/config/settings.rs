@@ -192,6 +192,12 @@ impl Settings {
         limits.pools.response_bytes = share(32, limits::HTTP_RESPONSES_BYTES_MAX);
     }
 
+    /// The size of the unflushed changes beyond which apply waits for a checkpoint, in bytes. It is what the other
+    /// caches and buffers leave of the memory limit.
+    pub(crate) fn unflushed_bytes_max(&self) -> u64 {
+        (self.memory_limit / 2).max(self.unflushed_bytes)
+    }
+
     /// Validates the cluster list, timeouts and limits.
     ///
     /// # Errors

@@ -98,7 +98,8 @@ impl Node {
         metrics.forget_batches();
         let listener = EffectRouter::new(origin, registry.clone(), clock.clone(), metrics.clone());
         let state =
-            StateStore::open(checkpoint, state_machine, disk.clone(), Arc::new(listener), settings.unflushed_bytes)?;
+            StateStore::open(checkpoint, state_machine, disk.clone(), Arc::new(listener), settings.unflushed_bytes)?
+                .with_unflushed_max(settings.unflushed_bytes_max());
         runtime::observe(|| Event::StateLoaded { index: state.applied().0.map_or(0, |id| id.index) });
         let state = Arc::new(state);
         let me =

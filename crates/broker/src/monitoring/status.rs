@@ -133,7 +133,7 @@ async fn digest(replica: &Replica, probe: &StatusProbe) -> Option<(u64, u64)> {
 
 /// Probes the disk, unless it is stalled.
 async fn probe_disk(replica: &Replica, probe: &StatusProbe) -> Option<DiskStatus> {
-    let condition = match (replica.disk.damage(), replica.disk.stalled(), replica.wal.disk_full()) {
+    let condition = match (replica.disk.damage(), replica.disk.stalled(), replica.is_disk_full()) {
         (Some(reason), ..) => DiskCondition::Damaged(reason),
         (None, true, _) => DiskCondition::Stalled,
         (None, false, true) => DiskCondition::Full,
@@ -228,7 +228,7 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
             problems.push(format!("{}: {problem}", row.server.name));
         }
     }
-    if replica.wal.disk_full() {
+    if replica.is_disk_full() {
         problems.push(format!("{}: {}", replica.disk.files.describe(), ErrorCode::DiskFull));
     }
     if replica.disk.stalled() {

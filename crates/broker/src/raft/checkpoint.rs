@@ -5,15 +5,23 @@
 //! limit, apply slows down until the checkpoint is done. On the leader that slows down all producers, and a follower
 //! leaves the entries in its WAL meanwhile.
 //!
-//! Apply never stops for a checkpoint: a damaged one is never written, a full disk can delay one until acks have freed
-//! space, and a leader that applies nothing is replaced.
+//! One entry can fan out to any number of inboxes, so slowing down is no bound. Beyond a higher maximum, apply waits
+//! for the checkpoint. On a full disk only entries with sends wait, because acks are what frees space. The gate rejects
+//! sends well before that, so that they do not get ahead of those acks in the log.
 
 use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::EntryPayload;
+
 use super::state_machine::{CheckpointMeta, StateStore};
+use super::types::{Entry, EntryBody};
+use crate::message::first_send;
+use restante_proto::batch::decode_entry;
+use restante_proto::command::Command;
+use restante_proto::frame;
 use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};
 use restante_storage::{Checkpoint, StorageError, is_full};
@@ -32,8 +40,46 @@ const PACING_BYTES: u64 = 32 << 10;
 const PACED_BYTES_PER_SECOND: u64 = 8 << 20;
 /// Upper bound on the pause after one entry.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// How often an entry that waits for a postponed checkpoint checks the free space.
+const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl StateStore {
+    /// Makes apply wait for a checkpoint while the unflushed changes exceed `bytes`.
+    #[must_use]
+    pub fn with_unflushed_max(mut self, bytes: u64) -> Self {
+        self.unflushed_max = bytes;
+        self
+    }
+
+    /// Returns whether the unflushed changes need a checkpoint that does not fit on the disk.
+    pub fn is_waiting_for_space(&self) -> bool {
+        self.is_postponed() && self.needs_checkpoint()
+    }
+
+    /// Returns whether the last checkpoint was postponed for lack of space.
+    fn is_postponed(&self) -> bool {
+        self.shortage.lock().is_some()
+    }
+
+    /// Waits until `entry` may be applied: the unflushed changes are within their maximum, or the disk is full and the
+    /// entry has no sends. Does not wait for a checkpoint that can never be written.
+    pub(super) async fn wait_for_memory(&self, entry: &Entry) {
+        let must_wait = || {
+            let unflushed = self.state_machine.lock().unflushed_bytes();
+            unflushed > self.unflushed_max && self.damage().is_none() && !self.failure.is_fatal()
+        };
+        while must_wait() {
+            self.listener.paused();
+            let writing = self.writing.lock().await;
+            // The checkpoint that was in progress may have been enough. An error is recorded, which stops the node.
+            if !must_wait() || self.write_checkpoint().await.is_err() || !self.is_postponed() || !has_sends(entry) {
+                return;
+            }
+            drop(writing);
+            runtime::sleep(SPACE_POLL_INTERVAL).await;
+        }
+    }
+
     /// Returns whether the unflushed changes are large enough for a checkpoint.
     pub fn needs_checkpoint(&self) -> bool {
         self.state_machine.lock().unflushed_bytes() > self.unflushed_limit / 2
@@ -59,10 +105,11 @@ impl StateStore {
         runtime::probe(Probe::SendsThrottled);
         self.listener.paused();
         let pause = Duration::from_millis(grown.saturating_mul(1000) / PACED_BYTES_PER_SECOND).min(PAUSE_MAX);
-        if self.damage().is_some() {
-            runtime::sleep(pause).await;
-        } else {
-            drop(runtime::timeout(pause, self.writing.lock()).await);
+        let until = runtime::now() + pause;
+        drop(runtime::timeout(pause, self.writing.lock()).await);
+        // Only a checkpoint that was written ends the pause early.
+        if self.is_postponed() || self.damage().is_some() {
+            runtime::sleep_until(until).await;
         }
     }
 
@@ -199,6 +246,17 @@ impl StateStore {
     }
 }
 
+/// Returns whether `entry` has a command that adds messages.
+fn has_sends(entry: &Entry) -> bool {
+    let EntryPayload::Normal(EntryBody(body)) = &entry.payload else { return false };
+    let Ok((_, batches)) = decode_entry(body) else { return false };
+    batches.into_iter().any(|mut batch| {
+        std::iter::from_fn(|| frame::split_bytes(&mut batch.frames).ok()?).any(|frame| {
+            frame::take::<Command<'_>>(&frame.payload).is_ok_and(|(command, _)| first_send(&command).is_some())
+        })
+    })
+}
+
 /// The outcome of a compaction step.
 enum Compaction {
     Idle,
@@ -225,42 +283,59 @@ fn backoff_deadline(started: Instant) -> Instant {
 
 #[cfg(test)]
 mod tests {
-    use bytes::BytesMut;
-
     use super::*;
-    use crate::raft::{ApplyListener, CommittedLeaderId, LogId, load};
-    use restante_proto::batch::{Batch, BatchHeader, encode_entry};
-    use restante_proto::command::Command;
-    use restante_proto::{Origin, Time};
+    use crate::raft::fixtures::{apply, open_store, register, send_to_bob, store_with_inbox};
     use restante_runtime::Disk;
-    use restante_state::{Effect, StateMachine};
     use restante_storage::testing::{FaultDisk, TestRuntime};
 
-    struct NoopListener;
-
-    impl ApplyListener for NoopListener {
-        fn effect(&self, _: Effect<'_>) {}
-        fn applied(&self, _: &StateMachine, _: LogId) {}
-        fn installed(&self, _: &StateMachine, _: Option<LogId>) {}
-    }
-
     fn open(disk: &Arc<dyn Disk>) -> Arc<StateStore> {
-        let checkpoint = Checkpoint::open(disk.clone()).unwrap();
-        let state_machine = load(&checkpoint).unwrap();
-        Arc::new(StateStore::open(checkpoint, state_machine, disk.clone(), Arc::new(NoopListener), u64::MAX).unwrap())
+        Arc::new(open_store(disk, u64::MAX))
     }
 
-    /// Applies entry `index`, which registers a client.
-    fn register(store: &StateStore, index: u64) {
-        let mut frames = BytesMut::new();
-        let name = format!("client-{index}");
-        Command::Register { request_id: index.into(), name: &name, server: "a" }.put(&mut frames, b"");
-        let origin = Origin { replica_id: 1, boot: 1 };
-        let header =
-            BatchHeader { scope: Default::default(), origin, sequence: index, bytes: frames.len() as u32, commands: 1 };
-        let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
-        store.state_machine.lock().apply_entry(index, &entry, &mut |_| {}).unwrap();
-        store.applied_state.lock().id = Some(LogId { leader_id: CommittedLeaderId { term: 1 }, index });
+    fn unflushed(store: &StateStore) -> u64 {
+        store.state_machine.lock().unflushed_bytes()
+    }
+
+    /// A store whose disk has no room for a message of 1 MiB, with entry 3 holding such a message.
+    async fn store_on_full_disk(max: u64) -> (FaultDisk, Arc<StateStore>) {
+        let disk = FaultDisk::new();
+        let store = store_with_inbox(&disk, 1000, max).await;
+        let used: usize = disk.files().values().map(Vec::len).sum();
+        disk.faults(|faults| faults.capacity = Some(used as u64 + (5 << 19)));
+        apply(&store, 3, &send_to_bob(1), &vec![0; 1 << 20]).await;
+        (disk, store)
+    }
+
+    /// Returns whether `work` is still pending when nothing else is left to do for `duration` of the paused clock.
+    async fn is_pending_for(duration: Duration, work: impl Future) -> bool {
+        runtime::timeout(duration, work).await.is_err()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn apply_pauses_while_the_checkpoint_is_postponed() {
+        let (_disk, store) = store_on_full_disk(u64::MAX).await;
+        assert!(store.is_waiting_for_space());
+        assert!(is_pending_for(PAUSE_MAX / 2, store.pace(PACED_BYTES_PER_SECOND)).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn send_beyond_the_maximum_waits_until_the_disk_has_space() {
+        let (disk, store) = store_on_full_disk(2000).await;
+        let (before, send) = (unflushed(&store), send_to_bob(2));
+        let mut sending = std::pin::pin!(apply(&store, 4, &send, b"\0"));
+        assert!(is_pending_for(2 * RETRY_INTERVAL, sending.as_mut()).await);
+        assert_eq!(unflushed(&store), before);
+        disk.faults(|faults| faults.capacity = None);
+        sending.await;
+        assert!(store.stored() == 3 && unflushed(&store) < 2000 && !store.is_waiting_for_space());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn removal_beyond_the_maximum_recovers_a_full_disk() {
+        let (_disk, store) = store_on_full_disk(2000).await;
+        apply(&store, 4, &Command::Deregister { request_id: 4, name: "bob", registration: None }, b"").await;
+        store.checkpoint().await.unwrap();
+        assert!(store.stored() == 4 && !store.is_waiting_for_space());
     }
 
     #[tokio::test]
@@ -269,11 +344,11 @@ mod tests {
         let faulty = FaultDisk::new();
         let disk: Arc<dyn Disk> = Arc::new(faulty.clone());
         let store = open(&disk);
-        register(&store, 1);
+        register(&store, 1).await;
         faulty.faults(|faults| faults.capacity = Some(1 << 20));
         store.checkpoint().await.unwrap();
         assert_eq!((store.stored(), store.shortage.lock().is_some()), (0, true));
-        register(&store, 2);
+        register(&store, 2).await;
         faulty.faults(|faults| faults.capacity = None);
         store.checkpoint().await.unwrap();
         assert_eq!((store.stored(), store.shortage.lock().is_none()), (2, true));
@@ -287,9 +362,9 @@ mod tests {
         TestRuntime::install(1);
         let disk: Arc<dyn Disk> = Arc::new(FaultDisk::new());
         let store = open(&disk);
-        register(&store, 1);
+        register(&store, 1).await;
         // `checkpoint` yields during its blocking flush, so the second future runs in the middle of it.
-        let (written, ()) = futures::join!(store.checkpoint(), async { register(&store, 2) });
+        let (written, ()) = futures::join!(store.checkpoint(), register(&store, 2));
         written.unwrap();
         assert_eq!(store.stored(), 1);
         store.checkpoint().await.unwrap();

@@ -78,6 +78,8 @@ pub struct StateStore {
     halted: AtomicBool,
     /// See [`crate::Settings::unflushed_bytes`].
     pub(super) unflushed_limit: u64,
+    /// See [`Self::with_unflushed_max`].
+    pub(super) unflushed_max: u64,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -153,6 +155,7 @@ impl StateStore {
             listener,
             halted: AtomicBool::new(false),
             unflushed_limit,
+            unflushed_max: u64::MAX,
         })
     }
 
@@ -389,6 +392,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineHandle {
     {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
+            self.0.wait_for_memory(&entry).await;
             let grown = self.0.apply(entry)?;
             if let Some(responder) = responder {
                 responder.send(());

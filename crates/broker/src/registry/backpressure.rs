@@ -7,8 +7,7 @@ impl SessionRegistry {
     /// Whether the client is draining its outbox. If not, marks its reads as paused.
     pub fn is_keeping_up(&self, session: SessionId) -> bool {
         let mut registry = self.lock();
-        // Deliveries stop at a quarter of this, not counting one large message, so a slow consumer can still send.
-        let stop = OUTBOX_PAUSE_BYTES.min(4 * registry.batch_limits.outbox_share(registry.sessions.len()));
+        let stop = registry.outbox_pause_bytes();
         let session = registry.sessions.get_mut(&session);
         let stopped = session.filter(|session| session.bytes() >= stop + session.reserved_bytes());
         stopped.is_none_or(|session| {
@@ -43,6 +42,12 @@ impl SessionRegistry {
 }
 
 impl RegistryState {
+    /// The size of an outbox at which its session's reads pause. Deliveries stop at a quarter of this, not counting one
+    /// large message, so a slow consumer can still send.
+    pub fn outbox_pause_bytes(&self) -> usize {
+        OUTBOX_PAUSE_BYTES.min(4 * self.batch_limits.outbox_share(self.sessions.len()))
+    }
+
     pub fn has_capacity(&self) -> bool {
         self.batcher.bytes() < self.pending_bytes_max
     }

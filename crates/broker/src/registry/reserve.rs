@@ -45,7 +45,7 @@ impl SessionRegistry {
         let before = registry.batcher.total_bytes();
         registry.submit(id, entry, &mut None);
         registry.batcher.move_to_reserve(before);
-        registry.note_pending(id, 0);
+        registry.note_pending(id, 0, 1);
         drop(registry);
         self.forward.notify_one();
         true

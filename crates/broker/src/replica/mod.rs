@@ -99,6 +99,11 @@ impl Replica {
         let _ = runtime::timeout(SHUTDOWN_TIMEOUT, stopping).await;
     }
 
+    /// Whether sends must be rejected: free space is below the reserve, or too little for a checkpoint that is due.
+    pub fn is_disk_full(&self) -> bool {
+        self.wal.disk_full() || self.store.is_waiting_for_space()
+    }
+
     /// Whether `bytes` can be appended to the WAL now. False on a stalled disk, where writes would only pile up.
     pub fn can_append(&self, bytes: u64) -> bool {
         !self.disk.stalled() && self.wal.has_space_for(bytes)

@@ -242,14 +242,15 @@ impl Checkpoint {
     }
 
     /// Returns the free bytes that [`Self::flush`] requires for `changes`. Contents count once. Changes to the index
-    /// count twice, because they leave pages partly empty. Removals count for little although they may rewrite a page:
+    /// count twice, because they leave pages partly empty. Removals do not count although they may rewrite a page:
     /// rejecting them could block the flush that frees space.
     pub fn space_needed(changes: &[Change]) -> u64 {
         /// A record's header in the segment, and twice its pointer in the index.
         const POINTER_BYTES: u64 = 80;
         let bytes = |change: &Change| match change {
             Change::Put { key, .. } if holds_contents(key) => change.bytes() + 2 * key.len() as u64 + POINTER_BYTES,
-            _ => 2 * change.bytes(),
+            Change::Put { .. } => 2 * change.bytes(),
+            Change::Remove { .. } | Change::RemoveRange { .. } => 0,
         };
         changes.iter().map(bytes).sum::<u64>() + SPARE_BYTES
     }
