@@ -5,6 +5,7 @@
 //!
 //! redb keeps the free pages left by a drained backlog, so a mostly empty index file is rewritten.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -61,7 +62,8 @@ impl Checkpoint {
     ///
     /// A step reads about [`compaction_step_bytes`](super::CheckpointSettings::compaction_step_bytes) of the emptiest
     /// segment and moves the live records. Flushes wait for it. It changes neither a record nor the meta value.
-    /// Without room for the live records of any segment, it does nothing.
+    /// Without room for the live records of any segment, it does nothing. It skips the segments of a
+    /// [`SnapshotReader`](super::SnapshotReader): they stay on disk, so a copy would only take more space.
     ///
     /// # Errors
     /// Fails on damage or an I/O error other than a full disk.
@@ -73,8 +75,11 @@ impl Checkpoint {
         }
         inner.segments.remove_retired()?;
         let version = inner.current()?;
-        let moving = compaction.moving.filter(|(number, _)| version.inventory.segments.contains_key(number));
-        if moving.is_none() && inner.emptiest_segment(&version.inventory, u64::MAX).is_none() {
+        let exported = inner.segments.exported();
+        let emptiest = |room| inner.emptiest_segment(&version.inventory, &exported, room);
+        let is_movable = |number: &u64| version.inventory.segments.contains_key(number) && !exported.contains(number);
+        let moving = compaction.moving.filter(|(number, _)| is_movable(number));
+        if moving.is_none() && emptiest(u64::MAX).is_none() {
             return Ok(false);
         }
         let (commit, free) = (version.inventory.commit, inner.disk.free_bytes()?);
@@ -84,8 +89,7 @@ impl Checkpoint {
         }
         let room = free.saturating_sub(MOVE_SPARE_BYTES);
         let moving = moving.filter(|(number, _)| version.inventory.segments[number].live <= room);
-        let Some((number, offset)) = moving.or_else(|| Some((inner.emptiest_segment(&version.inventory, room)?, 0)))
-        else {
+        let Some((number, offset)) = moving.or_else(|| Some((emptiest(room)?, 0))) else {
             return Ok(false);
         };
         let (live, next) = inner.live_records(&version, number, offset).map_err(|e| inner.segments.track(e))?;
@@ -153,12 +157,12 @@ impl Checkpoint {
 }
 
 impl Inner {
-    /// Returns the emptiest segment that is worth compacting and has at most `room` live bytes.
+    /// Returns the emptiest segment that is worth compacting, is not `excluded` and has at most `room` live bytes.
     ///
     /// The oldest segment of a draining backlog passes through every degree of emptiness, and moving its records is
     /// wasted work. So a segment is left alone unless it is nearly empty, or the dead bytes of all segments exceed the
     /// live ones by half a segment, or the disk is nearly full.
-    fn emptiest_segment(&self, inventory: &Inventory, room: u64) -> Option<u64> {
+    fn emptiest_segment(&self, inventory: &Inventory, excluded: &BTreeSet<u64>, room: u64) -> Option<u64> {
         let total = inventory.total();
         let live_eighths_max = if self.low_on_space.load(Ordering::Relaxed) {
             6
@@ -172,7 +176,7 @@ impl Inner {
                 && size.live * 8 <= size.bytes * live_eighths_max
                 && size.live <= room
         };
-        let due = inventory.segments.iter().filter(|(_, size)| is_due(size));
+        let due = inventory.segments.iter().filter(|(number, size)| is_due(size) && !excluded.contains(number));
         due.min_by_key(|(_, size)| (size.live << 16) / size.bytes).map(|(number, _)| *number)
     }
 

@@ -111,6 +111,8 @@ struct Names {
     next: u64,
     /// The inventories that readers may be using.
     in_use: Vec<Weak<Inventory>>,
+    /// The inventories of snapshot readers, which unlike other readers can last for hours.
+    exported: Vec<Weak<Inventory>>,
     /// The length of each segment that no durable checkpoint refers to, and that is yet to be removed.
     retired: BTreeMap<u64, u64>,
     incoming: Option<Incoming>,
@@ -318,6 +320,21 @@ impl Segments {
         names.in_use.retain(|inventory| inventory.strong_count() > 0);
         names.in_use.push(Arc::downgrade(&inventory));
         inventory
+    }
+
+    /// Lists the segments of `inventory` in [`Self::exported`] until the result is dropped.
+    pub fn export(&self, inventory: &Inventory) -> Arc<Inventory> {
+        let inventory = Arc::new(inventory.clone());
+        let mut names = self.names.lock();
+        names.exported.retain(|inventory| inventory.strong_count() > 0);
+        names.exported.push(Arc::downgrade(&inventory));
+        inventory
+    }
+
+    /// Returns the segments that snapshot readers keep on disk.
+    pub fn exported(&self) -> BTreeSet<u64> {
+        let inventories: Vec<_> = self.names.lock().exported.iter().filter_map(Weak::upgrade).collect();
+        inventories.iter().flat_map(|inventory| inventory.segments.keys().copied()).collect()
     }
 
     /// Marks segments, given with their lengths, for removal. No durable checkpoint may refer to them.

@@ -11,7 +11,7 @@ use super::appender::Appender;
 use super::compaction::Compaction;
 use super::database::{RecordVisitor, RedbFile};
 use super::error::StorageError;
-use super::inventory::Inventory;
+use super::inventory::{Inventory, SegmentSize};
 use super::version::{Records, Version, value_bytes};
 use super::{Checkpoint, Inner, temporary};
 
@@ -24,6 +24,8 @@ const LENGTHS_BYTES: usize = 8;
 #[derive(Debug, Clone)]
 pub struct SnapshotReader {
     version: Arc<Version>,
+    /// Keeps compaction away from the segments of `version`.
+    _exported: Arc<Inventory>,
     /// The index file's size when the reader was created.
     index_bytes: u64,
     inner: Weak<Inner>,
@@ -32,12 +34,13 @@ pub struct SnapshotReader {
 impl SnapshotReader {
     pub(super) fn new(inner: &Arc<Inner>) -> Result<Self, StorageError> {
         let version = inner.current()?;
-        Ok(Self { index_bytes: version.index.blocks().len()?, version, inner: Arc::downgrade(inner) })
+        let (index_bytes, _exported) = (version.index.blocks().len()?, inner.segments.export(&version.inventory));
+        Ok(Self { version, _exported, index_bytes, inner: Arc::downgrade(inner) })
     }
 
-    /// Returns whether this reader pins space on a nearly full disk, by holding a replaced index file or dead segments,
-    /// or by preventing page reuse. A quarter of the checkpoint's size is tolerated, or a lagging server would never
-    /// get a snapshot under load.
+    /// Returns whether this reader pins space on a nearly full disk, by holding a replaced index file or contents that
+    /// were removed since it started, or by preventing page reuse. A quarter of the checkpoint's size is tolerated, or
+    /// a lagging server would never get a snapshot under load.
     fn pins_needed_space(&self) -> Result<bool, StorageError> {
         let Some(inner) = self.inner.upgrade().filter(|inner| inner.low_on_space.load(Ordering::Relaxed)) else {
             return Ok(false);
@@ -46,7 +49,11 @@ impl SnapshotReader {
         let Some(current) = inner.current().ok().filter(|current| Arc::ptr_eq(&current.index, index)) else {
             return Ok(true);
         };
-        let dead: u64 = inventory.difference(&current.inventory).map(|(_, bytes)| bytes).sum();
+        let died = |(number, before): (&u64, &SegmentSize)| match current.inventory.segments.get(number) {
+            Some(now) => now.dead().saturating_sub(before.dead()),
+            None => before.bytes,
+        };
+        let dead: u64 = inventory.segments.iter().map(died).sum();
         let growth = index.blocks().len()?.saturating_sub(self.index_bytes);
         Ok(dead + growth > (self.index_bytes + inventory.total().bytes) / 4)
     }

@@ -626,6 +626,38 @@ fn reader_of_dead_segments_is_aborted_when_space_is_low() {
 }
 
 #[test]
+fn segments_of_a_snapshot_reader_are_compacted_only_after_it() {
+    let disk = FaultDisk::new();
+    let checkpoint = open(&disk).unwrap();
+    checkpoint.flush(&messages(0..100, 300), b"").unwrap();
+    checkpoint.flush(&removals((0..100).filter(|i| i % 3 != 0)), b"").unwrap();
+    checkpoint.set_low_on_space(true);
+    assert!(checkpoint.compact_segments().unwrap(), "one segment is now partly moved");
+    let (before, reader) = (segment_files(&disk), checkpoint.snapshot().unwrap());
+    assert_eq!(compact_fully(&checkpoint).unwrap(), 0);
+    assert!(segment_files(&disk) == before);
+    drop(reader);
+    compact_fully(&checkpoint).unwrap();
+    assert!(used(&segment_files(&disk)) < used(&before) / 2);
+}
+
+#[test]
+fn reader_that_blocks_compaction_is_aborted_when_space_is_low() {
+    let checkpoint = Checkpoint::open(Arc::new(FaultDisk::new())).unwrap();
+    checkpoint.flush(&messages(0..8, 256 << 10), b"").unwrap();
+    let slow = checkpoint.snapshot().unwrap();
+    checkpoint.set_low_on_space(true);
+    checkpoint.flush(&removals(1..8), b"").unwrap();
+    assert!(matches!(slow.chunk(None, 1000), Err(StorageError::ReaderTooSlow)));
+    assert!(checkpoint.snapshot().unwrap().chunk(None, 1000).is_ok(), "a later reader gets its chance");
+}
+
+#[test]
+fn free_space_check_does_not_count_removals() {
+    assert_eq!(Checkpoint::space_needed(&removals(0..1000)), Checkpoint::space_needed(&[]));
+}
+
+#[test]
 fn free_space_check_counts_contents_once() {
     let disk = FaultDisk::new();
     let checkpoint = Checkpoint::open(Arc::new(disk.clone())).unwrap();
