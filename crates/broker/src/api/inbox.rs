@@ -17,7 +17,7 @@ use crate::api::error::RequestError;
 use crate::api::session::Session;
 use crate::delivery::contents::{count_messages, split_messages, truncate_messages};
 use crate::delivery::expiry::withhold_expired;
-use crate::delivery::failure::{READ_RETRY_DELAY, ReadFailure};
+use crate::delivery::failure::{MessageList, READ_RETRY_DELAY, ReadFailure};
 use crate::metrics::limits::Limit;
 use crate::random::new_request_id;
 use crate::registry::outbox::Permit;
@@ -130,13 +130,11 @@ impl Session {
             }
             let permit = self.reserve_response(&mut pending).await?;
             trace::delivered(registration, &pending);
-            let Some(mut messages) = self.load_messages(pending).await? else { continue };
+            let Some(mut messages) = self.load_messages(MessageList::Backlog(registration), pending).await? else {
+                continue;
+            };
             for (delivery, _) in messages.iter_mut().take_while(|(delivery, _)| delivery.offset <= seen_up_to) {
                 delivery.redelivered = true;
-            }
-            // All of the messages were acked while they were being loaded.
-            if messages.is_empty() && page.backlog > 0 && !timed_out {
-                continue;
             }
             if options.consumer.is_some() {
                 self.metrics().delivered.inc_by(messages.len() as u64);
@@ -154,11 +152,20 @@ impl Session {
         self.pause_after_failure(result).await
     }
 
-    /// Loads the messages of `runs`, omitting those removed meanwhile. Returns `None` if the read should be retried.
-    async fn load_messages(&self, runs: Vec<PendingRun>) -> Result<Option<Vec<(Delivery, Bytes)>>, RequestError> {
-        let loaded = self.node.dispatcher.loader.load(runs).await;
-        let loaded = loaded.map_err(|error| ReadFailure::record(&self.node.replica.store, &error));
-        self.pause_after_failure(loaded.map(split_messages)).await
+    /// Loads the messages of `runs`, which came from `list`. Returns `None` if the query should be repeated, such as
+    /// after some of them were removed.
+    async fn load_messages(
+        &self,
+        list: MessageList<'_>,
+        runs: Vec<PendingRun>,
+    ) -> Result<Option<Vec<(Delivery, Bytes)>>, RequestError> {
+        let store = &self.node.replica.store;
+        let loaded = match self.node.dispatcher.loader.load(runs).await {
+            Ok(Ok(runs)) => Ok(Some(split_messages(runs))),
+            Ok(Err(missing)) => ReadFailure::check_removed(store, &self.state(), list, missing).map(|()| None),
+            Err(error) => Err(ReadFailure::record(store, &error)),
+        };
+        Ok(self.pause_after_failure(loaded).await?.flatten())
     }
 
     /// Turns a transient failure into `None` after the retry delay, as long as the request has time left.
@@ -395,10 +402,7 @@ impl Session {
             let count = count_messages(&retained);
             let permit = self.reserve_response(&mut retained).await?;
             let more = more || count_messages(&retained) < count;
-            let is_empty = retained.is_empty();
-            let Some(found) = self.load_messages(retained).await? else { continue };
-            // Retry if the whole page expired while loading, because an empty page would look like the end.
-            if is_empty || !found.is_empty() {
+            if let Some(found) = self.load_messages(MessageList::Retained(name, registration), retained).await? {
                 return Ok((registration, found, more, permit));
             }
             if self.is_expired() {

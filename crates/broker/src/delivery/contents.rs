@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use restante_proto::MessageId;
 use restante_proto::client::Delivery;
+use restante_proto::{MessageId, Offset};
 use restante_runtime as runtime;
 use restante_state::{Content, PendingRun, content_key};
 use restante_storage::Checkpoint;
@@ -17,6 +17,15 @@ use crate::delivery::cache::RunCache;
 
 /// A cached run is evicted after one to two of these intervals without use.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A run whose contents the checkpoint does not have. Either it was removed since the query that returned it, or the
+/// checkpoint is damaged. [`ReadFailure::check_removed`](super::failure::ReadFailure::check_removed) tells which.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct MissingRun {
+    pub run: MessageId,
+    /// The offset of the first message that was wanted from it.
+    pub offset: Offset,
+}
 
 /// Reads the contents that are no longer in their log entries.
 pub(crate) struct ContentLoader {
@@ -43,15 +52,15 @@ impl ContentLoader {
         true
     }
 
-    /// Brings the contents of `runs` into buffers that hold little else, so that a slow client may keep them. Omits
-    /// the runs that the checkpoint no longer has.
-    pub async fn load(self: &Arc<Self>, mut runs: Vec<PendingRun>) -> io::Result<Vec<PendingRun>> {
+    /// Brings the contents of `runs` into buffers that hold little else, so that a slow client may keep them.
+    /// Returns the first run that the checkpoint lacks instead, if there is one.
+    pub async fn load(self: &Arc<Self>, mut runs: Vec<PendingRun>) -> io::Result<Result<Vec<PendingRun>, MissingRun>> {
         let mut is_complete = true;
         for run in &mut runs {
             is_complete &= self.try_load_copy(run);
         }
         if is_complete {
-            return Ok(runs);
+            return Ok(Ok(runs));
         }
         let loader = self.clone();
         runtime::blocking(move || {
@@ -60,8 +69,10 @@ impl ContentLoader {
             for group in runs.chunk_by_mut(|a, b| a.deliveries.last_offset().0 + 1 == b.deliveries.first.offset.0) {
                 loader.read(group)?;
             }
-            runs.retain(|run| stored(run).is_none());
-            Ok(runs)
+            let missing = runs.iter().find_map(|pending| {
+                Some(MissingRun { run: stored(pending)?.0, offset: pending.deliveries.first.offset })
+            });
+            Ok(missing.map_or(Ok(runs), Err))
         })
         .await
     }
@@ -174,7 +185,7 @@ pub(crate) fn split_messages(runs: Vec<PendingRun>) -> Vec<(Delivery, Bytes)> {
 mod tests {
     use restante_proto::client::DeliveryRun;
     use restante_proto::records::Change;
-    use restante_proto::{Id, Name, Offset, Sequence, Timestamp};
+    use restante_proto::{Id, Name, Sequence, Timestamp};
     use restante_storage::testing::{FaultDisk, TestRuntime};
 
     use super::*;
@@ -214,7 +225,7 @@ mod tests {
     }
 
     async fn load(loader: &Arc<ContentLoader>, runs: Vec<PendingRun>) -> io::Result<Vec<u8>> {
-        Ok(split_messages(loader.load(runs).await?).into_iter().flat_map(|(_, content)| content).collect())
+        Ok(split_messages(loader.load(runs).await?.unwrap()).into_iter().flat_map(|(_, content)| content).collect())
     }
 
     #[tokio::test]
@@ -226,7 +237,8 @@ mod tests {
         truncate_messages(&mut runs, 3);
         assert_eq!(load(&loader, runs).await.unwrap(), b"567");
         assert_eq!(load(&loader, vec![part(8..10)]).await.unwrap(), b"89");
-        assert_eq!(load(&loader, vec![part(8..10)]).await.unwrap(), b"", "the run is gone");
+        let missing = loader.load(vec![part(8..10)]).await.unwrap().unwrap_err();
+        assert_eq!(missing, MissingRun { run: RUN, offset: Offset(9) });
     }
 
     #[tokio::test]

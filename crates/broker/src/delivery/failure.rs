@@ -3,14 +3,39 @@
 use std::io;
 use std::time::Duration;
 
+use restante_proto::{Name, Offset, RegistrationId};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
-use restante_state::StateMachine;
+use restante_state::{StateMachine, content_key};
+use restante_storage::StorageError;
 
+use crate::delivery::contents::MissingRun;
 use crate::raft::StateStore;
 
 /// Delay before retrying after [`ReadFailure::Transient`].
 pub(crate) const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The list of messages that a query read from.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum MessageList<'a> {
+    /// The unacked messages of an inbox.
+    Backlog(RegistrationId),
+    /// The retained messages of the client with this name and registration.
+    Retained(&'a Name, RegistrationId),
+}
+
+impl MessageList<'_> {
+    fn contains(self, state: &StateMachine, offset: Offset) -> io::Result<bool> {
+        let runs = match self {
+            Self::Backlog(registration) => state.backlog(registration, offset, 1, 0)?,
+            Self::Retained(name, registration) => match state.retained(name, offset, 1, 0)? {
+                Some((current, runs, _)) if current == registration => runs,
+                _ => Vec::new(),
+            },
+        };
+        Ok(runs.first().is_some_and(|run| run.deliveries.first.offset == offset))
+    }
+}
 
 /// What a failed read means for its caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,5 +59,69 @@ impl ReadFailure {
     pub fn record_query(store: &StateStore, state: &StateMachine, error: &io::Error) -> Self {
         // A failed state machine rejects every query. The apply task has recorded the cause.
         if state.has_failed() { Self::Permanent } else { Self::record(store, error) }
+    }
+
+    /// Succeeds if a message without contents has left `list`, so that the caller can repeat its query. Otherwise
+    /// records damage to the checkpoint. `state` must be the locked state of `store`.
+    pub fn check_removed(
+        store: &StateStore,
+        state: &StateMachine,
+        list: MessageList<'_>,
+        MissingRun { run, offset }: MissingRun,
+    ) -> Result<(), Self> {
+        if !list.contains(state, offset).map_err(|error| Self::record_query(store, state, &error))? {
+            return Ok(());
+        }
+        // The checkpoint is ahead of the state while a snapshot is being installed.
+        if store.is_writing() {
+            return Err(Self::Transient);
+        }
+        let damage = StorageError::damaged(&content_key(run), "the contents of a stored message are missing");
+        Err(Self::record(store, &damage.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use restante_proto::Id;
+    use restante_proto::command::Command;
+    use restante_proto::records::Change;
+    use restante_storage::testing::FaultDisk;
+
+    use super::*;
+    use crate::delivery::contents::ContentLoader;
+    use crate::raft::fixtures::{apply, send_to_bob, store_with_inbox};
+
+    /// A store with one message in its checkpoint, and the result of loading it after its contents were lost.
+    async fn store_without_contents() -> (Arc<StateStore>, MissingRun) {
+        let store = store_with_inbox(&FaultDisk::new(), u64::MAX, u64::MAX).await;
+        apply(&store, 3, &send_to_bob(1), b"\0hello").await;
+        store.checkpoint().await.unwrap();
+        store.checkpoint.flush(&[Change::Remove { key: content_key(Id::at(3, 0)) }], b"").unwrap();
+        let runs = store.state_machine.lock().backlog(Id::at(1, 0), Offset(1), 1, 0).unwrap();
+        let loader = Arc::new(ContentLoader::new(store.checkpoint.clone(), 0));
+        (store, loader.load(runs).await.unwrap().unwrap_err())
+    }
+
+    fn check(store: &StateStore, missing: MissingRun) -> Result<(), ReadFailure> {
+        ReadFailure::check_removed(store, &store.state_machine.lock(), MessageList::Backlog(Id::at(1, 0)), missing)
+    }
+
+    #[tokio::test]
+    async fn missing_contents_of_a_pending_message_are_damage() {
+        let (store, missing) = store_without_contents().await;
+        assert_eq!(check(&store, missing), Err(ReadFailure::Permanent));
+        assert!(store.damage().is_some() && !store.failure.is_fatal());
+    }
+
+    #[tokio::test]
+    async fn missing_contents_are_no_damage_during_a_write_or_after_a_removal() {
+        let (store, missing) = store_without_contents().await;
+        assert!(store.start_checkpoint());
+        assert_eq!(check(&store, missing), Err(ReadFailure::Transient));
+        apply(&store, 4, &Command::Deregister { request_id: 4, name: "bob", registration: None }, b"").await;
+        assert_eq!((check(&store, missing), store.damage()), (Ok(()), None));
     }
 }

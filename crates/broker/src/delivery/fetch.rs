@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use crate::delivery::contents::{ContentLoader, count_messages};
 use crate::delivery::expiry::withhold_expired;
-use crate::delivery::failure::{READ_RETRY_DELAY, ReadFailure};
+use crate::delivery::failure::{MessageList, READ_RETRY_DELAY, ReadFailure};
 use crate::delivery::pull::{Fetch, Need, queue_frame};
 use crate::metrics::DeliveryStats;
 use crate::registry::outbox::Permit;
@@ -93,7 +93,15 @@ impl Fetcher {
         runtime::probe(Probe::PayloadsLoaded);
 
         let state = store.state_machine.lock();
-        let deliverable = loaded.and_then(|mut runs| {
+        let deliverable = loaded.and_then(|loaded| {
+            let mut runs = match loaded {
+                Ok(runs) => runs,
+                Err(missing) => {
+                    ReadFailure::check_removed(store, &state, MessageList::Backlog(registration), missing)?;
+                    runtime::probe(Probe::LoadedPayloadObsolete);
+                    return Ok(None);
+                }
+            };
             let pending = state.unacked(registration, first, last);
             let pending = pending.map_err(|error| ReadFailure::record_query(store, &state, &error))?;
             // A message that expired or was dropped meanwhile must not be delivered after its withdrawal notice.
@@ -101,8 +109,7 @@ impl Fetcher {
                 runtime::probe(Probe::LoadedPayloadObsolete);
                 return Ok(None);
             }
-            // The checkpoint is ahead of the state only while a snapshot is being installed.
-            if count_messages(&runs) == count { Ok(Some(runs)) } else { Err(ReadFailure::Transient) }
+            Ok(Some(runs))
         });
         let mut registry = self.registry.lock();
         let Some(consumer) = registry.consumer_on(registration, session, epoch) else { return Ok(()) };
