@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
 
+use memmap2::{Advice, MmapMut};
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags};
 
@@ -16,8 +17,8 @@ use crate::File;
 
 /// Writes are whole blocks of this size, to avoid read-modify-write cycles on the device.
 const BLOCK_BYTES: usize = 4096;
-/// Maximum size of one direct write.
-const BUFFER_BYTES: usize = 1 << 20;
+/// Maximum size of one direct write. It is the size of a huge page on systems with 4 KiB pages.
+const BUFFER_BYTES: usize = 2 << 20;
 
 /// The handle returned by [`File::appender`]. Only writes are direct.
 #[derive(Debug)]
@@ -30,10 +31,31 @@ pub(super) struct DirectFile {
 /// The most recent write. The next one usually starts in its last block.
 #[derive(Debug)]
 struct WriteBuffer {
-    /// The data, starting at the first address aligned to [`BLOCK_BYTES`].
-    memory: Vec<u8>,
+    memory: HugePage,
     /// The file range that `memory` holds.
     range: Range<u64>,
+}
+
+/// [`BUFFER_BYTES`] of memory that is physically contiguous, if the kernel can provide that.
+///
+/// The device reads a direct write from the caller's memory, and each scattered page is a separate piece of the request.
+/// On a virtual disk, large writes from one huge page were up to twice as fast.
+#[derive(Debug)]
+struct HugePage(MmapMut);
+
+impl HugePage {
+    fn new() -> io::Result<Self> {
+        // Twice the size contains an aligned range. The rest is never touched, so it takes no memory.
+        let mapping = MmapMut::map_anon(2 * BUFFER_BYTES)?;
+        // Without transparent huge pages, ordinary ones work too.
+        let _ = mapping.advise(Advice::HugePage);
+        Ok(Self(mapping))
+    }
+
+    fn bytes(&mut self) -> &mut [u8] {
+        let aligned = self.0.as_ptr().addr().wrapping_neg() % BUFFER_BYTES;
+        &mut self.0[aligned..][..BUFFER_BYTES]
+    }
 }
 
 impl DirectFile {
@@ -52,7 +74,7 @@ impl DirectFile {
         Ok(Self {
             buffered: RealFile { file: file.file.try_clone()?, path: file.path.clone() },
             direct: rustix::fs::open(same, access | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())?.into(),
-            last: Mutex::new(WriteBuffer { memory: vec![0; BUFFER_BYTES + BLOCK_BYTES], range: 0..0 }),
+            last: Mutex::new(WriteBuffer { memory: HugePage::new()?, range: 0..0 }),
         })
     }
 }
@@ -68,8 +90,7 @@ impl File for DirectFile {
 
     fn write_at(&self, mut offset: u64, mut bytes: &[u8]) -> io::Result<()> {
         let WriteBuffer { memory, range } = &mut *self.last.lock();
-        let aligned = memory.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
-        let memory = &mut memory[aligned..][..BUFFER_BYTES];
+        let memory = memory.bytes();
         while !bytes.is_empty() {
             let before = (offset % BLOCK_BYTES as u64) as usize;
             let start = offset - before as u64;
@@ -166,6 +187,12 @@ mod tests {
             }
             prop_assert_eq!(file.len().unwrap(), expected.len() as u64);
         }
+    }
+
+    #[test]
+    fn buffer_is_aligned_like_a_huge_page() {
+        let mut page = HugePage::new().unwrap();
+        assert_eq!((page.bytes().as_ptr().addr() % BUFFER_BYTES, page.bytes().len()), (0, BUFFER_BYTES));
     }
 
     #[test]
