@@ -9,12 +9,15 @@
 use serde::{Deserialize, Serialize};
 
 use super::frame;
+use super::operation::Outcome;
+use super::query::{Answer, Query};
+use super::queue::{History, LeaseStatus, Tags};
 use super::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings};
 pub use super::status::{DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, ServerInfo, Status, StatusDetail};
 use super::time::Timestamp;
 use super::types::{
-    ClusterId, Epoch, ErrorCode, Id, InboxQuota, MessageId, Name, Offset, ProducerId, RegistrationId, RequestId,
-    SendOutcome, Sequence, ServerAddress, Time,
+    ClusterId, ConsumerId, Epoch, ErrorCode, Id, InboxQuota, MessageId, Name, Offset, ProducerId, RegistrationId,
+    RequestId, SendOutcome, Sequence, ServerAddress, Tag, Time,
 };
 use super::version::{VersionRange, has_variant};
 
@@ -171,6 +174,16 @@ pub enum Request {
         request_id: RequestId,
         /// The new limits.
         quota: InboxQuota,
+    },
+    /// Reads the state. Linearizable. Answered with [`Reply::Answer`].
+    Query {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The question.
+        query: Query,
+        /// How long a [`Query::Read`] at the end of its topic waits for a message, in milliseconds. Capped at
+        /// [`crate::limits::READ_WAIT_MAX`].
+        wait_ms: u32,
     },
 }
 
@@ -342,7 +355,7 @@ pub enum Reply {
         /// What happened to the message's copies.
         outcome: DeliveryOutcome,
     },
-    /// An unacked delivery expired or was dropped on overflow. It no longer counts against the prefetch, and the client
+    /// An unacked delivery expired, or was dropped or purged. It no longer counts against the prefetch, and the client
     /// should discard it unless the application already has it.
     Withdrawn {
         /// The inbox.
@@ -419,6 +432,65 @@ pub enum Reply {
         request_id: RequestId,
         /// The cluster's elapsed time at some point between the request and this reply.
         time: Time,
+    },
+    /// Reply to [`super::command::Command::Operate`].
+    Operated {
+        /// The request being answered.
+        request_id: RequestId,
+        /// The operation's result.
+        outcome: Outcome,
+    },
+    /// Reply to [`Request::Query`]. The contents of the messages follow this header, concatenated.
+    Answer {
+        /// The request being answered.
+        request_id: RequestId,
+        /// The answer.
+        answer: Box<Answer>,
+        /// The messages that belong to the answer, in order.
+        messages: Vec<DeliveryRun>,
+    },
+    /// Reply to [`super::command::Command::Consume`]. All of the consumer's running leases follow, including those that
+    /// it received over an earlier connection.
+    Consuming {
+        /// The request being answered.
+        request_id: RequestId,
+        /// The consumer's id.
+        consumer: ConsumerId,
+        /// The current duration of its leases, in milliseconds.
+        lease_ms: u64,
+    },
+    /// Delivers leased messages. Their contents follow this header, concatenated.
+    Leased {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// The current duration of its leases, in milliseconds.
+        lease_ms: u64,
+        /// The messages in tag order, each run with the tag of its first message. Leases that have ended are left out.
+        deliveries: Vec<(Tag, DeliveryRun)>,
+    },
+    /// Reply to [`super::command::Command::Settle`].
+    Settled {
+        /// The request being answered.
+        request_id: RequestId,
+        /// The current duration of the consumer's leases, in milliseconds; 0 if it has ended.
+        lease_ms: u64,
+        /// The status of every tag in the command, in order. See [`super::queue::Settlement::leads_to`].
+        statuses: Vec<(Tags, LeaseStatus)>,
+    },
+    /// Leases have reached their deadline. The client should discard the messages that it has not started.
+    LeasesExpired {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// The leases.
+        tags: Tags,
+    },
+    /// This connection no longer serves the queue consumer, which was lost, has ended, or resumed elsewhere. The client
+    /// finds out which by resuming it.
+    ConsumerDetached {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// The `connection` of the command that attached it here.
+        connection: u32,
     },
 }
 
@@ -497,8 +569,10 @@ pub enum PresenceChange {
 pub struct TopicInfo {
     /// The topic's name.
     pub name: Name,
-    /// Number of direct subscribers. Filter subscriptions are not counted.
+    /// Number of inboxes and queues that subscribe to it by name. Filter subscriptions are not counted.
     pub subscribers: u64,
+    /// Number of retained messages, if the topic is retained.
+    pub retained: Option<u64>,
 }
 
 /// A subscriber in [`Reply::Subscribers`].
@@ -542,7 +616,7 @@ pub enum SendFailure {
 /// The metadata of a delivered message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivery {
-    /// The message's offset in the inbox.
+    /// The message's offset in its inbox, queue or retained topic.
     pub offset: Offset,
     /// The message's id.
     pub message: MessageId,
@@ -564,6 +638,26 @@ pub struct Delivery {
     pub receipt: Option<DeliveryReceipt>,
     /// Milliseconds left until the message expires, if it has a TTL or a deadline.
     pub ttl_ms: Option<u64>,
+    /// The message's priority. See [`super::sharing::SendOptions::priority`].
+    pub priority: u8,
+    /// Set if the message was nacked, dead-lettered or held by a consumer that died.
+    pub history: Option<Box<History>>,
+}
+
+impl Delivery {
+    /// Which delivery of the message this is, counting from 1.
+    ///
+    /// In an inbox, a consumer that ends is known to have received only the first unacked message. The others in its
+    /// prefetch window, like all messages after a restore, count one earlier delivery, however many they may have had.
+    pub fn delivery_count(&self) -> u32 {
+        let earlier = self.history.as_ref().map_or(0, |history| history.deliveries);
+        earlier.max(self.redelivered.into()).saturating_add(1)
+    }
+
+    /// Which attempt this is in the message's current queue or inbox, counting from 1.
+    pub fn attempt(&self) -> u32 {
+        self.history.as_ref().map_or(0, |history| history.attempts).saturating_add(1)
+    }
 }
 
 /// Messages of one producer with consecutive offsets, ids and sequences. They differ in nothing else but their sizes.
@@ -628,6 +722,9 @@ impl OutcomeRun {
     pub fn nth(self, index: u32) -> SendOutcome {
         match self.first {
             SendOutcome::Accepted(offset) => SendOutcome::Accepted(Offset(offset.0.saturating_add(index.into()))),
+            SendOutcome::Retained { offset, inboxes, full } => {
+                SendOutcome::Retained { offset: Offset(offset.0.saturating_add(index.into())), inboxes, full }
+            }
             repeated => repeated,
         }
     }

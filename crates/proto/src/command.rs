@@ -10,8 +10,12 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::frame;
+use super::operation::Operation;
+use super::queue::{Settlement, Tags};
 use super::sharing::{ClientUpdate, SendOptions, Target};
-use super::types::{Epoch, InboxQuota, Offset, ProducerId, Quotas, RegistrationId, RequestId, Sequence, Time};
+use super::types::{
+    ConsumerId, Epoch, InboxQuota, Offset, ProducerId, Quotas, RegistrationId, RequestId, Sequence, Tag, Time,
+};
 use super::version::FeatureLevel;
 
 /// Frame kind of a command.
@@ -71,7 +75,7 @@ pub enum Command<'a> {
     OpenProducer {
         /// Identifies the request. A retry returns the same producer while it is open.
         request_id: RequestId,
-        /// The sender's name.
+        /// The sender's name, or [`crate::internal::ANONYMOUS`].
         name: &'a str,
     },
     /// Closes a producer permanently.
@@ -161,8 +165,9 @@ pub enum Command<'a> {
         /// If set, the client must currently be assigned to this server. A mismatch is rejected with the current one.
         instead_of: Option<&'a str>,
     },
-    /// Spreads a bounded number of a failed server's clients over the live servers, and treats their consumers as lost
-    /// (see [`Self::ConsumerLost`]). The leader proposes it repeatedly until no such client is left. Has no reply.
+    /// Spreads a bounded number of a failed server's clients over the live servers, and treats their consumers, and
+    /// its queue consumers, as lost (see [`Self::ConsumerLost`]).
+    /// The leader proposes it repeatedly until no such client is left. Has no reply.
     ReassignClients {
         /// The failed server.
         from: &'a str,
@@ -282,10 +287,11 @@ pub enum Command<'a> {
         /// Identifies the request.
         request_id: RequestId,
     },
-    /// Appends a run of messages with consecutive sequences to an inbox. Their contents follow this header,
-    /// concatenated.
+    /// Appends a run of messages with consecutive sequences to an inbox, a queue or a topic. Their contents follow this
+    /// header, concatenated.
     ///
-    /// The result is the same as that of one [`Self::Send`] per message, so a resend may group them differently.
+    /// The result is the same as that of one [`Self::Send`], or one [`Self::SendWithOptions`] without options, per
+    /// message. So a resend may group them differently.
     SendBatch {
         /// The sending producer.
         producer: ProducerId,
@@ -293,8 +299,9 @@ pub enum Command<'a> {
         sequence: Sequence,
         /// The client has received publish acks up to this sequence, so their outcomes can be discarded.
         confirmed: Sequence,
-        /// The recipient's name.
-        to: &'a str,
+        /// One client, queue or topic.
+        #[serde(borrow)]
+        to: Target<'a>,
         /// The size of each content, in bytes: 1 to [`crate::limits::RUN_MESSAGES_MAX`] sizes that add up to at most
         /// [`crate::limits::RUN_BYTES_MAX`].
         sizes: Vec<u32>,
@@ -317,14 +324,93 @@ pub enum Command<'a> {
         /// The new limits.
         quota: InboxQuota,
     },
+    /// Applies an operation once per request id.
+    Operate {
+        /// Identifies the request. A retry returns the first result.
+        request_id: RequestId,
+        /// The operation.
+        operation: Operation,
+    },
+    /// Adds a consumer to a queue, or resumes one on a new connection. Until it is closed or lost, the queue leases
+    /// messages to it whenever it holds fewer than `prefetch`.
+    Consume {
+        /// Identifies the consumer: retries and resumptions repeat it.
+        request_id: RequestId,
+        /// The queue's name.
+        queue: &'a str,
+        /// The server that the consumer is connected to.
+        server: &'a str,
+        /// Increases with every copy of this command that the consumer sends. An older copy is rejected, so that it
+        /// cannot move the consumer back to a connection that it has left.
+        connection: u32,
+        /// The consumer's id, once it is known. If that consumer has ended, no new one is added.
+        resumes: Option<ConsumerId>,
+        /// Maximum number of leases.
+        prefetch: u32,
+        /// The duration of its leases in milliseconds, or `None` for the queue's.
+        lease_ms: Option<u64>,
+        /// Whether the consumer reports which messages it has started; see [`Self::Settle`]. Otherwise every message
+        /// counts as started once it is leased.
+        reports_starts: bool,
+    },
+    /// Leases the messages that are ready now, if any, to a new consumer that has no connection. Its leases end only
+    /// by [`Self::Settle`] or at their deadline. Proposed by servers for sessionless clients.
+    Receive {
+        /// Identifies the request. A retry returns the same consumer.
+        request_id: RequestId,
+        /// The queue's name.
+        queue: &'a str,
+        /// Maximum number of messages.
+        max_messages: u32,
+        /// Maximum size of their contents, in bytes. A larger message is leased alone.
+        max_bytes: u32,
+        /// The duration of the leases in milliseconds, or `None` for the queue's.
+        lease_ms: Option<u64>,
+    },
+    /// Acks, nacks or extends leases. A lease that has ended is left as it is, so a retry changes nothing. The reply
+    /// has the resulting status of each tag.
+    Settle {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The consumer that holds the leases.
+        consumer: ConsumerId,
+        /// The application has been given the messages up to this tag. Only those count an attempt if the consumer
+        /// dies. A consumer should wait for the reply before it starts a redelivered message, so that a message that
+        /// kills its consumer at once is counted from the second time on.
+        started: Tag,
+        /// Ascending, disjoint ranges; at most [`crate::limits::SETTLEMENTS_MAX`].
+        settlements: Vec<(Tags, Settlement)>,
+    },
+    /// Ends a queue consumer. Its leases up to `started` count an attempt, and the others count as never delivered.
+    /// Succeeds if it has already ended.
+    CloseConsumer {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The consumer.
+        consumer: ConsumerId,
+        /// As in [`Self::Settle`].
+        started: Tag,
+    },
+    /// Reports that a server lost a queue consumer's connection, which starts its grace period. Proposed by servers;
+    /// has no reply. Ignored unless that is still the consumer's connection.
+    QueueConsumerLost {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// The `connection` of its [`Self::Consume`].
+        connection: u32,
+        /// Whether the client closed the connection, which suggests that its process has died. Otherwise the server
+        /// closed it or restarted, and the client needs time to find another one.
+        closed_by_client: bool,
+    },
 }
 
 impl<'a> Command<'a> {
-    /// How many ids the command takes in its log entry: one per message of a [`Self::SendBatch`], and otherwise one.
-    /// Limits on the number of commands count these.
+    /// How many ids the command takes in its log entry: one per message that it sends, and at least one. Limits
+    /// on the number of commands count these.
     pub fn id_count(&self) -> u32 {
         match self {
             Command::SendBatch { sizes, .. } => sizes.len() as u32,
+            Command::SendWithOptions { to: Target::AckAndSend(operation), .. } => operation.results.len().max(1) as u32,
             _ => 1,
         }
     }
@@ -362,6 +448,12 @@ impl<'a> Command<'a> {
             | Command::SetInboxQuota { .. }
             | Command::SendBatch { .. }
             | Command::DeclareFeatureLevel { .. }
+            | Command::Operate { .. }
+            | Command::Consume { .. }
+            | Command::Receive { .. }
+            | Command::Settle { .. }
+            | Command::CloseConsumer { .. }
+            | Command::QueueConsumerLost { .. }
             | Command::RaiseFeatureLevel { .. } => FeatureLevel::INITIAL,
         }
     }
@@ -397,6 +489,11 @@ impl<'a> Command<'a> {
             | Command::SetDrained { request_id, .. }
             | Command::SetInboxQuota { request_id, .. }
             | Command::ReadClock { request_id }
+            | Command::Operate { request_id, .. }
+            | Command::Consume { request_id, .. }
+            | Command::Receive { request_id, .. }
+            | Command::Settle { request_id, .. }
+            | Command::CloseConsumer { request_id, .. }
             | Command::CreateTopic { request_id, .. }
             | Command::DeleteTopic { request_id, .. }
             | Command::UpdateClient { request_id, .. } => Some(*request_id),
@@ -413,6 +510,7 @@ impl<'a> Command<'a> {
             | Command::StreamOpened { .. }
             | Command::DeclareFeatureLevel { .. }
             | Command::RaiseFeatureLevel { .. }
+            | Command::QueueConsumerLost { .. }
             | Command::ReassignClients { .. } => None,
         }
     }
@@ -427,6 +525,23 @@ pub const REPLY_TO: &str = "reply-to";
 pub const CORRELATION_ID: &str = "correlation-id";
 /// Header that holds how long the requester waits for a reply, in milliseconds.
 pub const DEADLINE_MS: &str = "deadline-ms";
+
+/// Header that holds a message's key. A queue leases the messages of one key one at a time and in order, and a retained
+/// topic can keep only the last message of each key.
+pub const MESSAGE_KEY: &str = "message-key";
+
+/// The value of the first [`MESSAGE_KEY`] header in a message's content, if it has one and is well formed up to there.
+pub fn message_key(content: &[u8]) -> Option<&[u8]> {
+    let (count, mut rest) = frame::take::<u32>(content).ok()?;
+    for _ in 0..count {
+        let ((name, value), after) = frame::take::<(&[u8], &[u8])>(rest).ok()?;
+        if name == MESSAGE_KEY.as_bytes() {
+            return Some(value);
+        }
+        rest = after;
+    }
+    None
+}
 
 /// Encodes a message's content: `headers (postcard) | payload`.
 pub fn encode_content(headers: &Headers, payload: &[u8]) -> Bytes {

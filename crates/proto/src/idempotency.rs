@@ -1,27 +1,13 @@
-//! How idempotency keys map to producers.
+//! Idempotency keys.
 //!
-//! A keyed send is sequence 1 of a producer whose request id is derived from the key. Producers are replicated, so a
-//! retry at any server gets the original outcome. These request ids share a prefix, by which the state machine limits
-//! the keys of a sender.
+//! A send carries the hash of its key in [`SendOptions::idempotency_key`](crate::sharing::SendOptions). The cluster
+//! stores the outcome of an accepted send under the sender and that hash for
+//! [`Quotas::idempotency_window_ms`](crate::Quotas), and returns it to any later send with the same key. A rejected send
+//! leaves its key unused.
 
-use std::ops::RangeInclusive;
+use xxhash_rust::xxh3::xxh3_128;
 
-use crate::RequestId;
-use crate::internal::INTERNAL_REQUEST_ID_MIN;
-
-const HASH_MASK: RequestId = (1 << 80) - 1;
-/// Keys have the lower half of the request ids of internal producers.
-const PREFIX: RequestId = INTERNAL_REQUEST_ID_MIN;
-
-/// The request ids that open the producers of idempotency keys.
-pub const KEY_REQUEST_IDS: RangeInclusive<RequestId> = PREFIX..=PREFIX | HASH_MASK;
-
-/// Returns the request id for the key with this hash.
-pub fn key_request_id(hash: u128) -> RequestId {
-    PREFIX | (hash & HASH_MASK)
-}
-
-/// Returns how many keys a sender may hold: half of its quota of producers, so that its other sends still work.
-pub fn keys_max(producers_per_client: u32) -> u32 {
-    (producers_per_client / 2).max(1)
+/// Hashes an idempotency key. Every protocol uses this hash, so a retry may use another one.
+pub fn key_hash(key: &[u8]) -> u128 {
+    xxh3_128(key)
 }

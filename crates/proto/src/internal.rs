@@ -3,11 +3,16 @@
 //! Each kind has a reserved part of its identifier space, so every layer recognises one without a lookup.
 //!
 //! - A **reply inbox** receives the replies to one requester. Its name ends in `.replies-` and 16 hexadecimal digits.
+//! - The **anonymous sender** owns the producers of those who send without registering. Its name is [`ANONYMOUS`].
 //! - An **internal producer** is opened by a server for a sender that has no producer of its own. The top 47 bits of
 //!   the request id that opens it are set.
 
 use crate::limits;
 use crate::types::{BadName, Name, RequestId};
+
+/// The sender's name for messages from a process that has not registered. Opening a producer for it always works, but
+/// it cannot be registered or sent to.
+pub const ANONYMOUS: &str = "anonymous";
 
 /// Separates the requester's name from the random suffix in the name of a reply inbox.
 const REPLY_INFIX: &str = ".replies-";
@@ -38,10 +43,9 @@ pub fn is_reply_name(name: &str) -> bool {
     requester_of(name).is_some()
 }
 
-/// Turns a random id into a request id that opens an internal producer. It is never the id of an
-/// [idempotency key](crate::idempotency).
+/// Turns a random id into a request id that opens an internal producer.
 pub fn internal_request_id(id: RequestId) -> RequestId {
-    id | RequestId::MAX << 80
+    id | INTERNAL_REQUEST_ID_MIN
 }
 
 /// Whether `request_id` opens an internal producer.

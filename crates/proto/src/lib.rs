@@ -8,6 +8,9 @@
 //! * [`client`]: requests and replies between a client and a server.
 //! * [`peer`]: frames between servers.
 //! * [`sharing`]: recipients, send options, inbox settings and delivery receipts.
+//! * [`queue`]: queue settings, leases, acks and nacks.
+//! * [`retention`]: retained topics and the places from which they are read.
+//! * [`operation`] and [`query`]: changes to, and reads of, queues, retained topics and scheduled messages.
 //! * [`topic`]: topics and filters, in their native and MQTT spellings.
 //! * [`limits`]: protocol limits and the defaults of quotas and settings.
 //! * [`records`]: changes to a checkpoint, and the chunks in which snapshots carry its records.
@@ -21,8 +24,12 @@ pub mod frame;
 pub mod idempotency;
 pub mod internal;
 pub mod limits;
+pub mod operation;
 pub mod peer;
+pub mod query;
+pub mod queue;
 pub mod records;
+pub mod retention;
 pub mod sharing;
 mod status;
 mod time;

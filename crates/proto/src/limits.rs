@@ -23,7 +23,7 @@ pub const CONTENT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + HEADERS_BYTES_MAX + 16;
 pub const COMMAND_HEADER_BYTES_MAX: usize = 20 << 10;
 /// Maximum size of a client frame without its length field, in bytes. Checked before allocating.
 pub const CLIENT_FRAME_BYTES_MAX: usize = CONTENT_BYTES_MAX + COMMAND_HEADER_BYTES_MAX;
-/// Upper bound on the encoded size of one delivery without its content, in bytes.
+/// Upper bound on the encoded size of one delivery without its content and its history, in bytes.
 pub const DELIVERY_BYTES_MAX: usize = 640;
 /// Maximum number of messages in a run: the messages of one `SendBatch` command.
 pub const RUN_MESSAGES_MAX: usize = 1024;
@@ -54,18 +54,19 @@ pub const BACKUP_PART_BYTES: usize = 512 << 10;
 pub const ACK_RANGES_MAX: usize = 128;
 /// Maximum number of clients that one send may name as recipients.
 pub const RECIPIENTS_MAX: usize = 64;
-/// Maximum number of inboxes that one publish or broadcast may reach.
-pub const FANOUT_MAX: usize = 16 << 10;
+/// Maximum number of inboxes and queues that one publish or broadcast may reach.
+pub const FANOUT_MAX: usize = 128 << 10;
 /// Maximum total fan-out of one log entry. Further sends fail with `ErrorCode::Busy` and must be retried. Plain sends
 /// to one client do not count.
-pub const FANOUT_ENTRY_MAX: usize = 16 * FANOUT_MAX;
+pub const FANOUT_ENTRY_MAX: usize = 2 * FANOUT_MAX;
 /// Maximum number of topics in a shard.
 pub const TOPICS_MAX: u64 = 65_536;
 /// Maximum number of levels in a topic name. Each level can double the filter lookups of a publish.
 pub const TOPIC_LEVELS_MAX: usize = 12;
 /// Maximum number of subscriptions per client, topics and filters combined.
 pub const SUBSCRIPTIONS_MAX: usize = 1024;
-/// Maximum number of delayed messages per sender that are not due yet.
+/// Maximum number of delayed publishes and broadcasts per sender that are not due yet. Other delayed messages count
+/// against the limits of their destination instead.
 pub const SCHEDULED_MAX: u32 = 16_384;
 /// Maximum number of reply inboxes in the cluster. They do not count against the client quota.
 pub const REPLY_INBOXES_MAX: u64 = 65_536;
@@ -75,6 +76,38 @@ pub const REPLY_INBOXES_PER_CLIENT_MAX: u64 = 4096;
 pub const RECEIPTS_RESENT_MAX: usize = 4096;
 /// Maximum number of acked messages that an inbox may retain.
 pub const RETAINED_MESSAGES_MAX: u32 = 100_000;
+/// Maximum number of open producers of the [anonymous sender](crate::internal::ANONYMOUS).
+pub const ANONYMOUS_PRODUCERS_MAX: u32 = 65_536;
+/// Maximum number of queues that can be created. Dead-letter queues that are created on demand may exceed it.
+pub const QUEUES_MAX: u64 = 1 << 20;
+/// Maximum number of queue consumers in a shard. A sessionless receive counts as one while it holds leases.
+pub const CONSUMERS_MAX: u64 = 65_536;
+/// Maximum number of leased messages per queue.
+pub const IN_FLIGHT_MAX: u64 = 65_536;
+/// Maximum number of named cursors in a shard.
+pub const CURSORS_MAX: u64 = 1 << 18;
+/// The highest priority of a message in a queue. The default, 0, is the lowest.
+pub const PRIORITY_MAX: u8 = 3;
+/// Maximum duration of a lease, in milliseconds from the time at which it is granted or extended.
+pub const LEASE_MS_MAX: u64 = 12 * 60 * 60 * 1000;
+/// How long a consumer keeps its leases at most after its connection has closed, in milliseconds.
+pub const CLOSED_GRACE_MS: u64 = 2000;
+/// Maximum size of the error or reason that a nack stores, in bytes.
+pub const ERROR_BYTES_MAX: usize = 256;
+/// Maximum number of ranges in one `Settle` command.
+pub const SETTLEMENTS_MAX: usize = 1024;
+/// Maximum number of results in one ack-and-send.
+pub const RESULTS_MAX: usize = 32;
+/// Maximum number of results in the answer to a query.
+pub const QUERY_RESULTS_MAX: usize = 500;
+/// Maximum number of messages in one read of a retained topic.
+pub const READ_MESSAGES_MAX: usize = 8192;
+/// Maximum size of the messages in the answer to a query, in bytes. A larger message is returned alone.
+pub const QUERY_BYTES_MAX: usize = 768 << 10;
+/// Maximum duration for which a read of a retained topic waits for a message.
+pub const READ_WAIT_MAX: Duration = Duration::from_secs(30);
+/// How long the result of an operation is remembered under its request id, in milliseconds.
+pub const REQUEST_WINDOW_MS: u64 = 60 * 60 * 1000;
 /// Maximum number of servers in a cluster, and of addresses that a client remembers.
 pub const SERVERS_MAX: usize = 64;
 
@@ -97,6 +130,20 @@ pub const PRODUCER_IN_FLIGHT_MAX: u32 = 1 << 20;
 pub const CLIENTS_DEFAULT: u64 = 10_000_000;
 /// Default time after which an idle producer is closed, in milliseconds of elapsed time.
 pub const PRODUCER_IDLE_MS_DEFAULT: u64 = 60 * 60 * 1000;
+/// Default time for which an idempotency key deduplicates, in milliseconds.
+pub const IDEMPOTENCY_WINDOW_MS_DEFAULT: u64 = 24 * 60 * 60 * 1000;
+/// Bytes that each idempotency key counts. The keys of one sender may take as much as the quota of an inbox.
+pub const IDEMPOTENCY_KEY_COST_BYTES: u64 = 100;
+/// Default duration of a lease, in milliseconds.
+pub const LEASE_MS_DEFAULT: u64 = 30_000;
+/// Default time for which a consumer keeps its leases after its server has failed, in milliseconds.
+pub const GRACE_MS_DEFAULT: u64 = 10_000;
+/// Default number of attempts after which a queue dead-letters a message.
+pub const MAX_ATTEMPTS_DEFAULT: u32 = 5;
+/// Default delay after the first failed attempt, in milliseconds.
+pub const BACKOFF_MS_DEFAULT: u64 = 1000;
+/// Default limit of the backoff, in milliseconds.
+pub const MAX_BACKOFF_MS_DEFAULT: u64 = 5 * 60 * 1000;
 /// Maximum prefetch: the number of unacked deliveries that a consumer may hold.
 pub const PREFETCH_MAX: u32 = 65_536;
 /// Default prefetch of a consumer.
@@ -148,8 +195,6 @@ pub const HTTP_PUSH_CONNECTIONS_MAX: usize = 2048;
 pub const HTTP_BATCH_MAX: usize = 1000;
 /// Maximum length of an `Idempotency-Key`, in bytes.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
-/// Minimum time for which an idempotency key deduplicates, regardless of load.
-pub const IDEMPOTENCY_WINDOW_MIN: Duration = Duration::from_secs(5 * 60);
 /// Maximum number of in-flight sends on a pooled HTTP producer.
 pub const HTTP_PRODUCER_IN_FLIGHT_MAX: u64 = 256;
 
@@ -240,6 +285,12 @@ const _: () = {
         RECIPIENTS_MAX * (NAME_BYTES_MAX + 2) + 256 < COMMAND_HEADER_BYTES_MAX,
         "the longest recipient list must fit a command header"
     );
-    assert!(FANOUT_MAX < FANOUT_ENTRY_MAX && FANOUT_MAX < 1 << 28, "a packed outcome has 28 bits for the inbox count");
+    assert!(FANOUT_MAX < FANOUT_ENTRY_MAX, "the largest fan-out must fit an entry");
+    assert!(
+        (RESULTS_MAX + 2) * (NAME_BYTES_MAX + 64) < COMMAND_HEADER_BYTES_MAX,
+        "the results of an ack-and-send must fit a command header"
+    );
+    assert!(QUERY_BYTES_MAX + QUERY_RESULTS_MAX * 320 < CLIENT_FRAME_BYTES_MAX, "a page of messages must fit a frame");
+    assert!(QUERY_RESULTS_MAX * 1200 < CLIENT_FRAME_BYTES_MAX, "a page of queues must fit a frame");
     assert!(ACK_RANGES_MAX * 20 + 256 < COMMAND_HEADER_BYTES_MAX, "the largest ack must fit a command header");
 };

@@ -1,14 +1,113 @@
 //! Recipients, send options, subscriptions, inbox settings and delivery receipts.
 
+use std::fmt;
+use std::sync::Arc;
+
 use serde::de::{self, SeqAccess, Visitor};
 use serde::ser::SerializeTuple;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::limits;
 
+use super::retention::OpenCursor;
 use super::time::Timestamp;
 pub use super::topic::{is_filter, is_topic, matches_filter};
-use super::types::{Name, ProducerId, Sequence, Time};
+use super::types::{ConsumerId, Epoch, Name, Offset, ProducerId, RegistrationId, Sequence, Tag, Time};
+
+/// One destination, by name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Address {
+    /// A client's inbox.
+    Inbox(Name),
+    /// A queue.
+    Queue(Name),
+    /// A topic.
+    Topic(Name),
+    /// Every registered client.
+    Broadcast,
+}
+
+impl Address {
+    /// Borrows the address for a command.
+    pub fn target(&self) -> Target<'_> {
+        match self {
+            Self::Inbox(name) => Target::Client(name),
+            Self::Queue(name) => Target::Queue(name),
+            Self::Topic(name) => Target::Topic(name),
+            Self::Broadcast => Target::Broadcast,
+        }
+    }
+
+    /// The name of the client, queue or topic.
+    pub fn name(&self) -> Option<&Name> {
+        match self {
+            Self::Inbox(name) | Self::Queue(name) | Self::Topic(name) => Some(name),
+            Self::Broadcast => None,
+        }
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Inbox(name) => write!(f, "inbox {name}"),
+            Self::Queue(name) => write!(f, "queue {name}"),
+            Self::Topic(name) => write!(f, "topic {name}"),
+            Self::Broadcast => f.write_str("all clients"),
+        }
+    }
+}
+
+/// Acks one delivery and sends the results of processing it: both, or neither.
+///
+/// It is one send of a producer, whose content is the contents of the results, concatenated. If the delivery has ended
+/// or any result is rejected, nothing changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AckAndSend {
+    /// The delivery to ack.
+    pub ack: Delivered,
+    /// The messages to send, in order. At most [`limits::RESULTS_MAX`].
+    pub results: Vec<ResultHeader>,
+}
+
+/// One delivery of a message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Delivered {
+    /// A lease on a message in a queue.
+    Lease {
+        /// The consumer that holds it.
+        consumer: ConsumerId,
+        /// Its tag.
+        tag: Tag,
+    },
+    /// A message in an inbox.
+    Inbox {
+        /// The inbox.
+        registration: RegistrationId,
+        /// The inbox's current epoch.
+        epoch: Epoch,
+        /// The message's offset.
+        offset: Offset,
+    },
+    /// A message in a retained topic. Acking it commits the cursor up to its offset.
+    Cursor {
+        /// The cursor.
+        cursor: OpenCursor,
+        /// The message's offset.
+        offset: Offset,
+    },
+}
+
+/// One message of an [`AckAndSend`], without its content.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResultHeader {
+    /// The destination.
+    pub to: Address,
+    /// The options, which may include neither a delivery receipt nor an idempotency key.
+    pub options: SendOptions,
+    /// Size of the content, in bytes.
+    pub content_bytes: u32,
+}
 
 /// The recipients of a [`super::command::Command::SendWithOptions`], borrowed from its frame.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +121,10 @@ pub enum Target<'a> {
     Topic(&'a str),
     /// Every registered client.
     Broadcast,
+    /// A queue.
+    Queue(&'a str),
+    /// The destinations of an ack-and-send. The send's own options may hold nothing but an idempotency key.
+    AckAndSend(Arc<AckAndSend>),
 }
 
 /// The recipients of a message. The owned form of [`Target`].
@@ -31,11 +134,14 @@ pub enum Recipients {
     Client(Name),
     /// Several clients, atomically: all or none. At most [`limits::RECIPIENTS_MAX`]; duplicates receive one copy.
     Clients(Vec<Name>),
-    /// A topic's subscribers, including those with a matching filter. Full inboxes are skipped and counted in the
-    /// publish ack.
+    /// A topic's subscribers, including those with a matching filter. See [`WhenFull`] for those that are full.
     Topic(Name),
     /// Every registered client, including the sender. Full inboxes are skipped.
     Broadcast,
+    /// A queue.
+    Queue(Name),
+    /// The destinations of an ack-and-send.
+    AckAndSend(Arc<AckAndSend>),
 }
 
 impl Recipients {
@@ -51,13 +157,19 @@ impl Recipients {
             Self::Clients(names) => Target::Clients(names.iter().map(Name::as_str).collect()),
             Self::Topic(name) => Target::Topic(name),
             Self::Broadcast => Target::Broadcast,
+            Self::Queue(name) => Target::Queue(name),
+            Self::AckAndSend(operation) => Target::AckAndSend(operation.clone()),
         }
     }
 
     /// Approximate encoded size, in bytes.
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Client(name) | Self::Topic(name) => name.len() + 8,
+            Self::Client(name) | Self::Topic(name) | Self::Queue(name) => name.len() + 8,
+            Self::AckAndSend(operation) => {
+                let names = operation.results.iter().map(|result| result.to.name().map_or(0, |name| name.len()) + 48);
+                names.sum::<usize>() + 64
+            }
             Self::Clients(names) => names.iter().map(|name| name.len() + 2).sum::<usize>() + 8,
             Self::Broadcast => 8,
         }
@@ -76,6 +188,17 @@ impl From<&Name> for Recipients {
     }
 }
 
+impl From<Address> for Recipients {
+    fn from(address: Address) -> Self {
+        match address {
+            Address::Inbox(name) => Self::Client(name),
+            Address::Queue(name) => Self::Queue(name),
+            Address::Topic(name) => Self::Topic(name),
+            Address::Broadcast => Self::Broadcast,
+        }
+    }
+}
+
 impl From<Vec<Name>> for Recipients {
     fn from(names: Vec<Name>) -> Self {
         Self::Clients(names)
@@ -84,8 +207,9 @@ impl From<Vec<Name>> for Recipients {
 
 /// Per-message options.
 ///
-/// Encoded as a flags byte (1 = receipt, 2 = delay, 4 = scheduled, 8 = deadline), `ttl_ms`, and then `delay_ms`,
-/// `deliver_at` and `deadline` if their flags are set.
+/// Encoded as a flags byte (1 = receipt, 2 = delay, 4 = scheduled, 8 = deadline, 16 = priority, 32 = idempotency key,
+/// 64 = mandatory), `ttl_ms`, and then `delay_ms`, `deliver_at`, `deadline`, `priority` and `idempotency_key` if their
+/// flags are set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SendOptions {
     /// Request a delivery receipt. See [`DeliveryOutcome`].
@@ -98,12 +222,22 @@ pub struct SendOptions {
     pub deliver_at: Option<Timestamp>,
     /// The elapsed time at which the message expires at the latest, however late it is stored or due.
     pub deadline: Option<Time>,
+    /// A queue leases messages with a higher priority first, except among those with the same key. At most
+    /// [`limits::PRIORITY_MAX`]. Inboxes and retained topics keep their order.
+    pub priority: u8,
+    /// The [hash](crate::idempotency::key_hash) of an idempotency key. Excludes `receipt`.
+    pub idempotency_key: Option<u128>,
+    /// Reject a publish that matches no subscription, unless the topic is retained.
+    pub mandatory: bool,
 }
 
 const RECEIPT_FLAG: u8 = 1;
 const DELAY_FLAG: u8 = 2;
 const SCHEDULED_FLAG: u8 = 4;
 const DEADLINE_FLAG: u8 = 8;
+const PRIORITY_FLAG: u8 = 16;
+const KEY_FLAG: u8 = 32;
+const MANDATORY_FLAG: u8 = 64;
 
 impl Serialize for SendOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -111,8 +245,12 @@ impl Serialize for SendOptions {
         let flags = (u8::from(self.receipt) * RECEIPT_FLAG)
             | (u8::from(is_delayed) * DELAY_FLAG)
             | (u8::from(is_scheduled) * SCHEDULED_FLAG)
-            | (u8::from(self.deadline.is_some()) * DEADLINE_FLAG);
-        let mut fields = serializer.serialize_tuple(2 + (flags & !RECEIPT_FLAG).count_ones() as usize)?;
+            | (u8::from(self.deadline.is_some()) * DEADLINE_FLAG)
+            | (u8::from(self.priority > 0) * PRIORITY_FLAG)
+            | (u8::from(self.idempotency_key.is_some()) * KEY_FLAG)
+            | (u8::from(self.mandatory) * MANDATORY_FLAG);
+        let optional = (flags & !(RECEIPT_FLAG | MANDATORY_FLAG)).count_ones() as usize;
+        let mut fields = serializer.serialize_tuple(2 + optional)?;
         fields.serialize_element(&flags)?;
         fields.serialize_element(&self.ttl_ms)?;
         if is_delayed {
@@ -123,6 +261,12 @@ impl Serialize for SendOptions {
         }
         if let Some(deadline) = &self.deadline {
             fields.serialize_element(deadline)?;
+        }
+        if self.priority > 0 {
+            fields.serialize_element(&self.priority)?;
+        }
+        if let Some(key) = &self.idempotency_key {
+            fields.serialize_element(key)?;
         }
         fields.end()
     }
@@ -135,7 +279,7 @@ impl<'de> Deserialize<'de> for SendOptions {
             type Value = SendOptions;
 
             fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("flags, a TTL, and an optional delay, instant and deadline")
+                f.write_str("flags, a TTL, and the optional fields that the flags announce")
             }
 
             fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<SendOptions, A::Error> {
@@ -154,32 +298,72 @@ impl<'de> Deserialize<'de> for SendOptions {
                     0 => None,
                     _ => Some(fields.next_element()?.ok_or_else(|| missing(4))?),
                 };
+                let priority = match flags & PRIORITY_FLAG {
+                    0 => 0,
+                    _ => fields.next_element()?.ok_or_else(|| missing(5))?,
+                };
+                let idempotency_key = match flags & KEY_FLAG {
+                    0 => None,
+                    _ => Some(fields.next_element()?.ok_or_else(|| missing(6))?),
+                };
                 // Accept only the canonical encoding, because deduplication compares the encoded bytes.
-                if flags > RECEIPT_FLAG | DELAY_FLAG | SCHEDULED_FLAG | DEADLINE_FLAG
+                if flags >= 2 * MANDATORY_FLAG
                     || (flags & DELAY_FLAG > 0) != (delay_ms > 0)
+                    || (flags & PRIORITY_FLAG > 0) != (priority > 0)
                 {
                     return Err(de::Error::custom("invalid send option flags"));
                 }
-                Ok(SendOptions { receipt: flags & RECEIPT_FLAG > 0, ttl_ms, delay_ms, deliver_at, deadline })
+                let (receipt, mandatory) = (flags & RECEIPT_FLAG > 0, flags & MANDATORY_FLAG > 0);
+                Ok(SendOptions {
+                    receipt,
+                    ttl_ms,
+                    delay_ms,
+                    deliver_at,
+                    deadline,
+                    priority,
+                    idempotency_key,
+                    mandatory,
+                })
             }
         }
-        deserializer.deserialize_tuple(5, Fields)
+        deserializer.deserialize_tuple(7, Fields)
     }
 }
 
 /// A change to a client's subscriptions or inbox settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClientUpdate<'a> {
-    /// Subscribes to a topic.
-    Subscribe(&'a str),
+    /// Subscribes to a topic, which is created if it is missing, or changes the subscription's policy.
+    Subscribe(&'a str, WhenFull),
     /// Unsubscribes from a topic.
     Unsubscribe(&'a str),
-    /// Subscribes to all topics that match a filter.
-    SubscribeFilter(&'a str),
+    /// Subscribes to all topics that match a filter, or changes the subscription's policy.
+    SubscribeFilter(&'a str, WhenFull),
     /// Removes a filter subscription.
     UnsubscribeFilter(&'a str),
     /// Replaces the inbox's settings.
     SetInbox(InboxSettings),
+}
+
+/// What a publish does if a subscription's inbox or queue is full. If several subscriptions of one subscriber match,
+/// `Reject` wins.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum WhenFull {
+    /// The publish is rejected, and no subscriber gets it. A delayed publish that was accepted exceeds the limit instead.
+    Reject,
+    /// This subscriber misses the message, which the publish ack and the subscriber's counters show.
+    #[default]
+    Skip,
+}
+
+impl WhenFull {
+    /// The policy's name in the CLI and in JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Reject => "reject",
+            Self::Skip => "skip",
+        }
+    }
 }
 
 /// An inbox's size limit, overflow policy and retention, chosen by its owner.
@@ -198,7 +382,7 @@ pub struct InboxSettings {
     pub max_bytes: Option<u64>,
 }
 
-/// What happens to a message that is sent to a full inbox.
+/// What happens to a message that is sent to a full inbox or queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Overflow {
     /// The send is rejected, so no accepted message is lost.
@@ -248,46 +432,24 @@ impl std::fmt::Display for Unreached {
 }
 
 /// What happened to each copy of a message, reported once none is pending. The counts add up to the number of copies.
-///
-/// On the wire, `dropped` and `expired` are the upper and lower halves of one `u64`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "EncodedOutcome", into = "EncodedOutcome")]
 pub struct DeliveryOutcome {
     /// Copies that were acked.
     pub acked: u32,
-    /// Copies whose recipient deregistered before acking.
+    /// Copies whose recipient deregistered, or whose queue was deleted, before they were acked.
     pub ended: u32,
     /// Copies that expired before they were acked.
     pub expired: u32,
-    /// Copies that were dropped by [`Overflow::DropOldest`].
+    /// Copies that were dropped by [`Overflow::DropOldest`], purged, deleted, redriven or cancelled.
     pub dropped: u32,
+    /// Copies that were moved to a dead-letter queue.
+    pub dead_lettered: u32,
 }
 
 impl DeliveryOutcome {
     /// Whether every copy was acked.
     pub fn is_delivered(self) -> bool {
-        self.ended == 0 && self.expired == 0 && self.dropped == 0
-    }
-}
-
-#[derive(Serialize, Deserialize)]
-struct EncodedOutcome {
-    acked: u32,
-    ended: u32,
-    expired_and_dropped: u64,
-}
-
-impl From<DeliveryOutcome> for EncodedOutcome {
-    fn from(outcome: DeliveryOutcome) -> Self {
-        let DeliveryOutcome { acked, ended, expired, dropped } = outcome;
-        Self { acked, ended, expired_and_dropped: u64::from(dropped) << 32 | u64::from(expired) }
-    }
-}
-
-impl From<EncodedOutcome> for DeliveryOutcome {
-    fn from(fields: EncodedOutcome) -> Self {
-        let EncodedOutcome { acked, ended, expired_and_dropped: both } = fields;
-        Self { acked, ended, expired: both as u32, dropped: (both >> 32) as u32 }
+        self.ended == 0 && self.expired == 0 && self.dropped == 0 && self.dead_lettered == 0
     }
 }
 
@@ -307,7 +469,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_and_outcomes_encode_compatibly() {
+    fn options_have_one_encoding() {
         let bytes = |options: SendOptions| postcard::to_allocvec(&options).expect("it encodes");
         let plain = SendOptions { receipt: true, ttl_ms: 300, ..SendOptions::default() };
         assert_eq!(bytes(plain), postcard::to_allocvec(&(true, 300u64)).expect("it encodes"));
@@ -318,17 +480,12 @@ mod tests {
             SendOptions { delay_ms: 7, ..plain },
             SendOptions { delay_ms: u64::MAX, ..SendOptions::default() },
             SendOptions { deliver_at: Some(Timestamp(0)), ..plain },
+            SendOptions { priority: 2, idempotency_key: Some(u128::MAX), mandatory: true, ..plain },
         ] {
             assert_eq!(postcard::from_bytes::<SendOptions>(&bytes(options)), Ok(options));
         }
-        for bad in [&[16u8, 0][..], &[8, 0], &[4, 0], &[2, 0, 0], &[2, 0], &[0]] {
+        for bad in [&[128u8, 0][..], &[16, 0, 0], &[8, 0], &[4, 0], &[2, 0, 0], &[2, 0], &[0]] {
             assert!(postcard::from_bytes::<SendOptions>(bad).is_err(), "{bad:?}");
         }
-        let outcome = DeliveryOutcome { acked: 1, ended: 2, expired: 300, dropped: 0 };
-        let bytes = postcard::to_allocvec(&outcome).expect("it encodes");
-        assert_eq!(bytes, postcard::to_allocvec(&(1u32, 2u32, 300u32)).expect("it encodes"));
-        let outcome = DeliveryOutcome { dropped: u32::MAX, expired: u32::MAX, ..outcome };
-        let bytes = postcard::to_allocvec(&outcome).expect("it encodes");
-        assert_eq!(postcard::from_bytes::<DeliveryOutcome>(&bytes), Ok(outcome));
     }
 }

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::queue::LeaseStatus;
 use super::sharing::Unreached;
 use super::time::Timestamp;
 use super::version::{FeatureLevel, VersionRange};
 use crate::{limits, topic};
 
-/// The name of a client, topic or server: 1 to 255 bytes of UTF-8 without control characters. Cheap to clone.
+/// The name of a client, queue, topic or server: 1 to 255 bytes of UTF-8 without control characters. Cheap to clone.
 ///
 /// Names are compared byte by byte, without case folding or Unicode normalization. Topics and servers have further
 /// rules; see [`NameKind`].
@@ -23,7 +24,7 @@ pub struct Name(Arc<str>);
 /// What a name stands for, which decides its rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NameKind {
-    /// A client: any [`Name`].
+    /// A client, a queue or a cursor: any [`Name`].
     Client,
     /// A server: 1 to 64 characters from `A-Za-z0-9._-`, so that it is safe in paths, metric labels and commands.
     Server,
@@ -209,13 +210,17 @@ u64_newtype! {
     Id
 }
 u64_newtype! {
-    /// A message's offset in an inbox. Starts at 1 and is never reused within a registration; 0 means before the first
-    /// message.
+    /// A message's offset in an inbox, a queue or a retained topic. Starts at 1 and is never reused there; 0 means before
+    /// the first message.
     Offset
 }
 u64_newtype! {
     /// A send's sequence number within its producer. Starts at 1.
     Sequence
+}
+u64_newtype! {
+    /// Numbers the leases of one queue consumer, starting at 1. A message gets a new tag with every delivery.
+    Tag
 }
 u64_newtype! {
     /// Counts consumer attachments to an inbox; 0 means that there has been none.
@@ -267,6 +272,8 @@ impl IdBase {
 pub type RegistrationId = Id;
 /// The [`Id`] of a producer.
 pub type ProducerId = Id;
+/// The [`Id`] of a queue consumer.
+pub type ConsumerId = Id;
 /// The [`Id`] of a message.
 pub type MessageId = Id;
 /// The Raft id of one server's disk. Initial members get 1, 2, 3 and so on; later ones get an [`Id`], which is always
@@ -352,6 +359,8 @@ pub struct Quotas {
     pub clients: u64,
     /// Time after which an idle producer is closed, in milliseconds.
     pub producer_idle_ms: u64,
+    /// Time for which an idempotency key deduplicates, in milliseconds.
+    pub idempotency_window_ms: u64,
 }
 
 /// The part of the [`Quotas`] that can be changed while the cluster runs.
@@ -385,6 +394,7 @@ impl Default for Quotas {
             producer_max_in_flight: limits::PRODUCER_IN_FLIGHT_DEFAULT,
             clients: limits::CLIENTS_DEFAULT,
             producer_idle_ms: limits::PRODUCER_IDLE_MS_DEFAULT,
+            idempotency_window_ms: limits::IDEMPOTENCY_WINDOW_MS_DEFAULT,
         }
     }
 }
@@ -392,20 +402,30 @@ impl Default for Quotas {
 /// The final outcome of a send. Every outcome consumes the sequence, and a resend returns the same outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SendOutcome {
-    /// The message is durable on a majority, at this offset of the recipient's inbox.
+    /// The message is durable on a majority, at this offset of the inbox or queue.
     Accepted(Offset),
     /// The message was rejected and not stored.
     Rejected(SendRejection),
-    /// The message is durable on a majority and was fanned out. A publish or broadcast skips full inboxes.
+    /// The message is durable on a majority and was fanned out. For a publish, `inboxes + full` subscribers matched. For
+    /// an ack-and-send, these are the sums over its results.
     Reached {
-        /// Number of inboxes that received the message.
+        /// Number of inboxes and queues that received the message.
         inboxes: u32,
-        /// Number of inboxes skipped because they were full.
+        /// Number of inboxes and queues that were skipped because they were full.
         full: u32,
     },
     /// The message is durable on a majority and is due to enter the inboxes at this instant. Named recipients have
     /// capacity reserved for it.
     Scheduled(Timestamp),
+    /// Like [`Self::Reached`], for a publish to a retained topic.
+    Retained {
+        /// The message's offset in the topic.
+        offset: Offset,
+        /// Number of inboxes and queues that received the message.
+        inboxes: u32,
+        /// Number of inboxes and queues that were skipped because they were full.
+        full: u32,
+    },
 }
 
 /// Why a send was permanently rejected.
@@ -420,9 +440,11 @@ pub enum SendRejection {
     /// At least one of several recipients could not receive the message, so none did.
     #[error("sent to none of the recipients: {0}")]
     Recipients(Unreached),
-    /// The topic did not exist when the send was applied.
-    #[error("the topic does not exist; create it first")]
-    NoSuchTopic,
+    /// A mandatory publish matched no subscription, and the topic is not retained.
+    #[error(
+        "no subscription matches the topic, and it is not retained; subscribe first, or publish without `mandatory`"
+    )]
+    NoSubscribers,
     /// The fan-out exceeds the limit.
     #[error("the message would exceed the fan-out limit of {limit} inboxes")]
     TooManyInboxes {
@@ -437,12 +459,39 @@ pub enum SendRejection {
          receipt"
     )]
     NoCapacityForReceipt,
-    /// The sender has too many delayed messages.
-    #[error("the sender has reached its limit of {limit} delayed messages")]
+    /// The sender has too many delayed publishes and broadcasts.
+    #[error(
+        "the sender has reached its limit of {limit} delayed publishes; cancel some with `restante scheduled cancel`"
+    )]
     TooManyScheduled {
         /// The limit per sender.
         limit: u32,
     },
+    /// The queue did not exist when the send was applied.
+    #[error("the queue does not exist; create it with `restante queue create`")]
+    NoSuchQueue,
+    /// The queue has reached its message or byte limit.
+    #[error("the queue is full: consume its messages, or raise its limits with `restante queue set`")]
+    QueueFull,
+    /// A subscriber that has chosen [`crate::sharing::WhenFull::Reject`] is full, so no subscriber got the message.
+    #[error("a subscriber of the topic is full and rejects publishes; consume its messages, or raise its limits")]
+    SubscriberFull,
+    /// The idempotency key belongs to a different message.
+    #[error("the idempotency key was already used for a different message; use a new key")]
+    KeyReused,
+    /// The sender's idempotency keys have reached the storage quota.
+    #[error(
+        "the sender has reached its limit of {limit} idempotency keys; shorten the idempotency window or raise the \
+         quota of bytes per inbox"
+    )]
+    TooManyKeys {
+        /// The limit per sender.
+        limit: u64,
+    },
+    /// The delivery of an ack-and-send had already ended, so nothing was sent. [`LeaseStatus::Acked`] is what a retry
+    /// through another producer finds.
+    #[error("nothing was sent: {0}")]
+    DeliveryEnded(LeaseStatus),
 }
 
 /// Why a request or a connection was rejected. Sends use [`SendRejection`].
@@ -605,7 +654,7 @@ pub enum ErrorCode {
     #[error("that server is drained and cannot lead; undrain it first")]
     DrainedCannotLead,
     /// The topic does not exist.
-    #[error("the topic does not exist; create it first")]
+    #[error("the topic does not exist; create it, subscribe to it or set its retention first")]
     NoSuchTopic,
     /// The topic was created by a different request.
     #[error("the topic already exists")]
@@ -643,8 +692,8 @@ pub enum ErrorCode {
         /// The limit that was reached.
         limit: u64,
     },
-    /// The name has the form of a reply inbox's name, which clients cannot have.
-    #[error("names that end in .replies- and 16 hexadecimal digits are reserved; choose another name")]
+    /// The name is that of the anonymous sender or has the form of a reply inbox's name, which clients cannot have.
+    #[error("`anonymous` and names that end in .replies- and 16 hexadecimal digits are reserved; choose another name")]
     ReservedName,
     /// The command needs a higher feature level than the cluster has.
     #[error("the request needs feature level {required}, but the cluster is at {current}; upgrade all servers")]
@@ -653,6 +702,80 @@ pub enum ErrorCode {
         required: FeatureLevel,
         /// The cluster's level.
         current: FeatureLevel,
+    },
+    /// The queue does not exist.
+    #[error("the queue does not exist; create it with `restante queue create`")]
+    NoSuchQueue,
+    /// The queue exists with other settings than those requested.
+    #[error("the queue already exists with other settings; change them with `restante queue set`")]
+    QueueExists,
+    /// The cluster's queue limit is reached.
+    #[error("the cluster has reached its limit of {limit} queues; delete some")]
+    TooManyQueues {
+        /// The limit.
+        limit: u64,
+    },
+    /// A setting or an argument is out of range.
+    #[error("{0}")]
+    InvalidSetting(String),
+    /// The chosen dead-letter queue does not exist.
+    #[error(
+        "the dead-letter queue {queue} does not exist; create it first, or leave the setting out to get a default one"
+    )]
+    NoSuchDeadLetterQueue {
+        /// The missing queue.
+        queue: Name,
+    },
+    /// Dead-lettered messages would come back to the queue that they left.
+    #[error("dead-lettered messages would return to this queue from {through}; choose another dead-letter queue")]
+    DeadLetterCycle {
+        /// The queue that would dead-letter into this one.
+        through: Name,
+    },
+    /// The cluster's limit of queue consumers is reached.
+    #[error("the cluster has reached its limit of {limit} queue consumers; close some, or ack received messages")]
+    TooManyConsumers {
+        /// The limit.
+        limit: u64,
+    },
+    /// The queue consumer has ended, and its leases with it.
+    #[error("the consumer was closed or stayed disconnected beyond the grace period; start a new one")]
+    ConsumerEnded,
+    /// There is no such message.
+    #[error("there is no such message: it was already acked, moved or removed, or never existed")]
+    NoSuchMessage,
+    /// The message is leased, so only its consumer can remove it.
+    #[error("the message is leased to a consumer; pause the queue and wait for the lease to end")]
+    MessageLeased,
+    /// The topic has no retention.
+    #[error("the topic is not retained; set its retention with `restante topic retain`")]
+    NotRetained,
+    /// The offsets belong to another log than the one that now has this name.
+    #[error(
+        "the offset belongs to a queue or topic that was deleted, or to a cluster from before a restore; discard it and \
+         choose a new start"
+    )]
+    LogReplaced,
+    /// The offset has not been assigned yet.
+    #[error("the offset is beyond the end of the topic, whose last offset is {end}")]
+    OffsetOutOfRange {
+        /// The last assigned offset.
+        end: Offset,
+    },
+    /// The cursor does not exist.
+    #[error("the cursor does not exist; consume with its name to create it")]
+    NoSuchCursor,
+    /// Another consumer has opened the cursor.
+    #[error("another consumer has opened the cursor; use one consumer per cursor, or a queue to share the work")]
+    CursorTaken,
+    /// The cursor was moved since it was opened.
+    #[error("the cursor was moved; open it again")]
+    CursorMoved,
+    /// The cluster's cursor limit is reached.
+    #[error("the cluster has reached its limit of {limit} cursors; delete some")]
+    TooManyCursors {
+        /// The limit.
+        limit: u64,
     },
     /// Stands for an error code of a newer server, which the client cannot decode. Servers never send it.
     #[error("the server returned error code {code}, which this client does not know; upgrade the client")]

@@ -5,7 +5,7 @@ use std::io;
 use bytes::Bytes;
 use restante_proto::batch::{self, BadEntry, Batch};
 use restante_proto::command::Command;
-use restante_proto::sharing::DeliveryReceipt;
+use restante_proto::sharing::{DeliveryReceipt, SendOptions, Target};
 use restante_proto::{ErrorCode, FeatureLevel, Id, Origin, Stamp};
 
 use super::effect::{BatchOutcome, Effect};
@@ -13,7 +13,7 @@ use super::fanout::SendWithOptions;
 use super::features::Unsupported;
 use super::log::LogId;
 use super::producers::{PendingReceipt, Producer};
-use super::registry::Client;
+use super::registry::Destination;
 use super::send::Sends;
 use super::validate::{MalformedCommand, TICK_PRODUCERS_MAX, check_command};
 use super::{StateMachine, checkpoint};
@@ -36,11 +36,31 @@ pub enum ApplyError {
     Unsupported(Unsupported),
 }
 
-/// Why a request has no successful response.
+/// The work that the current entry has done, by kind. Each kind has a limit.
+#[derive(Debug, Default)]
+pub(super) struct EntryWork {
+    /// Copies made by sends, excluding plain sends.
+    pub fanout: usize,
+    /// Subscribers and filter prefixes examined to resolve recipients.
+    pub lookups: usize,
+    pub receipts_resent: usize,
+    /// Messages dropped to make room for new ones.
+    pub dropped: usize,
+    /// Messages appended to queues and retained topics.
+    pub appended: u64,
+    /// Removals by purges and by limits on age and size.
+    pub removed: u64,
+    /// Calls of [`StateMachine::spare_id`].
+    spare_ids: u16,
+}
+
+/// Why a request or a query has no successful response.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum RequestError {
+pub enum RequestError {
+    /// It was rejected.
     #[error(transparent)]
     Rejected(#[from] ErrorCode),
+    /// The checkpoint could not be read.
     #[error(transparent)]
     Read(#[from] io::Error),
 }
@@ -103,6 +123,10 @@ impl StateMachine {
         self.deliver_due(effect)?;
         self.expire(effect)?;
         self.evict_expired_retained()?;
+        self.expire_leases(effect)?;
+        self.retry_due()?;
+        self.check_ages(effect)?;
+        self.forget_results()?;
         let mut first = 0u32;
         for batch in batches {
             let Batch { header, frames } = batch;
@@ -114,8 +138,16 @@ impl StateMachine {
             }
             first = first.saturating_add(header.commands);
         }
-        (self.entry_fanout, self.entry_lookups, self.entry_receipts_resent, self.entry_dropped) = (0, 0, 0, 0);
+        self.review_logs(effect)?;
+        self.entry = EntryWork::default();
         Ok(())
+    }
+
+    /// An id for a destination that is created on demand, by a timer or in the course of another command. No command has
+    /// such an ordinal. An entry's limits keep it from creating enough destinations to run out.
+    pub(super) fn spare_id(&mut self) -> Id {
+        self.entry.spare_ids += 1;
+        Id::at(self.applied, (ENTRY_IDS_MAX as u16 - 1) + self.entry.spare_ids)
     }
 
     pub(super) fn set_stamp(&mut self, stamp: Stamp) {
@@ -171,18 +203,29 @@ impl StateMachine {
     ) -> io::Result<()> {
         match command {
             Command::Send { producer, sequence, confirmed, to } => {
+                let (to, sizes) = (&Target::Client(to), &[content.len() as u32]);
+                self.send(context, Sends { producer, sequence, confirmed, to, sizes, contents: content }, emit)?;
+            }
+            Command::SendBatch { producer, sequence, confirmed, ref to, ref sizes } => {
+                self.send(context, Sends { producer, sequence, confirmed, to, sizes, contents: content }, emit)?;
+            }
+            // This must have the same digest as a run of one.
+            Command::SendWithOptions {
+                producer,
+                sequence,
+                confirmed,
+                to: ref to @ (Target::Queue(_) | Target::Topic(_)),
+                options,
+            } if options == SendOptions::default() => {
                 let sizes = &[content.len() as u32];
                 self.send(context, Sends { producer, sequence, confirmed, to, sizes, contents: content }, emit)?;
             }
-            Command::SendBatch { producer, sequence, confirmed, to, ref sizes } => {
-                self.send(context, Sends { producer, sequence, confirmed, to, sizes, contents: content }, emit)?;
-            }
             Command::SendWithOptions { producer, sequence, confirmed, to, options } => {
-                self.send_with_options(
-                    context,
-                    &SendWithOptions { producer, sequence, confirmed, to, options, content, payload },
-                    emit,
-                )?;
+                let send = SendWithOptions { producer, sequence, confirmed, to, options, content, payload };
+                self.send_with_options(context, send, emit)?;
+            }
+            Command::QueueConsumerLost { consumer, connection, closed_by_client } => {
+                self.lose_consumer(self.id_base.strip(consumer), Some(connection), closed_by_client, emit)
             }
             Command::CollectReceipts { producer, up_to } => self.collect_receipts(context, producer, up_to, emit),
             Command::Ack { registration, epoch, up_to, ranges } => {
@@ -253,20 +296,20 @@ impl StateMachine {
         }
     }
 
-    /// Marks a client dirty for the next checkpoint.
-    pub(super) fn touch_client(&mut self, key: u32) {
-        checkpoint::touch_client(&mut self.changes, key, self.registry.get_mut(key));
+    /// Marks a destination dirty for the next checkpoint.
+    pub(super) fn touch_destination(&mut self, key: u32) {
+        checkpoint::touch_destination(&mut self.changes, key, self.registry.get_mut(key));
     }
 
-    /// Marks a client dirty and returns it.
-    pub(super) fn client_mut(&mut self, key: u32) -> &mut Client {
-        self.touch_client(key);
+    /// Marks a destination dirty and returns it.
+    pub(super) fn destination_mut(&mut self, key: u32) -> &mut Destination {
+        self.touch_destination(key);
         self.registry.get_mut(key)
     }
 
-    /// The key of the client whose inbox is `log`, unless it has deregistered.
+    /// The key of the destination whose log is `log`, unless it was deleted.
     pub(super) fn owner_of(&self, log: LogId) -> Option<u32> {
-        self.registry.key(self.id_base.apply(Id(log.0)))
+        self.registry.any_key(self.id_base.apply(Id(log.0)))
     }
 
     /// Resets a producer's idle timer and marks it dirty.

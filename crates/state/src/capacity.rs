@@ -1,4 +1,4 @@
-//! Inbox capacity checks and the drop-oldest overflow policy.
+//! Capacity checks and the drop-oldest overflow policy, for inboxes, queues and retained topics.
 
 use std::io;
 
@@ -17,36 +17,55 @@ pub(super) fn counted_bytes(messages: u64, bytes: u64) -> u64 {
     messages.saturating_mul(MESSAGE_OVERHEAD_BYTES).saturating_add(bytes)
 }
 
+/// The limits of one log.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    pub max_messages: u64,
+    pub max_bytes: u64,
+    pub overflow: Overflow,
+}
+
+impl Limits {
+    /// Whether a log that holds `slots` messages with `used` bytes lacks capacity for another of `bytes` bytes.
+    fn are_exceeded(self, slots: u64, used: u64, bytes: u64) -> bool {
+        slots >= self.max_messages || counted_bytes(slots + 1, used.saturating_add(bytes)) > self.max_bytes
+    }
+}
+
 impl StateMachine {
-    /// The byte limit of an inbox.
-    pub(super) fn max_bytes(&self, key: u32) -> u64 {
-        self.inbox_settings(key).max_bytes.unwrap_or(self.quotas.inbox_bytes)
+    pub(super) fn limits(&self, key: u32) -> Limits {
+        let destination = self.registry.get(key);
+        let (max_messages, max_bytes, overflow) = match (destination.queue(), destination.topic()) {
+            (Some(queue), _) => (queue.settings.max_messages, queue.settings.max_bytes, queue.settings.overflow),
+            (_, Some(topic)) => (topic.retention.max_messages, topic.retention.max_bytes, Overflow::DropOldest),
+            _ => {
+                let settings = self.inbox_settings(key);
+                (None, settings.max_bytes, settings.overflow)
+            }
+        };
+        Limits {
+            max_messages: max_messages.unwrap_or(self.quotas.inbox_messages),
+            max_bytes: max_bytes.unwrap_or(self.quotas.inbox_bytes),
+            overflow,
+        }
     }
 
-    /// Whether an inbox that holds `slots` messages with `used` bytes lacks capacity for another of `bytes` bytes.
-    fn exceeds_limits(&self, key: u32, slots: u64, used: u64, bytes: u32) -> bool {
-        slots >= self.quotas.inbox_messages
-            || counted_bytes(slots + 1, used.saturating_add(bytes.into())) > self.max_bytes(key)
-    }
-
-    /// Whether an inbox lacks capacity for a message of `bytes` bytes plus `extra_slots` slots.
-    pub(super) fn lacks_capacity(&self, key: u32, bytes: u32, extra_slots: u64) -> bool {
+    /// Whether a log lacks capacity for a message of `bytes` bytes plus `extra_slots` slots.
+    pub(super) fn lacks_capacity(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
         let inbox = &self.registry.get(key).inbox;
-        self.exceeds_limits(key, inbox.used_slots() + extra_slots, inbox.used_bytes(), bytes)
+        self.limits(key).are_exceeded(inbox.used_slots() + extra_slots, inbox.used_bytes(), bytes)
     }
 
-    /// Whether the inbox's policy is drop-oldest and dropping all pending messages would free enough capacity.
-    fn can_free_capacity(&self, key: u32, bytes: u32, extra_slots: u64) -> bool {
-        let usage = &self.registry.get(key).inbox.usage;
-        self.inbox_settings(key).overflow == Overflow::DropOldest
-            && !self.exceeds_limits(key, usage.reserved + extra_slots, usage.reserved_bytes, bytes)
+    /// Whether the log's policy is drop-oldest and dropping all pending messages would free enough capacity.
+    fn can_free_capacity(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
+        let (limits, usage) = (self.limits(key), &self.registry.get(key).inbox.usage);
+        limits.overflow == Overflow::DropOldest
+            && !limits.are_exceeded(usage.reserved + extra_slots, usage.reserved_bytes, bytes)
     }
 
-    /// Whether an inbox cannot take the message even by dropping older ones. The sender's own inbox also needs a slot
-    /// for the receipt.
-    pub(super) fn is_full(&self, key: u32, bytes: u32, receipt_to: Option<u32>) -> bool {
-        let more = u64::from(receipt_to == Some(key));
-        self.lacks_capacity(key, bytes, more) && !self.can_free_capacity(key, bytes, more)
+    /// Whether a log cannot take the message and `extra_slots` slots, even by dropping older ones.
+    pub(super) fn is_full(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
+        self.lacks_capacity(key, bytes, extra_slots) && !self.can_free_capacity(key, bytes, extra_slots)
     }
 
     /// A client's inbox settings, or the defaults.
@@ -54,26 +73,11 @@ impl StateMachine {
         self.registry.get(key).config.as_ref().map_or_else(InboxSettings::default, |config| config.settings)
     }
 
-    /// Frees capacity for a message in every recipient's inbox, plus a receipt slot in that of `receipt_to`. The caller
-    /// has checked that this is possible.
-    pub(super) fn free_capacity_for_recipients(
-        &mut self,
-        bytes: u32,
-        receipt_to: Option<u32>,
-        emit: EffectSink<'_>,
-    ) -> io::Result<()> {
-        for index in 0..self.recipients.len() {
-            let (_, key) = self.recipients[index];
-            self.free_capacity(key, bytes, u64::from(receipt_to == Some(key)), emit)?;
-        }
-        Ok(())
-    }
-
-    /// Drops an inbox's oldest pending messages until the new one fits.
+    /// Drops a log's oldest messages until the new one fits, if that is its policy and possible.
     pub(super) fn free_capacity(
         &mut self,
         key: u32,
-        bytes: u32,
+        bytes: u64,
         extra_slots: u64,
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
@@ -84,14 +88,14 @@ impl StateMachine {
             (slots, counted_bytes(slots, inbox.used_bytes().saturating_add(bytes)))
         };
         let mut before = None;
-        while self.lacks_capacity(key, bytes, extra_slots) {
-            let (before, after) = (*before.get_or_insert(used(self, 0, 0)), used(self, 1 + extra_slots, bytes.into()));
+        while self.lacks_capacity(key, bytes, extra_slots) && self.can_free_capacity(key, bytes, extra_slots) {
+            let (before, after) = (*before.get_or_insert(used(self, 0, 0)), used(self, 1 + extra_slots, bytes));
             let has_dropped_enough =
-                self.entry_dropped >= DROPPED_PER_ENTRY_MAX && after.0 <= before.0 && after.1 <= before.1;
+                self.entry.dropped >= DROPPED_PER_ENTRY_MAX && after.0 <= before.0 && after.1 <= before.1;
             if has_dropped_enough || !self.withdraw(key, (0, u64::MAX), ReleaseReason::Dropped, emit)? {
                 break;
             }
-            self.entry_dropped += 1;
+            self.entry.dropped += 1;
             self.issue_due_receipts(emit);
         }
         Ok(())

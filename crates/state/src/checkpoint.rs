@@ -11,13 +11,14 @@ use std::io;
 
 pub use restante_proto::records::Change;
 
+use super::log::LogId;
 use super::messages::MessagesRecord;
 use super::producers::Producer;
 use super::records::{self, Kind};
-use super::registry::Client;
+use super::registry::Destination;
 use super::topics::{Filter, TopicId};
 use super::{StateMachine, serialize};
-use restante_proto::{IdBase, ProducerId, RegistrationId};
+use restante_proto::{Id, IdBase, Name, ProducerId, RegistrationId};
 
 /// Removed objects that may still be in the checkpoint.
 #[derive(Debug, Default)]
@@ -38,13 +39,15 @@ struct PendingFlush {
     membership: bool,
 }
 
-/// A rarely changing record that is dirty. The next flush writes it if it exists and removes it otherwise.
+/// A dirty record that has no flag of its own. The next flush writes it if it exists and removes it otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DirtyKey {
     Topic(TopicId),
     Subscriber(TopicId, RegistrationId),
     Subscription(RegistrationId, Filter),
     Settings(RegistrationId),
+    Consumer(Id),
+    Cursor(LogId, Name),
 }
 
 /// Everything that changed since the last flush started.
@@ -72,6 +75,14 @@ impl Changes {
         self.dirty_keys.insert(dirty_key);
     }
 
+    pub fn consumer_removed(&mut self, id: Id) {
+        if id.index() <= self.taken_up_to {
+            self.touch(DirtyKey::Consumer(id));
+        } else {
+            self.dirty_keys.remove(&DirtyKey::Consumer(id));
+        }
+    }
+
     pub fn producer_removed(&mut self, producer: ProducerId, base: IdBase) {
         self.removed.producers.extend(Some(producer).filter(|id| base.strip(*id).index() <= self.taken_up_to));
     }
@@ -82,7 +93,7 @@ impl Changes {
 }
 
 /// Marks a client dirty.
-pub(super) fn touch_client(changes: &mut Changes, key: u32, client: &mut Client) {
+pub(super) fn touch_destination(changes: &mut Changes, key: u32, client: &mut Destination) {
     if !client.dirty {
         client.dirty = true;
         changes.clients.push(key);
@@ -164,8 +175,8 @@ impl StateMachine {
         let Some(taken) = self.changes.pending_flush.take() else { return };
         let PendingFlush { clients, producers, dirty_keys: touched, removed: gone, membership, .. } = taken;
         for id in clients {
-            if let Some(key) = self.registry.key(id) {
-                self.touch_client(key);
+            if let Some(key) = self.registry.any_key(id) {
+                self.touch_destination(key);
             }
         }
         for id in producers {

@@ -1,10 +1,12 @@
 //! The effects of applying a log entry.
 
 use restante_proto::client::{PresenceEvent, SendFailure};
+use restante_proto::operation::Outcome;
+use restante_proto::queue::{LeaseStatus, Tags};
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{
-    Epoch, ErrorCode, Name, Offset, Origin, ProducerId, RegistrationId, ReplicaId, RequestId, SendOutcome, Sequence,
-    Time,
+    ConsumerId, Epoch, ErrorCode, Id, Name, Offset, Origin, ProducerId, RegistrationId, ReplicaId, RequestId,
+    SendOutcome, Sequence, Time,
 };
 
 /// Something that happened while an entry was applied. Effects are emitted in order.
@@ -27,11 +29,11 @@ pub enum Effect<'a> {
         producer: ProducerId,
         /// The first send's sequence.
         sequence: Sequence,
-        /// Number of sends. It exceeds 1 only if they were all accepted, at consecutive offsets.
+        /// Number of sends. It exceeds 1 only if they were all accepted; see [`restante_proto::client::OutcomeRun`].
         count: u32,
         /// The first send's outcome, or why it was not applied.
         result: Result<SendOutcome, SendFailure>,
-        /// Whether this was a resend, in which case `result` is the original outcome.
+        /// Whether this was a resend or repeated an idempotency key, in which case `result` is the original outcome.
         duplicate: bool,
     },
     /// A command with a request id was applied or rejected.
@@ -43,9 +45,9 @@ pub enum Effect<'a> {
         /// The command's result.
         response: Response,
     },
-    /// Messages were appended to an inbox.
+    /// Messages were appended to an inbox, a queue or a retained topic.
     Appended {
-        /// The inbox.
+        /// The id of the inbox, the queue or the topic's log.
         registration: RegistrationId,
         /// The first new message's offset.
         offset: Offset,
@@ -92,7 +94,7 @@ pub enum Effect<'a> {
         registration: RegistrationId,
         /// The message's offset.
         offset: Offset,
-        /// `true` if the message was dropped on overflow, `false` if it expired.
+        /// `true` if the message was dropped on overflow or purged, `false` if it expired.
         dropped: bool,
     },
     /// A delivery receipt was issued or is being resent.
@@ -105,6 +107,39 @@ pub enum Effect<'a> {
         sequence: Sequence,
         /// What happened to the message's copies.
         outcome: DeliveryOutcome,
+    },
+    /// Messages with consecutive offsets were leased to a consumer.
+    Leased {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// The new leases.
+        tags: Tags,
+        /// The queue's id.
+        queue: Id,
+        /// The first message's offset.
+        offset: Offset,
+    },
+    /// Leases have reached their deadline.
+    LeasesExpired {
+        /// The consumer that held them.
+        consumer: ConsumerId,
+        /// The leases.
+        tags: Tags,
+    },
+    /// A queue consumer has left a connection: it was lost, has ended, or resumed on another one.
+    ConsumerDetached {
+        /// The consumer.
+        consumer: ConsumerId,
+        /// The `connection` of the command that had attached it.
+        connection: u32,
+        /// The server that held the connection.
+        server: Name,
+    },
+    /// A long poll on a queue or a retained topic should look again: the queue has messages that no consumer has taken,
+    /// one of the topic's cursors was fenced, or either was deleted.
+    Changed {
+        /// The id of the queue or the topic's log.
+        id: Id,
     },
     /// A client's presence changed.
     Presence(Box<PresenceEvent>),
@@ -197,6 +232,22 @@ pub enum Response {
     ServerDrained,
     /// The elapsed time of the entry.
     Clock(Time),
+    /// An operation succeeded.
+    Operated(Outcome),
+    /// The queue consumer is attached, or the sessionless receive has been given its leases.
+    Consuming {
+        /// The consumer's id.
+        consumer: ConsumerId,
+        /// The duration of its leases in milliseconds; 0 if it has ended.
+        lease_ms: u64,
+    },
+    /// The settlements were applied.
+    Settled {
+        /// The duration of the consumer's leases in milliseconds; 0 if it had ended.
+        lease_ms: u64,
+        /// The status of every tag in the command.
+        statuses: Vec<(Tags, LeaseStatus)>,
+    },
     /// The command succeeded and has no result.
     Done,
     /// The command was rejected.

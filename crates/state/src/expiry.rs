@@ -2,7 +2,7 @@
 //!
 //! Expiry uses stamped time and runs before an entry's commands, so every server expires a message at the same point in
 //! the log. A consumer may already have received an expired message; its ack then has no effect, and the delivery
-//! receipt reports the expiry.
+//! receipt reports the expiry. A leased message is the exception: it expires when its lease ends without an ack.
 
 use std::io;
 
@@ -11,6 +11,7 @@ use restante_proto::MessageId;
 use super::StateMachine;
 use super::apply::EffectSink;
 use super::deadline::Deadline;
+use super::log::LogId;
 use super::receipts::ReleaseReason;
 use super::timers::{Timer, TimerKey, TimerKind};
 
@@ -23,6 +24,24 @@ pub(super) fn expiry_key(deadline: Deadline, message: MessageId) -> TimerKey {
 }
 
 impl StateMachine {
+    /// Has a message withdrawn from these logs and offsets at `deadline`, as well as from those given earlier.
+    pub(super) fn expire_later(
+        &mut self,
+        message: MessageId,
+        deadline: Deadline,
+        slots: Vec<(LogId, u64)>,
+    ) -> io::Result<()> {
+        let key = expiry_key(deadline, message);
+        match self.messages.timers.get_mut(key)? {
+            Some(Timer::Expiry { slots: earlier }) => {
+                earlier.retain(|(log, _)| slots.iter().all(|(other, _)| log != other));
+                earlier.extend(slots);
+            }
+            _ => self.messages.timers.insert(key, Timer::Expiry { slots }),
+        }
+        Ok(())
+    }
+
     /// Withdraws the messages whose TTL has elapsed.
     pub(super) fn expire(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
         let mut work = 0;

@@ -1,22 +1,23 @@
-//! Sends with several recipients or with options: recipient resolution and fan-out.
+//! Sends with several recipients or with options: finds their route, stores them once and appends the copies.
 
 use std::io;
 
+use restante_proto::client::SendFailure;
+use restante_proto::limits::{FANOUT_ENTRY_MAX, FANOUT_MAX, SCHEDULED_MAX};
+use restante_proto::sharing::{DeliveryOutcome, SendOptions, Target, Unreached, WhenFull};
+use restante_proto::{ErrorCode, Name, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
+use rustc_hash::FxHashMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::StateMachine;
+use super::annotations::key_hashes;
 use super::apply::{CommandContext, EffectSink};
 use super::deadline::Deadline;
 use super::effect::Effect;
-use super::expiry::expiry_key;
-use super::log::Span;
-use super::receipts::DueReceipt;
+use super::log::{CopyKind, Span};
+use super::receipts::{DueReceipt, ReleaseReason};
 use super::runs::{Extra, Run, Sizes, Tracked};
-use super::timers::Timer;
-use restante_proto::client::SendFailure;
-use restante_proto::limits::{FANOUT_ENTRY_MAX, FANOUT_MAX};
-use restante_proto::sharing::{DeliveryOutcome, SendOptions, Target, Unreached};
-use restante_proto::{ErrorCode, MessageId, Name, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
+use super::send::Arrival;
 
 /// Makes these digests differ from that of a plain send with the same bytes.
 const DIGEST_SEED: u64 = 1;
@@ -33,224 +34,323 @@ pub(super) struct SendWithOptions<'a> {
     pub payload: &'a [u8],
 }
 
-/// A send that passed deduplication.
-#[derive(Clone, Copy)]
-pub(super) struct Admitted<'a> {
+/// A run that has passed deduplication. It has several messages only if it has no options.
+pub(super) struct Outgoing<'a> {
+    /// Its `id` is that of the first message.
     pub context: CommandContext<'a>,
-    pub send: &'a SendWithOptions<'a>,
-    /// The sender's client key.
-    pub owner: u32,
+    pub producer: ProducerId,
+    pub sequence: Sequence,
+    /// The sender's key.
+    pub sender: u32,
     pub digest: u64,
+    pub to: Target<'a>,
+    pub options: SendOptions,
+    pub sizes: &'a [u32],
+    pub contents: &'a [u8],
+}
+
+/// The keys of the destinations that a send affects.
+#[derive(Default)]
+pub(super) struct Route {
+    /// The inboxes and queues that get a copy, in the order of their ids.
+    pub recipients: Vec<u32>,
+    /// Those that get none because they are full.
+    pub skipped: Vec<u32>,
+    /// The log of the topic, if it is retained.
+    pub log: Option<u32>,
+}
+
+/// The slots and bytes that the earlier results of an ack-and-send will take in each destination.
+#[derive(Default)]
+pub(super) struct Claims(FxHashMap<u32, (u64, u64)>);
+
+impl Claims {
+    pub fn add(&mut self, route: &Route, bytes: u64) {
+        for key in &route.recipients {
+            let claim = self.0.entry(*key).or_default();
+            *claim = (claim.0 + 1, claim.1 + bytes);
+        }
+    }
 }
 
 /// Why a send was not stored.
-enum NotSent {
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotSent {
     /// Permanent: the rejection consumes the sequence.
-    Rejected(SendRejection),
-    /// Temporary: the entry's fan-out budget is used up, and the client must retry.
+    #[error(transparent)]
+    Rejected(#[from] SendRejection),
+    /// Temporary: the client must retry.
+    #[error("the entry's fan-out budget is used up")]
     Busy,
+    #[error(transparent)]
+    Read(#[from] io::Error),
 }
 
 impl StateMachine {
     pub(super) fn send_with_options(
         &mut self,
         context: CommandContext<'_>,
-        send: &SendWithOptions<'_>,
+        send: SendWithOptions<'_>,
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
-        let (origin, producer, sequence) = (context.origin, send.producer, send.sequence);
-        let digest = xxh3_64_with_seed(digest_input(send.payload), DIGEST_SEED);
-        let Some((key, owner)) = self.admit(context, producer, sequence, send.confirmed, digest, emit) else {
+        let SendWithOptions { producer, sequence, confirmed, to, options, content: contents, payload } = send;
+        let digest = xxh3_64_with_seed(digest_input(payload), DIGEST_SEED);
+        let Some((key, sender)) = self.admit(context, producer, sequence, confirmed, digest, emit) else {
             return Ok(());
         };
-        let admitted = Admitted { context, send, owner, digest };
-        self.recipients.clear();
-        let mut topic = None;
-        let outcome = match self.find_recipients(send, owner, &mut topic).map(|full| (full, self.due(send))) {
-            Ok((_, Some(due))) => self.schedule(admitted, topic, due, emit)?,
-            Ok((full, None)) => {
-                let inboxes = self.recipients.len() as u32;
-                self.fan_out(admitted, topic, emit)?;
-                match (&send.to, self.recipients.first()) {
-                    (Target::Client(_), Some((_, key))) => {
-                        SendOutcome::Accepted(Offset(self.registry.get(*key).inbox.end()))
-                    }
-                    _ => SendOutcome::Reached { inboxes, full },
-                }
-            }
-            Err(NotSent::Rejected(rejection)) => {
-                self.recipients.clear();
-                SendOutcome::Rejected(rejection)
-            }
-            Err(NotSent::Busy) => {
-                let result = Err(SendFailure::Unavailable(ErrorCode::Busy));
-                emit(Effect::Sent { origin, producer, sequence, count: 1, result, duplicate: false });
-                return Ok(());
-            }
+        let sizes = &[contents.len() as u32];
+        let send = Outgoing { context, producer, sequence, sender, digest, to, options, sizes, contents };
+        let earlier = options.idempotency_key.map(|hash| self.check_key(sender, hash, digest)).transpose()?.flatten();
+        let result = match (earlier, &send.to) {
+            (Some(outcome), _) => Ok(outcome),
+            (None, Target::AckAndSend(operation)) => self.ack_and_send(&send, operation, emit),
+            (None, _) => self.fan_out(&send, emit),
         };
-        self.producers.get_mut(key).push(digest, outcome);
-        emit(Effect::Sent { origin, producer, sequence, count: 1, result: Ok(outcome), duplicate: false });
-        self.emit_appended(emit);
-        if send.options.receipt && self.recipients.is_empty() && matches!(outcome, SendOutcome::Reached { .. }) {
-            // No copy will ever be released, so issue the empty receipt now.
-            let tracked = self.track(admitted);
-            self.issue_receipt(DueReceipt { message: context.id, sent_by: producer, sequence, tracked }, emit);
+        if let (Some(hash), None, Ok(outcome)) = (options.idempotency_key, earlier, &result) {
+            self.store_key(sender, hash, digest, *outcome);
         }
+        let duplicate = earlier.is_some_and(|outcome| !matches!(outcome, SendOutcome::Rejected(_)));
+        self.duplicates += u64::from(duplicate);
+        self.finish_send(key, &send, result, duplicate, emit)
+    }
+
+    /// Routes and stores one message.
+    pub(super) fn fan_out(&mut self, send: &Outgoing<'_>, emit: EffectSink<'_>) -> Result<SendOutcome, NotSent> {
+        let route = self.route(send, send.contents.len() as u64, &Claims::default())?;
+        Ok(self.store(send, &route, emit)?)
+    }
+
+    /// Records the result of one message with the producer at `key`, and reports it.
+    pub(super) fn finish_send(
+        &mut self,
+        key: u32,
+        send: &Outgoing<'_>,
+        result: Result<SendOutcome, NotSent>,
+        duplicate: bool,
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
+        let result = match result {
+            Ok(outcome) => Ok(outcome),
+            Err(NotSent::Rejected(rejection)) => Ok(SendOutcome::Rejected(rejection)),
+            Err(NotSent::Busy) => Err(SendFailure::Unavailable(ErrorCode::Busy)),
+            Err(NotSent::Read(error)) => return Err(error),
+        };
+        if let Ok(outcome) = result {
+            self.producers.get_mut(key).push(send.digest, outcome);
+        }
+        let (origin, producer, sequence) = (send.context.origin, send.producer, send.sequence);
+        emit(Effect::Sent { origin, producer, sequence, count: 1, result, duplicate });
+        self.issue_due_receipts(emit);
         Ok(())
     }
 
-    /// Reports the message that was just appended to the inbox of each client in `self.recipients`.
-    pub(super) fn emit_appended(&self, emit: EffectSink<'_>) {
-        for (registration, key) in &self.recipients {
-            let offset = Offset(self.registry.get(*key).inbox.end());
-            emit(Effect::Appended { registration: *registration, offset, count: 1 });
+    /// Finds the route of a message of `bytes` bytes. Changes nothing but the entry's budget.
+    pub(super) fn route(&mut self, send: &Outgoing<'_>, bytes: u64, claims: &Claims) -> Result<Route, NotSent> {
+        if send.options.receipt && self.lacks_capacity(send.sender, 0, 0) {
+            return Err(SendRejection::NoCapacityForReceipt.into());
         }
-    }
-
-    /// Fills `self.recipients` with the distinct recipients. Returns how many were skipped because their inbox is full.
-    fn find_recipients(
-        &mut self,
-        send: &SendWithOptions<'_>,
-        sender: u32,
-        topic: &mut Option<Name>,
-    ) -> Result<u32, NotSent> {
-        let bytes = send.content.len() as u32;
-        let receipt_to = send.options.receipt.then_some(sender);
-        if send.options.receipt && self.lacks_capacity(sender, 0, 0) {
-            return Err(NotSent::Rejected(SendRejection::NoCapacityForReceipt));
-        }
-        match &send.to {
+        let is_full = |state: &Self, key: u32| {
+            let (slots, claimed) = claims.0.get(&key).copied().unwrap_or_default();
+            state.is_full(key, bytes + claimed, slots + send.receipt_slots(key))
+        };
+        let one = |found: Option<u32>, missing, full| match found {
+            None => Err(missing),
+            Some(key) if is_full(self, key) => Err(full),
+            Some(key) => Ok(Route { recipients: vec![key], ..Route::default() }),
+        };
+        let mut route = match &send.to {
             Target::Client(name) => {
-                let key = self.registry.key_of(name).ok_or(NotSent::Rejected(SendRejection::NoSuchClient))?;
-                self.recipients.push((self.registry.get(key).id, key));
+                one(self.registry.key_of(name), SendRejection::NoSuchClient, SendRejection::InboxFull)?
+            }
+            Target::Queue(name) => {
+                one(self.registry.queue_key(name), SendRejection::NoSuchQueue, SendRejection::QueueFull)?
             }
             Target::Clients(names) => {
-                let mut unreached = Unreached::default();
+                let (mut route, mut unreached) = (Route::default(), Unreached::default());
                 for (index, name) in names.iter().enumerate() {
                     match self.registry.key_of(name) {
                         None => unreached.unknown |= 1 << index,
-                        Some(key) if self.is_full(key, bytes, receipt_to) => unreached.full |= 1 << index,
-                        Some(key) => self.recipients.push((self.registry.get(key).id, key)),
+                        Some(key) if is_full(self, key) => unreached.full |= 1 << index,
+                        Some(key) => route.recipients.push(key),
                     }
                 }
                 if !unreached.is_empty() {
-                    return Err(NotSent::Rejected(SendRejection::Recipients(unreached)));
+                    return Err(SendRejection::Recipients(unreached).into());
                 }
-                self.recipients.sort_unstable();
-                self.recipients.dedup();
+                route.recipients.sort_unstable_by_key(|key| self.registry.get(*key).id);
+                route.recipients.dedup();
+                route
             }
             // Resolving recipients is budgeted separately, because it costs work even if nothing matches.
-            Target::Topic(_) | Target::Broadcast if self.entry_lookups >= FANOUT_ENTRY_MAX => {
+            Target::Topic(_) | Target::Broadcast if self.entry.lookups >= FANOUT_ENTRY_MAX => {
                 return Err(NotSent::Busy);
             }
-            Target::Topic(name) => {
-                let existing = self.topics.id_of(name).and_then(|id| self.topics.get(id));
-                let existing = existing.ok_or(NotSent::Rejected(SendRejection::NoSuchTopic))?;
-                self.entry_lookups += self.topics.recipients(existing, &mut self.recipients);
-                *topic = Some(existing.name.clone());
+            Target::Broadcast if self.registry.len() > FANOUT_MAX as u64 => {
+                return Err(too_many(u32::try_from(self.registry.len()).unwrap_or(u32::MAX)));
             }
-            Target::Broadcast => {
-                if self.registry.len() > FANOUT_MAX as u64 {
-                    let inboxes = u32::try_from(self.registry.len()).unwrap_or(u32::MAX);
-                    return Err(too_many(inboxes));
+            Target::Topic(_) | Target::Broadcast => {
+                let topic = if let Target::Topic(name) = send.to { Some(name) } else { None };
+                let (subscribers, lookups) = self.subscribers(topic);
+                self.entry.lookups += lookups;
+                if subscribers.len() > FANOUT_MAX {
+                    return Err(too_many(subscribers.len() as u32));
                 }
-                self.recipients = self.registry.oldest(FANOUT_MAX);
-                self.entry_lookups += self.recipients.len();
+                let mut route = Route { log: topic.and_then(|name| self.registry.topic_key(name)), ..Route::default() };
+                if send.options.mandatory && subscribers.is_empty() && route.log.is_none() {
+                    return Err(SendRejection::NoSubscribers.into());
+                }
+                for (key, when_full) in subscribers {
+                    match (is_full(self, key), when_full) {
+                        (false, _) => route.recipients.push(key),
+                        (true, WhenFull::Skip) => route.skipped.push(key),
+                        (true, WhenFull::Reject) => return Err(SendRejection::SubscriberFull.into()),
+                    }
+                }
+                route
             }
-        }
-        if self.recipients.len() > FANOUT_MAX {
-            return Err(too_many(self.recipients.len() as u32));
-        }
-        if self.entry_fanout > 0 && self.entry_fanout + self.recipients.len() > FANOUT_ENTRY_MAX {
+            Target::AckAndSend(_) => Route::default(),
+        };
+        if self.entry.fanout > 0 && self.entry.fanout + route.recipients.len() > FANOUT_ENTRY_MAX {
             return Err(NotSent::Busy);
         }
-        if self.due(send).is_some() && !matches!(send.to, Target::Client(_) | Target::Clients(_)) {
+        if self.due(send.options).is_some() && matches!(send.to, Target::Topic(_) | Target::Broadcast) {
             // The recipients of a delayed publish or broadcast are resolved when it is due.
-            self.recipients.clear();
-            return Ok(0);
+            route = Route::default();
+            let scheduled = self.registry.get(send.sender).scheduled;
+            if scheduled >= SCHEDULED_MAX {
+                return Err(SendRejection::TooManyScheduled { limit: SCHEDULED_MAX }.into());
+            }
         }
-        let full = self.skip_full_inboxes(bytes, receipt_to);
-        match send.to {
-            Target::Client(_) if full > 0 => Err(NotSent::Rejected(SendRejection::InboxFull)),
-            _ => Ok(full),
+        Ok(route)
+    }
+
+    /// The subscribers of a topic, or all clients for `None`, with the number of lookups that it took to find them. The
+    /// search stops one past the fan-out limit.
+    pub(super) fn subscribers(&self, topic: Option<&str>) -> (Vec<(u32, WhenFull)>, usize) {
+        match topic {
+            Some(topic) => self.topics.recipients(topic),
+            None => {
+                let clients = self.registry.oldest(FANOUT_MAX);
+                (clients.iter().map(|(_, key)| (*key, WhenFull::Skip)).collect(), clients.len())
+            }
         }
     }
 
-    /// Removes the recipients whose inbox cannot take `bytes` more bytes, and returns their number.
-    pub(super) fn skip_full_inboxes(&mut self, bytes: u32, receipt_to: Option<u32>) -> u32 {
-        let before = self.recipients.len();
-        let mut recipients = std::mem::take(&mut self.recipients);
-        recipients.retain(|(_, key)| !self.is_full(*key, bytes, receipt_to));
-        self.recipients = recipients;
-        (before - self.recipients.len()) as u32
-    }
-
-    /// Stores the message and appends it to every recipient's inbox.
-    fn fan_out(&mut self, admitted: Admitted<'_>, topic: Option<Name>, emit: EffectSink<'_>) -> io::Result<()> {
-        let Admitted { context, send, owner, .. } = admitted;
-        let (inboxes, bytes) = (self.recipients.len() as u32, send.content.len() as u32);
-        self.entry_fanout += inboxes as usize;
-        if inboxes > 0 {
-            self.free_capacity_for_recipients(bytes, send.options.receipt.then_some(owner), emit)?;
-            let expires_at = self.store_message(admitted, topic, inboxes);
-            self.append_to_recipients(context.id, bytes, expires_at);
-        }
-        Ok(())
-    }
-
-    /// Reserves a slot for a send's delivery receipt, and starts to track it.
-    fn track(&mut self, admitted: Admitted<'_>) -> Tracked {
-        let producer = self.id_base.strip(admitted.send.producer);
-        let inbox = &mut self.client_mut(admitted.owner).inbox;
-        inbox.reserve(1, 0);
-        Tracked { sender: inbox.log.id(), producer, outcome: DeliveryOutcome::default() }
-    }
-
-    /// Stores the message with `pending` copies, and returns when it expires.
-    pub(super) fn store_message(
+    /// Stores a run and appends it along its route, or schedules it. Returns the outcome of its first message. Call
+    /// [`Self::issue_due_receipts`] afterwards.
+    pub(super) fn store(
         &mut self,
-        admitted: Admitted<'_>,
-        topic: Option<Name>,
-        pending: u32,
-    ) -> Option<Deadline> {
-        let Admitted { context, send, owner, digest } = admitted;
-        let due = self.due(send);
+        send: &Outgoing<'_>,
+        route: &Route,
+        emit: EffectSink<'_>,
+    ) -> io::Result<SendOutcome> {
+        let (id, bytes) = (send.context.id, send.contents.len() as u64);
+        for key in &route.recipients {
+            self.free_capacity(*key, bytes, send.receipt_slots(*key), emit)?;
+        }
+        let keys = match send.to {
+            Target::Queue(_) | Target::Topic(_) => key_hashes(send.sizes, send.contents),
+            _ => Vec::new(),
+        };
+        if let Some(due) = self.due(send.options) {
+            self.schedule(send, route, keys.first().copied().flatten(), due)?;
+            return Ok(SendOutcome::Scheduled(due.to_utc(self.stamp())));
+        }
+        self.entry.fanout += route.recipients.len();
+        let (inboxes, full) = (route.recipients.len() as u32, route.skipped.len() as u32);
+        let expires_at = self.store_run(send, inboxes, route.log.is_some());
+        let span = Span { count: send.sizes.len() as u16, ..Span::single(id) };
+        let arrival = Arrival { span, bytes, priority: send.options.priority, keys: &keys };
+        Ok(match (self.distribute(arrival, route, expires_at, emit)?, &send.to) {
+            (Some(offset), Target::Client(_) | Target::Queue(_)) => SendOutcome::Accepted(offset),
+            (Some(offset), _) if route.log.is_some() => SendOutcome::Retained { offset, inboxes, full },
+            _ => SendOutcome::Reached { inboxes, full },
+        })
+    }
+
+    /// Stores a run with `copies` copies of each message, plus one if it `is_retained` by a topic. Returns when it
+    /// expires.
+    pub(super) fn store_run(&mut self, send: &Outgoing<'_>, copies: u32, is_retained: bool) -> Option<Deadline> {
+        let Outgoing { context, producer, sequence, options, .. } = *send;
+        let mut tracked = options.receipt.then(|| {
+            let producer = self.id_base.strip(producer);
+            let inbox = &mut self.destination_mut(send.sender).inbox;
+            inbox.reserve(1, 0);
+            Tracked { sender: inbox.log.id(), producer, copies, outcome: DeliveryOutcome::default() }
+        });
+        // No copy will ever be released, so the empty receipt is due now.
+        let empty = tracked.take_if(|_| copies == 0);
+        self.due_receipts.extend(empty.map(|tracked| DueReceipt {
+            message: context.id,
+            sent_by: producer,
+            sequence,
+            tracked,
+        }));
+        let pending = (copies + u32::from(is_retained)) * send.sizes.len() as u32;
+        if pending == 0 {
+            return None;
+        }
+        let due = self.due(options);
         let visible_at = due.unwrap_or(Deadline::elapsed(self.time));
-        let end_of_ttl = (send.options.ttl_ms > 0).then(|| visible_at.plus_ms(send.options.ttl_ms));
-        let deadlines = [send.options.deadline.map(Deadline::elapsed), end_of_ttl];
+        let end_of_ttl = (options.ttl_ms > 0).then(|| visible_at.plus_ms(options.ttl_ms));
+        let deadlines = [options.deadline.map(Deadline::elapsed), end_of_ttl];
         let expires_at = deadlines.into_iter().flatten().min_by_key(|deadline| deadline.remaining_ms(self.stamp()));
         let due = due.map(|due| due.to_utc(self.stamp()));
-        let tracked = send.options.receipt.then(|| self.track(admitted));
-        let extra = Extra { topic, tracked, receipt: None, expires_at, due };
+        let topic = if let Target::Topic(name) = send.to { Name::new(name).ok() } else { None };
+        let extra = Extra { topic, tracked, receipt: None, expires_at, due, priority: options.priority };
         let run = Run {
-            producer: send.producer,
-            sequence: send.sequence,
+            producer,
+            sequence,
             timestamp: self.utc,
-            from: self.registry.get(owner).name.clone(),
-            digest,
-            sizes: Sizes::new(&[send.content.len() as u32]),
+            visible_at: self.time,
+            from: self.registry.get(send.sender).name.clone(),
+            digest: send.digest,
+            sizes: Sizes::new(send.sizes),
             pending,
             retained: 0,
             extra: (extra != Extra::default()).then(|| Box::new(extra)),
         };
-        self.messages.insert(context.id, run, context.entry, send.content);
+        self.messages.insert(context.id, run, context.entry, send.contents);
         expires_at
     }
 
-    /// Appends a stored message of `bytes` bytes to the inbox of each client in `self.recipients`.
-    pub(super) fn append_to_recipients(&mut self, id: MessageId, bytes: u32, expires_at: Option<Deadline>) {
-        for index in 0..self.recipients.len() {
-            self.append(self.recipients[index].1, Span::single(id), bytes.into());
+    /// Appends a stored run along its route. Returns its offset in the topic's log, or else in the last recipient.
+    pub(super) fn distribute(
+        &mut self,
+        arrival: Arrival<'_>,
+        route: &Route,
+        expires_at: Option<Deadline>,
+        emit: EffectSink<'_>,
+    ) -> io::Result<Option<Offset>> {
+        let count = u64::from(arrival.span.count);
+        for key in &route.skipped {
+            self.count_received(*key, count);
+            self.count_ended(*key, ReleaseReason::Skipped, count);
         }
-        if let Some(expires_at) = expires_at {
-            let logs = self.recipients.iter().map(|(_, key)| &self.registry.get(*key).inbox.log);
-            let slots = logs.map(|log| (log.id(), log.end())).collect();
-            self.messages.timers.insert(expiry_key(expires_at, id), Timer::Expiry { slots });
+        let retained = Arrival { span: Span { copy: CopyKind::Retained, ..arrival.span }, ..arrival };
+        let copies = route.recipients.iter().map(|key| (*key, arrival)).chain(route.log.map(|key| (key, retained)));
+        let (mut last, mut slots) = (None, Vec::new());
+        for (key, arrival) in copies {
+            self.count_received(key, count);
+            let offset = self.append(key, arrival, emit)?;
+            slots.extend(expires_at.map(|_| (self.registry.get(key).log_id(), offset.0)));
+            last = Some(offset);
         }
+        if let Some(expires_at) = expires_at.filter(|_| !slots.is_empty()) {
+            self.expire_later(arrival.span.run, expires_at, slots)?;
+        }
+        Ok(last)
     }
 }
 
-fn too_many(inboxes: u32) -> NotSent {
+impl Outgoing<'_> {
+    /// The slots that a destination needs besides the message: the sender's inbox needs one for a receipt.
+    fn receipt_slots(&self, key: u32) -> u64 {
+        u64::from(self.options.receipt && key == self.sender)
+    }
+}
+
+pub(super) fn too_many(inboxes: u32) -> NotSent {
     NotSent::Rejected(SendRejection::TooManyInboxes { inboxes, limit: FANOUT_MAX as u32 })
 }
 

@@ -201,7 +201,15 @@ mod tests {
         assert_eq!(load(&[(vec![0, 1, Kind::Meta as u8], vec![])]), Some(Unsupported::Scope(other_shard)));
         let namespace = NamespaceId(5);
         for record in [
-            (Kind::Registration, records::encode(&RegistrationRecord { namespace, name: "a", request_id: 1 })),
+            (
+                Kind::Registration,
+                records::encode(&RegistrationRecord {
+                    namespace,
+                    role: crate::registry::Role::Client,
+                    name: "a",
+                    request_id: 1,
+                }),
+            ),
             (Kind::Topic, records::encode(&TopicRecord { namespace, name: "a", request_id: 1 })),
         ] {
             let records = [meta(FeatureLevel::INITIAL), (records::key(record.0, &[1]), record.1)];

@@ -196,7 +196,7 @@ impl Inbox {
     }
 
     /// Records that a connected consumer may have received its whole prefetch window.
-    fn record_possibly_seen(&mut self, spans: &Spans) -> io::Result<()> {
+    pub fn record_possibly_seen(&mut self, spans: &Spans) -> io::Result<()> {
         if let Some(consumer) = self.consumer.as_ref().filter(|consumer| consumer.connected) {
             let window_end = self.log.nth_offset(spans, consumer.prefetch.into())?;
             self.possibly_seen_up_to = self.possibly_seen_up_to.max(self.redelivered_up_to).max(window_end);
@@ -214,7 +214,7 @@ mod tests {
 
     fn filled(count: u16) -> (Inbox, Spans) {
         let (mut inbox, spans) = (Inbox::default(), Spans::default());
-        inbox.log.append(Span { run: Id(1), skip: 0, count });
+        inbox.log.append(Span { count, ..Span::single(Id(1)) });
         (inbox, spans)
     }
 

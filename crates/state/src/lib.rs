@@ -1,15 +1,19 @@
-//! The replicated state machine: clients, producers, inboxes, topics and cluster members. It is deterministic: it has
-//! no clock and no async code, and reads nothing but its own checkpoint.
+//! The replicated state machine: clients, producers, inboxes, queues, topics and cluster members. It is
+//! deterministic: it has no clock and no async code, and reads nothing but its own checkpoint.
 //!
 //! Every server applies the same log entries in the same order to its own [`StateMachine`] and reaches the same state.
 //! [`StateMachine::apply_entry`] reports what happened as [`Effect`]s, which the broker routes to waiting clients.
 //!
-//! The **catalog** (clients, producers, topics, servers and the counters of each log) is kept in memory. The **message
-//! state** (runs, spans, retained messages and timers) grows with the backlog, so it is read on demand through a
+//! The **catalog** (clients, queues, leases, producers, topics, cursors, servers and the counters of each log) is kept
+//! in memory. The **message state** (runs, spans, annotations, timers and idempotency keys)
+//! grows with the backlog, so it is read on demand through a
 //! [`RecordStore`]; memory holds only what changed since the last checkpoint.
 //!
 //! An id combines the log index with the ordinal of the creating command within its entry, so ids are never reused.
 
+mod ack_and_send;
+mod annotations;
+mod answers;
 mod apply;
 mod capacity;
 mod checkpoint;
@@ -23,16 +27,22 @@ mod inbox;
 mod load;
 mod log;
 mod messages;
+mod meter;
+mod operations;
 mod presence;
 mod producers;
 mod query;
+mod queue;
 mod receipts;
 mod records;
 mod registry;
 mod release;
+mod remembered;
 mod requests;
 mod restore;
 mod retention;
+mod retries;
+mod review;
 mod revisions;
 mod run_store;
 mod runs;
@@ -45,11 +55,15 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod timers;
+mod topic_logs;
 mod topics;
 mod validate;
 mod verify;
 
-pub use apply::{ApplyError, required_level};
+use std::collections::BTreeSet;
+
+pub use answers::QueueConsumerView;
+pub use apply::{ApplyError, RequestError, required_level};
 pub use checkpoint::Change;
 pub use effect::{BatchOutcome, Effect, Response};
 pub use features::Unsupported;
@@ -63,7 +77,7 @@ pub use store::{MemoryStore, RecordStore, RecordVisitor};
 pub use validate::{MalformedCommand, check_command};
 
 pub use restante_proto::batch::BadEntry;
-use restante_proto::{FeatureLevel, IdBase, Quotas, RegistrationId, Time, Timestamp};
+use restante_proto::{FeatureLevel, IdBase, Quotas, Time, Timestamp};
 
 /// The replicated state. See the [crate documentation](crate).
 #[derive(Debug, Default)]
@@ -88,19 +102,14 @@ pub struct StateMachine {
     producers: producers::Producers,
     messages: messages::Messages,
     topics: topics::Topics,
+    consumers: queue::consumers::Consumers,
+    cursors: topic_logs::Cursors,
     changes: checkpoint::Changes,
-    /// Total fan-out of the current entry, excluding plain sends.
-    entry_fanout: usize,
-    /// Clients and filter prefixes examined to resolve the current entry's recipients.
-    entry_lookups: usize,
-    /// Delivery receipts resent in the current entry.
-    entry_receipts_resent: usize,
-    /// Messages that the current entry has dropped from full inboxes.
-    entry_dropped: usize,
+    entry: apply::EntryWork,
+    /// The logs to review at the end of the current entry.
+    to_review: BTreeSet<log::LogId>,
     /// Receipts that the current command has yet to issue.
     due_receipts: Vec<receipts::DueReceipt>,
-    /// The recipients of the message being fanned out.
-    recipients: Vec<(RegistrationId, u32)>,
 }
 
 impl StateMachine {

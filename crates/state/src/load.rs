@@ -5,7 +5,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use restante_proto::sharing::{InboxSettings, is_filter};
+use restante_proto::sharing::{InboxSettings, WhenFull, is_filter};
 use restante_proto::{BadName, FeatureLevel, Id, IdBase, Name, ReplicaId, RequestId, Scope, ShardId};
 use rustc_hash::FxHashMap;
 
@@ -13,17 +13,18 @@ use super::StateMachine;
 use super::checkpoint::Changes;
 use super::features::Unsupported;
 use super::inbox::{Consumer, Inbox};
-use super::log::Log;
+use super::log::{Log, LogId};
 use super::messages::{Messages, MessagesRecord};
 use super::producers::Producer;
+use super::queue::consumers::{QueueConsumer, Taken};
 use super::records::{
     self, BadRecord, ConsumerRecord, InboxRecord, Kind, MetaRecord, OwnedProducerRecord, ProgressRecord,
     RegistrationRecord, ServerRecord, TopicRecord,
 };
-use super::registry::Client;
+use super::registry::{Destination, Role};
 use super::servers::{Progress, ServerEntry, ServerHistory};
 use super::store::{RecordStore, SharedStore};
-use super::topics::{ClientConfig, Clients, Topic};
+use super::topics::{ClientConfig, Subscribers, Topic};
 
 /// Counters in a checkpoint must be below this, so that adding to them cannot overflow.
 const COUNTER_MAX: u64 = u64::MAX / 8;
@@ -67,7 +68,7 @@ pub(super) struct Loader {
     last_key: Vec<u8>,
     meta: bool,
     /// Registrations whose inbox record has not been read yet.
-    names: BTreeMap<Id, (Name, RequestId)>,
+    names: BTreeMap<Id, (Role, Name, RequestId)>,
     /// Interned server names.
     known_names: FxHashMap<Name, ()>,
 }
@@ -156,11 +157,8 @@ impl Loader {
                 let record = records::decode_all::<RegistrationRecord<'_>>(value).map_err(bad("registration"))?;
                 Unsupported::check_scope(Scope { namespace: record.namespace, ..Scope::DEFAULT })?;
                 let name = Name::new(record.name)?;
-                if self.state.registry.key_of(&name).is_some() {
-                    return Err(LoadError::Inconsistent("a name is registered twice"));
-                }
                 let id = self.checked_id(ids, self.state.id_base)?;
-                self.names.insert(id, (name, record.request_id));
+                self.names.insert(id, (record.role, name, record.request_id));
             }
             Kind::Inbox => {
                 let record = records::decode_all(value).map_err(bad("inbox"))?;
@@ -179,18 +177,18 @@ impl Loader {
                 if self.state.topics.id_of(&name).is_some() {
                     return Err(LoadError::Inconsistent("two topics have the same name"));
                 }
-                let topic = Topic { name, request_id: record.request_id, subscribers: Clients::new() };
+                let topic = Topic { name, request_id: record.request_id, subscribers: Subscribers::new() };
                 self.state.topics.insert(id, topic);
             }
             Kind::Subscriber => {
-                records::decode_all::<()>(value).map_err(bad("subscriber"))?;
-                self.subscriber(Id(records::id_at(ids, 0)), Id(records::id_at(ids, 1)))?;
+                let when_full = records::decode_all(value).map_err(bad("subscriber"))?;
+                self.subscriber(Id(records::id_at(ids, 0)), Id(records::id_at(ids, 1)), when_full)?;
             }
             Kind::Subscription => {
-                records::decode_all::<()>(value).map_err(bad("subscription"))?;
+                let when_full = records::decode_all(value).map_err(bad("subscription"))?;
                 let filter = std::str::from_utf8(&ids[8..]).ok().filter(|filter| is_filter(filter));
                 let filter = filter.ok_or(LoadError::Inconsistent("a subscription has an invalid filter"))?;
-                self.subscription(Id(records::id_at(ids, 0)), filter)?;
+                self.subscription(Id(records::id_at(ids, 0)), filter, when_full)?;
             }
             Kind::Settings => {
                 let settings = records::decode_all::<InboxSettings>(value).map_err(bad("settings"))?;
@@ -198,31 +196,72 @@ impl Loader {
                 let key = key.ok_or(LoadError::Inconsistent("settings have no inbox"))?;
                 config(&mut self.state, key)?.settings = settings;
             }
+            Kind::Consumer => {
+                let consumer = records::decode_all(value).map_err(bad("consumer"))?;
+                self.consumer(self.checked_id(ids, IdBase(0))?, consumer)?;
+            }
+            Kind::Cursor => {
+                let (log, name) = (LogId(records::id_at(ids, 0)), Name::new(&String::from_utf8_lossy(&ids[8..]))?);
+                let topic = self.state.owner_of(log).and_then(|key| self.state.registry.get(key).topic());
+                topic.ok_or(LoadError::Inconsistent("a cursor has no retained topic"))?;
+                *self.state.cursors.entry(log, &name) = records::decode_all(value).map_err(bad("cursor"))?;
+            }
             Kind::Messages => self.messages = Some(records::decode_all(value).map_err(bad("messages"))?),
             Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => {}
+            Kind::Annotation | Kind::Chain | Kind::Ready | Kind::Schedule | Kind::IdempotencyKey | Kind::Request => {}
         }
         key.clone_into(&mut self.last_key);
         Ok(kind)
     }
 
-    fn subscriber(&mut self, id: Id, registration: Id) -> Result<(), LoadError> {
-        let state = &mut self.state;
-        let client = state.registry.key(registration);
-        let (Some(key), Some(topic)) = (client, state.topics.get_mut(id)) else {
-            return Err(LoadError::Inconsistent("a subscriber record refers to a missing client or topic"));
-        };
-        topic.subscribers.insert(registration, key);
-        config(state, key)?.topics.insert(id);
+    /// Adds a queue consumer, and its leases to its queue.
+    fn consumer(&mut self, id: Id, consumer: QueueConsumer) -> Result<(), LoadError> {
+        let invalid = LoadError::Inconsistent("a queue consumer's leases are invalid");
+        let mut held = 0;
+        if !consumer.has_ended() {
+            let key = self.state.owner_of(consumer.queue);
+            let destination =
+                self.state.registry.get_mut(key.ok_or(LoadError::Inconsistent("a consumer has no queue"))?);
+            let end = destination.inbox.end();
+            let queue =
+                destination.details_mut().queue.as_mut().ok_or(LoadError::Inconsistent("a consumer has no queue"))?;
+            for (tags, lease) in consumer.leases.iter() {
+                let offsets = lease.offsets(tags);
+                if offsets.is_empty() || offsets.end > end + 1 || queue.leased.overlaps(&offsets) {
+                    return Err(invalid);
+                }
+                held += offsets.end - offsets.start;
+                queue.leased.insert(offsets);
+            }
+            queue.in_flight += held;
+        }
+        let tags_fit =
+            consumer.leases.last_range_value().is_none_or(|(tags, _)| held > 0 && tags.end - 1 <= consumer.last_tag);
+        if held != consumer.held || !tags_fit || consumer.last_tag > COUNTER_MAX {
+            return Err(invalid);
+        }
+        self.state.consumers.put(Taken::new(id, consumer));
         Ok(())
     }
 
-    fn subscription(&mut self, registration: Id, filter: &str) -> Result<(), LoadError> {
+    fn subscriber(&mut self, id: Id, registration: Id, when_full: WhenFull) -> Result<(), LoadError> {
         let state = &mut self.state;
-        let key = state.registry.key(registration);
+        let client = state.registry.any_key(registration);
+        let (Some(key), Some(topic)) = (client, state.topics.get_mut(id)) else {
+            return Err(LoadError::Inconsistent("a subscriber record refers to a missing client or topic"));
+        };
+        topic.subscribers.insert(registration, (key, when_full));
+        config(state, key)?.topics.insert(id, when_full);
+        Ok(())
+    }
+
+    fn subscription(&mut self, registration: Id, filter: &str, when_full: WhenFull) -> Result<(), LoadError> {
+        let state = &mut self.state;
+        let key = state.registry.any_key(registration);
         let key = key.ok_or(LoadError::Inconsistent("a subscription has no registration"))?;
         let filter: super::topics::Filter = filter.into();
-        config(state, key)?.filters.insert(filter.clone());
-        state.topics.subscribe(filter, registration, key);
+        config(state, key)?.filters.insert(filter.clone(), when_full);
+        state.topics.subscribe(filter, registration, key, when_full);
         Ok(())
     }
 
@@ -236,10 +275,15 @@ impl Loader {
     }
 
     fn inbox(&mut self, id: Id, record: InboxRecord<'_>) -> Result<(), LoadError> {
-        let (name, request_id) =
+        let (role, name, request_id) =
             self.names.remove(&id).ok_or(LoadError::Inconsistent("an inbox has no registration"))?;
-        if self.state.registry.key_of(&name).is_some() {
+        if self.state.registry.has(role, &name) {
             return Err(LoadError::Inconsistent("a name is registered twice"));
+        }
+        let details = record.details.as_deref();
+        let parts = details.map_or((false, false), |details| (details.queue.is_some(), details.topic.is_some()));
+        if parts != (role == Role::Queue, role == Role::Topic) {
+            return Err(LoadError::Inconsistent("a destination has the settings of another role"));
         }
         let consumer = match record.consumer {
             None => None,
@@ -257,8 +301,11 @@ impl Loader {
         }
         let mut inbox = Inbox::restored(record.epoch, consumer, record.redelivered_up_to, record.possibly_seen_up_to);
         (inbox.log, inbox.usage, inbox.retained) = (Log::new(log), usage, retained);
-        let client = Client {
+        let client = Destination {
             id,
+            role,
+            meter: record.meter.into_owned(),
+            details: record.details.map(|details| Box::new(details.into_owned())),
             name,
             request_id,
             assigned_server: self.name(record.server)?,
@@ -276,9 +323,9 @@ impl Loader {
     fn producer(&mut self, id: Id, record: OwnedProducerRecord) -> Result<(), LoadError> {
         let OwnedProducerRecord { registration, request_id, confirmed, last_used: used, last_checked: checked, .. } =
             record;
-        let OwnedProducerRecord { outcomes, unreached, collected, receipts, .. } = record;
+        let OwnedProducerRecord { outcomes, collected, receipts, .. } = record;
         let registry = &mut self.state.registry;
-        let owner = registry.key(registration).ok_or(LoadError::Inconsistent("a producer has no registration"))?;
+        let owner = registry.any_key(registration).ok_or(LoadError::Inconsistent("a producer has no registration"))?;
         if collected > u64::MAX / 2 {
             return Err(LoadError::Inconsistent("the count of collected receipts is out of range"));
         }
@@ -289,7 +336,6 @@ impl Loader {
             request_id,
             confirmed,
             outcomes,
-            unreached,
             collected,
             receipts,
             last_used: used,
@@ -312,9 +358,9 @@ impl Loader {
             return Err(LoadError::Inconsistent("the description of the message state is missing"));
         }
         let record = self.messages.unwrap_or_default();
-        let MessagesRecord { counts, runs, spans, retained, timers, .. } = record;
+        let counts = record.counts;
         let totals = [counts.backlog, counts.backlog_bytes, counts.messages, counts.content_bytes, counts.tracked];
-        if totals.into_iter().chain([runs, spans, retained, timers].map(|table| table.rows)).any(|n| n > COUNTER_MAX) {
+        if totals.into_iter().chain(record.summaries().map(|table| table.rows)).any(|n| n > COUNTER_MAX) {
             return Err(LoadError::Inconsistent("a total is out of range"));
         }
         self.state.changes = Changes::stored(self.state.applied);

@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 
 use restante_proto::MessageId;
 use restante_proto::limits::PREFETCH_MAX;
@@ -22,7 +22,7 @@ use super::table::{Row, Summary, Table, hash_row};
 const COUNTED_SPANS_MAX: u32 = 2 * PREFETCH_MAX;
 
 /// Identifies a log. It is the id of the creating command without the cluster's id base, so a restore keeps it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct LogId(pub u64);
 
 /// Messages of one run at consecutive offsets. Its key is the log and the last of those offsets, so that removing
@@ -34,6 +34,18 @@ pub(super) struct Span {
     /// Number of messages in the run before this span.
     pub skip: u16,
     pub count: u16,
+    pub copy: CopyKind,
+}
+
+/// How a copy of a message came to be in its log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum CopyKind {
+    /// It was sent or published to this inbox or queue. Only such copies count in a delivery receipt.
+    Sent,
+    /// A topic retains it.
+    Retained,
+    /// It was dead-lettered or redriven, which ends the message's own TTL.
+    Moved,
 }
 
 impl Row for Span {
@@ -43,12 +55,17 @@ impl Row for Span {
 impl Span {
     /// The only message of `run`.
     pub fn single(run: MessageId) -> Self {
-        Self { run, skip: 0, count: 1 }
+        Self { run, skip: 0, count: 1, copy: CopyKind::Sent }
+    }
+
+    /// The id of its first message.
+    pub fn first_message(self) -> MessageId {
+        restante_proto::Id(self.run.0.saturating_add(self.skip.into()))
     }
 
     /// The `count` messages after the first `skip`.
     pub fn slice(self, skip: u64, count: u64) -> Self {
-        Self { run: self.run, skip: self.skip.saturating_add(skip as u16), count: count as u16 }
+        Self { skip: self.skip.saturating_add(skip as u16), count: count as u16, ..self }
     }
 }
 
@@ -68,8 +85,17 @@ impl Located {
         self.first + self.count() - 1
     }
 
+    pub fn offsets(self) -> Range<u64> {
+        self.first..self.first + self.count()
+    }
+
+    /// The first message alone.
+    pub fn head(self) -> Self {
+        Self { first: self.first, span: self.span.slice(0, 1) }
+    }
+
     /// The part within `from..=to`, if any.
-    fn clamp(self, from: u64, to: u64) -> Option<Self> {
+    pub fn clamp(self, from: u64, to: u64) -> Option<Self> {
         let (first, last) = (self.first.max(from), self.last().min(to));
         (first <= last).then(|| Self { first, span: self.span.slice(first - self.first, last - first + 1) })
     }
@@ -302,7 +328,7 @@ mod tests {
                let (mut log, mut spans, mut map) = (Log::new(LogCounters::new(LogId(7))), Spans::default(), BTreeMap::new());
                for (step, (append, from, count)) in (0..).zip(steps) {
                    if append {
-                       let span = Span { run: Id(step * 100), skip: 0, count };
+                       let span = Span { count, ..Span::single(Id(step * 100)) };
                        map.extend(expand(Located { first: log.append(span), span }));
     if from % 4 == 0 { log.store_tail(&mut spans); }
                    } else {

@@ -6,11 +6,16 @@ use std::io;
 
 use bytes::Bytes;
 use restante_proto::MessageId;
+use restante_proto::query::Counters;
 use restante_proto::records::Change;
 use serde::{Deserialize, Serialize};
 
+use super::annotations::{Annotation, ChainEnd};
+use super::delayed::Due;
 use super::log::{Located, Log, Span, Spans};
+use super::queue::ready::ReadyRange;
 use super::records::Kind;
+use super::remembered::{KeyedSend, RequestResult};
 use super::run_store::RunStore;
 use super::runs::Run;
 use super::store::SharedStore;
@@ -32,7 +37,7 @@ impl Row for RetainedMessage {
 /// Totals that would otherwise need a scan of the tables.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Counts {
-    /// Pending messages, counted once per inbox.
+    /// Pending messages, counted once per inbox or queue.
     pub backlog: u64,
     pub backlog_bytes: u64,
     /// Distinct pending, retained and delayed messages.
@@ -41,6 +46,8 @@ pub(super) struct Counts {
     pub content_bytes: u64,
     /// Messages with an outstanding delivery receipt.
     pub tracked: u64,
+    /// The sums over all inboxes and queues, including deleted ones.
+    pub counters: Counters,
 }
 
 /// The checkpoint record that describes the tables.
@@ -52,6 +59,29 @@ pub(super) struct MessagesRecord {
     pub spans: Summary,
     pub retained: Summary,
     pub timers: Summary,
+    pub annotations: Summary,
+    pub chains: Summary,
+    pub ready: Summary,
+    pub schedule: Summary,
+    pub idempotency_keys: Summary,
+    pub requests: Summary,
+}
+
+impl MessagesRecord {
+    pub fn summaries(&self) -> [Summary; 10] {
+        [
+            self.runs,
+            self.spans,
+            self.retained,
+            self.timers,
+            self.annotations,
+            self.chains,
+            self.ready,
+            self.schedule,
+            self.idempotency_keys,
+            self.requests,
+        ]
+    }
 }
 
 #[derive(Debug, Default)]
@@ -60,6 +90,12 @@ pub(super) struct Messages {
     pub spans: Spans,
     pub retained: Table<2, RetainedMessage>,
     pub timers: Timers,
+    pub annotations: Table<2, Annotation>,
+    pub chains: Table<3, ChainEnd>,
+    pub ready: Table<3, ReadyRange>,
+    pub schedule: Table<2, Due>,
+    pub idempotency_keys: Table<2, KeyedSend>,
+    pub requests: Table<2, RequestResult>,
     pub counts: Counts,
     /// Number of spans in the tails of logs.
     pub tail_spans: u64,
@@ -80,6 +116,12 @@ impl Messages {
             spans: Table::open(store.clone(), record.spans),
             retained: Table::open(store.clone(), record.retained),
             timers: Timers::new(Table::open(store.clone(), record.timers), record.timer_counts),
+            annotations: Table::open(store.clone(), record.annotations),
+            chains: Table::open(store.clone(), record.chains),
+            ready: Table::open(store.clone(), record.ready),
+            schedule: Table::open(store.clone(), record.schedule),
+            idempotency_keys: Table::open(store.clone(), record.idempotency_keys),
+            requests: Table::open(store.clone(), record.requests),
             counts: record.counts,
             tail_spans: 0,
         }
@@ -123,9 +165,21 @@ impl Messages {
 
     /// Number of rows in all tables.
     pub fn rows(&self) -> u64 {
-        [self.runs.len(), self.spans.len(), self.tail_spans, self.retained.len(), self.timers.table.len()]
-            .into_iter()
-            .sum()
+        [
+            self.runs.len(),
+            self.spans.len(),
+            self.tail_spans,
+            self.retained.len(),
+            self.timers.table.len(),
+            self.annotations.len(),
+            self.chains.len(),
+            self.ready.len(),
+            self.schedule.len(),
+            self.idempotency_keys.len(),
+            self.requests.len(),
+        ]
+        .into_iter()
+        .sum()
     }
 
     /// Approximate memory that a flush would free, in bytes.
@@ -135,6 +189,12 @@ impl Messages {
             + self.tail_spans * CHANGED_ROW_BYTES
             + self.retained.changed_bytes()
             + self.timers.table.changed_bytes()
+            + self.annotations.changed_bytes()
+            + self.chains.changed_bytes()
+            + self.ready.changed_bytes()
+            + self.schedule.changed_bytes()
+            + self.idempotency_keys.changed_bytes()
+            + self.requests.changed_bytes()
     }
 
     /// The record that a flush would write now, except for the tails of logs.
@@ -146,6 +206,12 @@ impl Messages {
             spans: self.spans.summary(),
             retained: self.retained.summary(),
             timers: self.timers.table.summary(),
+            annotations: self.annotations.summary(),
+            chains: self.chains.summary(),
+            ready: self.ready.summary(),
+            schedule: self.schedule.summary(),
+            idempotency_keys: self.idempotency_keys.summary(),
+            requests: self.requests.summary(),
         }
     }
 
@@ -158,6 +224,12 @@ impl Messages {
             spans: self.spans.take_changes(out),
             retained: self.retained.take_changes(out),
             timers: self.timers.table.take_changes(out),
+            annotations: self.annotations.take_changes(out),
+            chains: self.chains.take_changes(out),
+            ready: self.ready.take_changes(out),
+            schedule: self.schedule.take_changes(out),
+            idempotency_keys: self.idempotency_keys.take_changes(out),
+            requests: self.requests.take_changes(out),
         }
     }
 
@@ -167,5 +239,11 @@ impl Messages {
         self.spans.changes_durable();
         self.retained.changes_durable();
         self.timers.table.changes_durable();
+        self.annotations.changes_durable();
+        self.chains.changes_durable();
+        self.ready.changes_durable();
+        self.schedule.changes_durable();
+        self.idempotency_keys.changes_durable();
+        self.requests.changes_durable();
     }
 }

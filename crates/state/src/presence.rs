@@ -3,7 +3,7 @@
 use super::StateMachine;
 use super::apply::EffectSink;
 use super::effect::Effect;
-use super::registry::Client;
+use super::registry::Destination;
 use restante_proto::Name;
 use restante_proto::client::{ClientInfo, PresenceChange, PresenceEvent};
 
@@ -14,7 +14,7 @@ pub(super) struct Presence {
     online: bool,
 }
 
-impl Client {
+impl Destination {
     pub fn presence(&self) -> Presence {
         Presence { server: self.current_server().clone(), online: self.inbox.connected_server().is_some() }
     }

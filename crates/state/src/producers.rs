@@ -1,45 +1,29 @@
 //! Producers: sequence deduplication, stored outcomes and idle timeouts.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use slab::Slab;
 
 use super::serialize::at_or_after;
-use restante_proto::client::SendFailure;
+use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::internal::is_internal_request_id;
-use restante_proto::limits;
-use restante_proto::sharing::{DeliveryOutcome, Unreached};
-use restante_proto::{
-    MessageId, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, SendRejection, Sequence, Time, Timestamp,
-};
+use restante_proto::sharing::DeliveryOutcome;
+use restante_proto::{MessageId, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence, Time};
 
-/// A send's digest and outcome in 16 bytes. A producer stores thousands of them.
+/// A send's digest and outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct PackedOutcome {
+pub(super) struct StoredOutcome {
+    #[serde(with = "postcard::fixint::le")]
     digest: u64,
-    /// The offset of an accepted message. 0 and `u64::MAX` encode the two rejections of a plain send. Other outcomes
-    /// have a tag in the top byte, which offsets never reach.
-    code: u64,
+    outcome: SendOutcome,
 }
 
-const NO_SUCH_CLIENT: u64 = 0;
-const INBOX_FULL: u64 = u64::MAX;
-const TAG_SHIFT: u32 = 56;
-/// The low bits hold two 28-bit counts: inboxes reached and inboxes full.
-const REACHED: u64 = 0x80;
-/// The unreached recipients are stored in `Producer::unreached`.
-const RECIPIENTS: u64 = 0x81;
-const NO_SUCH_TOPIC: u64 = 0x82;
-/// The low bits hold the number of matching inboxes.
-const TOO_MANY: u64 = 0x83;
-const NO_CAPACITY: u64 = 0x84;
-/// The low bits hold the due time.
-const SCHEDULED: u64 = 0x85;
-const TOO_MANY_SCHEDULED: u64 = 0x86;
-/// The largest 28-bit count.
-const COUNT_MAX: u64 = (1 << 28) - 1;
+/// Adds the digest of one more message to that of a run. The digest of a run of one is that of its message.
+pub(super) fn combine_digests(run: u64, message: u64) -> u64 {
+    run.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(message)
+}
 
 /// A delivery receipt that the client has not collected yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,49 +31,6 @@ pub(super) struct PendingReceipt {
     pub message: MessageId,
     pub sequence: Sequence,
     pub outcome: DeliveryOutcome,
-}
-
-impl PackedOutcome {
-    fn new(digest: u64, outcome: SendOutcome) -> Self {
-        let code = match outcome {
-            SendOutcome::Accepted(offset) => offset.0,
-            SendOutcome::Rejected(SendRejection::NoSuchClient) => NO_SUCH_CLIENT,
-            SendOutcome::Rejected(SendRejection::InboxFull) => INBOX_FULL,
-            SendOutcome::Reached { inboxes, full } => {
-                REACHED << TAG_SHIFT | u64::from(inboxes).min(COUNT_MAX) << 28 | u64::from(full).min(COUNT_MAX)
-            }
-            SendOutcome::Rejected(SendRejection::Recipients(_)) => RECIPIENTS << TAG_SHIFT,
-            SendOutcome::Rejected(SendRejection::NoSuchTopic) => NO_SUCH_TOPIC << TAG_SHIFT,
-            SendOutcome::Rejected(SendRejection::TooManyInboxes { inboxes, .. }) => {
-                TOO_MANY << TAG_SHIFT | u64::from(inboxes)
-            }
-            SendOutcome::Rejected(SendRejection::NoCapacityForReceipt) => NO_CAPACITY << TAG_SHIFT,
-            SendOutcome::Scheduled(due) => SCHEDULED << TAG_SHIFT | due.0,
-            SendOutcome::Rejected(SendRejection::TooManyScheduled { .. }) => TOO_MANY_SCHEDULED << TAG_SHIFT,
-        };
-        Self { digest, code }
-    }
-
-    /// Unpacks the outcome. `unreached` supplies the detail of a multi-recipient rejection.
-    fn unpack(self, unreached: impl FnOnce() -> Unreached) -> SendOutcome {
-        let rejected = SendOutcome::Rejected;
-        match (self.code, self.code >> TAG_SHIFT) {
-            (NO_SUCH_CLIENT, _) => rejected(SendRejection::NoSuchClient),
-            (_, 0..REACHED) => SendOutcome::Accepted(Offset(self.code)),
-            (code, REACHED) => {
-                SendOutcome::Reached { inboxes: (code >> 28 & COUNT_MAX) as u32, full: (code & COUNT_MAX) as u32 }
-            }
-            (_, RECIPIENTS) => rejected(SendRejection::Recipients(unreached())),
-            (_, NO_SUCH_TOPIC) => rejected(SendRejection::NoSuchTopic),
-            (code, TOO_MANY) => {
-                rejected(SendRejection::TooManyInboxes { inboxes: code as u32, limit: limits::FANOUT_MAX as u32 })
-            }
-            (_, NO_CAPACITY) => rejected(SendRejection::NoCapacityForReceipt),
-            (code, SCHEDULED) => SendOutcome::Scheduled(Timestamp(code & ((1 << TAG_SHIFT) - 1))),
-            (_, TOO_MANY_SCHEDULED) => rejected(SendRejection::TooManyScheduled { limit: limits::SCHEDULED_MAX }),
-            _ => rejected(SendRejection::InboxFull),
-        }
-    }
 }
 
 /// An open producer.
@@ -102,9 +43,7 @@ pub(super) struct Producer {
     pub request_id: RequestId,
     pub confirmed: u64,
     /// Outcomes of the sequences above `confirmed`.
-    pub outcomes: VecDeque<PackedOutcome>,
-    /// The detail of each unconfirmed multi-recipient rejection, by sequence.
-    pub unreached: BTreeMap<u64, Unreached>,
+    pub outcomes: VecDeque<StoredOutcome>,
     /// Number of delivery receipts that the client has collected.
     pub collected: u64,
     /// Uncollected delivery receipts, oldest first.
@@ -133,7 +72,6 @@ impl Producer {
             request_id,
             confirmed: 0,
             outcomes: VecDeque::new(),
-            unreached: BTreeMap::new(),
             collected: 0,
             receipts: VecDeque::new(),
             last_used: time,
@@ -160,9 +98,6 @@ impl Producer {
         }
         self.outcomes.drain(..forget as usize);
         self.confirmed += forget;
-        if !self.unreached.is_empty() {
-            self.unreached = self.unreached.split_off(&(self.confirmed + 1));
-        }
         if self.outcomes.capacity() > 256 && self.outcomes.len() < self.outcomes.capacity() / 8 {
             self.outcomes.shrink_to(self.outcomes.len() * 2);
         }
@@ -179,11 +114,9 @@ impl Producer {
             }
             SendFailure::TooManyInFlight { max_in_flight }
         } else {
-            match self.packed_outcome(sequence) {
+            match self.stored_outcome(sequence) {
                 None => SendFailure::AlreadyConfirmed,
-                Some(existing) if existing.digest == digest => {
-                    return SequenceCheck::Resolved(Ok(existing.unpack(|| self.unreached(sequence))));
-                }
+                Some(existing) if existing.digest == digest => return SequenceCheck::Resolved(Ok(existing.outcome)),
                 Some(_) => SendFailure::ContentMismatch,
             }
         };
@@ -192,33 +125,25 @@ impl Producer {
 
     /// Consumes the next sequence and stores its outcome.
     pub fn push(&mut self, digest: u64, outcome: SendOutcome) {
-        self.outcomes.push_back(PackedOutcome::new(digest, outcome));
-        if let SendOutcome::Rejected(SendRejection::Recipients(unreached)) = outcome {
-            self.unreached.insert(self.last(), unreached);
-        }
+        self.outcomes.push_back(StoredOutcome { digest, outcome });
     }
 
-    /// Consumes one sequence per digest for messages that were accepted at consecutive offsets from `first`. Returns a
-    /// hash of the digests.
-    pub fn push_accepted(&mut self, digests: impl Iterator<Item = u64>, first: Offset) -> u64 {
-        let mut combined = 0u64;
-        self.outcomes.extend(digests.zip(first.0..).map(|(digest, offset)| {
-            combined = combined.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(digest);
-            PackedOutcome { digest, code: offset }
+    /// Consumes one sequence per digest, for a run whose first message has the outcome `first`. Returns the run's digest.
+    pub fn push_run(&mut self, digests: impl Iterator<Item = u64>, first: SendOutcome) -> u64 {
+        let mut combined = 0;
+        self.outcomes.extend(digests.zip(0..).map(|(digest, index)| {
+            combined = combine_digests(combined, digest);
+            StoredOutcome { digest, outcome: OutcomeRun::from(first).nth(index) }
         }));
         combined
     }
 
     /// The outcome of a sequence that is consumed but not yet confirmed.
     pub fn outcome(&self, sequence: Sequence) -> Option<SendOutcome> {
-        self.packed_outcome(sequence).map(|existing| existing.unpack(|| self.unreached(sequence)))
+        self.stored_outcome(sequence).map(|existing| existing.outcome)
     }
 
-    fn unreached(&self, sequence: Sequence) -> Unreached {
-        self.unreached.get(&sequence.0).copied().unwrap_or_default()
-    }
-
-    fn packed_outcome(&self, sequence: Sequence) -> Option<PackedOutcome> {
+    fn stored_outcome(&self, sequence: Sequence) -> Option<StoredOutcome> {
         let code = sequence.0.checked_sub(self.confirmed + 1)?;
         self.outcomes.get(usize::try_from(code).ok()?).copied()
     }
@@ -316,7 +241,7 @@ impl Producers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use restante_proto::Id;
+    use restante_proto::{Id, Offset, SendRejection};
 
     fn accepted(offset: u64) -> SendOutcome {
         SendOutcome::Accepted(Offset(offset))
@@ -355,31 +280,6 @@ mod tests {
         assert_eq!(producer.outcome(Sequence(2)), Some(SendOutcome::Rejected(SendRejection::NoSuchClient)));
         assert_eq!(producer.outcome(Sequence(3)), Some(SendOutcome::Rejected(SendRejection::InboxFull)));
         assert_eq!(producer.outcome(Sequence(4)), None);
-    }
-
-    #[test]
-    fn every_outcome_survives_packing() {
-        let unreached = Unreached { unknown: 1 << 63 | 1, full: 2 };
-        let limit = limits::FANOUT_MAX as u32;
-        let outcomes = [
-            accepted((1 << TAG_SHIFT) - 1),
-            SendOutcome::Reached { inboxes: 0, full: 0 },
-            SendOutcome::Reached { inboxes: COUNT_MAX as u32, full: 7 },
-            SendOutcome::Rejected(SendRejection::Recipients(unreached)),
-            SendOutcome::Rejected(SendRejection::NoSuchTopic),
-            SendOutcome::Rejected(SendRejection::TooManyInboxes { inboxes: u32::MAX, limit }),
-            SendOutcome::Rejected(SendRejection::NoCapacityForReceipt),
-            SendOutcome::Rejected(SendRejection::InboxFull),
-            SendOutcome::Rejected(SendRejection::NoSuchClient),
-        ];
-        let mut producer = producer(0);
-        outcomes.iter().for_each(|outcome| producer.push(5, *outcome));
-        for (sequence, outcome) in (1..).zip(outcomes) {
-            assert_eq!(producer.outcome(Sequence(sequence)), Some(outcome));
-            assert_eq!(producer.check_sequence(Sequence(sequence), 5, 4), SequenceCheck::Resolved(Ok(outcome)));
-        }
-        producer.confirm(Sequence(4));
-        assert!(producer.unreached.is_empty(), "confirming also discards the unreached recipients");
     }
 
     #[test]

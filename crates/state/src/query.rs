@@ -1,22 +1,24 @@
 //! Read-only queries of the state.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::{Bound, Range};
 
 use bytes::Bytes;
 
 use super::StateMachine;
-use super::log::Located;
-use super::registry::Client;
+use super::log::{CopyKind, Located};
+use super::registry::{Destination, Role};
 use super::servers::ServerEntry;
 use super::timers::TimerKind;
 use super::topics::Topic;
 use restante_proto::client::{ClientInfo, Delivery, DeliveryRun, Subscriber, TopicInfo};
 use restante_proto::limits;
+use restante_proto::queue::History;
 use restante_proto::sharing::{DeliveryOutcome, InboxSettings};
 use restante_proto::{
     Epoch, Id, MessageId, Name, Offset, Origin, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, SendOutcome,
-    Sequence, Stamp, Time, Timestamp,
+    Sequence, Stamp, Tag, Time, Timestamp,
 };
 
 /// A registration.
@@ -93,7 +95,7 @@ pub enum ConsumerKind {
     Sessionless,
 }
 
-/// Consecutive messages of one run in an inbox.
+/// Consecutive messages of one run in a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingRun {
     /// The messages' metadata.
@@ -106,6 +108,8 @@ pub struct PendingRun {
     pub visible_since: Timestamp,
     /// The elapsed time at which the message expires. The broker derives `ttl_ms` from it.
     pub expires_at: Option<Time>,
+    /// The tag of the first message in a result of [`StateMachine::leased`], and otherwise 0.
+    pub tag: Tag,
 }
 
 /// The location of message contents.
@@ -129,9 +133,15 @@ pub struct Totals {
     pub clients: u64,
     /// Open producers.
     pub producers: u64,
-    /// Pending messages, counted once per inbox.
+    /// Queues.
+    pub queues: u64,
+    /// Queue consumers that have not ended.
+    pub queue_consumers: u64,
+    /// Named cursors.
+    pub cursors: u64,
+    /// Pending messages, counted once per inbox or queue.
     pub backlog: u64,
-    /// Pending content bytes, counted once per inbox.
+    /// Pending content bytes, counted once per inbox or queue.
     pub backlog_bytes: u64,
     /// See [`StateMachine::unflushed_bytes`].
     pub unflushed_bytes: u64,
@@ -143,7 +153,7 @@ pub struct Totals {
     pub topics: u64,
     /// Messages with an outstanding delivery receipt.
     pub tracked: u64,
-    /// Delayed messages that are not due yet.
+    /// Delayed messages that are not due yet, counted once per named recipient.
     pub scheduled: u64,
     /// Distinct pending, retained and delayed messages.
     pub messages: u64,
@@ -154,18 +164,32 @@ pub struct Totals {
 }
 
 /// The messages that a query has collected, and its limits.
-struct Page {
-    runs: Vec<PendingRun>,
+pub(super) struct MessagePage {
+    pub runs: Vec<PendingRun>,
     messages: usize,
     max_messages: usize,
     bytes_left: usize,
     /// Bytes that each message counts in addition to its content.
     overhead: usize,
+    /// Whether the metadata of each run counts as well. Its history always does.
+    counts_runs: bool,
 }
 
-impl Page {
+impl MessagePage {
     fn new(max_messages: usize, max_bytes: usize, overhead: usize) -> Self {
-        Self { runs: Vec::new(), messages: 0, max_messages: max_messages.max(1), bytes_left: max_bytes, overhead }
+        Self {
+            runs: Vec::new(),
+            messages: 0,
+            max_messages: max_messages.max(1),
+            bytes_left: max_bytes,
+            overhead,
+            counts_runs: false,
+        }
+    }
+
+    /// A page whose encoding, and not only its contents, must fit `max_bytes`.
+    pub fn answer(max_messages: usize, max_bytes: usize) -> Self {
+        Self { counts_runs: true, ..Self::new(max_messages, max_bytes, size_of::<u32>()) }
     }
 
     /// Counts a message of `size` bytes if it fits. The first one always does.
@@ -218,8 +242,8 @@ impl StateMachine {
         self.servers.is_ahead_of(origin, next)
     }
 
-    /// When the next tick should be proposed: the earliest TTL, delay, retention deadline or producer idle timeout. The
-    /// producer may have been used since, in which case the tick only refiles it.
+    /// When the next tick should be proposed: the earliest timer, lease deadline or producer idle timeout. The lease
+    /// may have been extended or the producer used since, in which case the tick only refiles it.
     pub fn next_due(&self) -> Option<Time> {
         self.next_due_at(self.stamp())
     }
@@ -229,7 +253,7 @@ impl StateMachine {
         self.next_due_at(now).is_some_and(|due| due <= now.elapsed)
     }
 
-    /// Whether an ack or deregistration is unfinished. Every further entry continues it.
+    /// Whether an ack, purge, deletion or trim is unfinished. Every further entry continues it.
     pub fn is_trimming(&self) -> bool {
         self.messages.timers.count(TimerKind::Trim) > 0
     }
@@ -239,7 +263,8 @@ impl StateMachine {
         self.producers
             .next_due(self.quotas.producer_idle_ms)
             .into_iter()
-            .chain(self.messages.timers.next_due(now))
+            .chain(self.messages.timers.next_due(now, self.quotas.idempotency_window_ms))
+            .chain(self.consumers.next_due().map(|(due, _)| due))
             .min()
     }
 
@@ -316,18 +341,40 @@ impl StateMachine {
         max_bytes: usize,
     ) -> io::Result<Vec<PendingRun>> {
         self.check_usable()?;
-        let Some(Client { inbox, .. }) = self.registry.find(registration) else { return Ok(Vec::new()) };
-        let (mut page, mut from) = (Page::new(max_messages, max_bytes, 0), from.0);
-        loop {
-            // A delivery run has one redelivery flag, so it ends where the flag changes.
-            let redelivered = from <= inbox.redelivered_up_to();
-            let to = if redelivered { inbox.redelivered_up_to() } else { u64::MAX };
-            from = match inbox.log.first(&self.messages.spans, from, to)? {
-                Some(found) if self.add_to_page(&mut page, found, redelivered)? => found.last() + 1,
-                None if redelivered && to < inbox.end() => to + 1,
-                _ => return Ok(page.runs),
-            };
+        let Some(client) = self.registry.find(registration) else { return Ok(Vec::new()) };
+        let mut page = MessagePage::new(max_messages, max_bytes, 0);
+        self.add_range(&mut page, client, from.0, u64::MAX)?;
+        Ok(page.runs)
+    }
+
+    /// Adds as many of a log's messages within `from..=to` as fit, and returns whether that was all of them.
+    pub(super) fn add_range(
+        &self,
+        page: &mut MessagePage,
+        of: &Destination,
+        mut from: u64,
+        to: u64,
+    ) -> io::Result<bool> {
+        let marked = if of.role == Role::Topic { 0 } else { of.inbox.redelivered_up_to() };
+        while let Some(mut found) = of.inbox.log.first(&self.messages.spans, from, to)? {
+            // A delivery run has one redelivery flag and one history, so it ends where either changes.
+            let (is_marked, history) = (found.first <= marked, self.history(of, found.first)?);
+            let mut last = if is_marked { found.last().min(marked) } else { found.last() };
+            last = last.min(found.first + page.max_messages.min(limits::RUN_MESSAGES_MAX) as u64);
+            for offset in found.first + 1..=last.min(of.details().annotated.last_history.saturating_add(1)) {
+                if history.is_some() || self.history(of, offset)?.is_some() {
+                    last = offset - 1;
+                    break;
+                }
+            }
+            found.span = found.span.slice(0, last + 1 - found.first);
+            let redelivered = is_marked || history.as_ref().is_some_and(|history| history.deliveries > 0);
+            if !self.add_to_page(page, found, redelivered, history)? {
+                return Ok(false);
+            }
+            from = last + 1;
         }
+        Ok(true)
     }
 
     /// Retained messages from offset `from`, in order, with the registration and whether more follow. `max_bytes`
@@ -345,12 +392,12 @@ impl StateMachine {
     ) -> io::Result<Option<(RegistrationId, Vec<PendingRun>, bool)>> {
         self.check_usable()?;
         let Some(key) = self.registry.client_key_of(name) else { return Ok(None) };
-        let Client { id, inbox, .. } = self.registry.get(key);
-        let mut page = Page::new(max_messages, max_bytes, limits::DELIVERY_BYTES_MAX);
+        let Destination { id, inbox, .. } = self.registry.get(key);
+        let mut page = MessagePage::new(max_messages, max_bytes, limits::DELIVERY_BYTES_MAX);
         let (log, mut from) = (inbox.log.id().0, from.0.max(inbox.retained.from));
         while let Some(([_, first], retained)) = self.messages.retained.first([log, from], [log, inbox.end()])? {
             // Reading a retained message is not a delivery.
-            if !self.add_to_page(&mut page, Located { first, span: retained.span }, false)? {
+            if !self.add_to_page(&mut page, Located { first, span: retained.span }, false, None)? {
                 return Ok(Some((*id, page.runs, true)));
             }
             from = first + 1;
@@ -365,13 +412,26 @@ impl StateMachine {
     }
 
     /// Adds as many of the messages in `found` as fit, and returns whether that was all of them.
-    fn add_to_page(&self, page: &mut Page, found: Located, redelivered: bool) -> io::Result<bool> {
+    pub(super) fn add_to_page(
+        &self,
+        page: &mut MessagePage,
+        found: Located,
+        redelivered: bool,
+        history: Option<Box<History>>,
+    ) -> io::Result<bool> {
         if page.messages >= page.max_messages {
             return Ok(false);
         }
         let run = self.messages.runs.get(found.span.run)?;
         let indexes = run.indexes(found.span)?;
         let skip = indexes.start;
+        // The numbers in a delivery take at most this many bytes.
+        let metadata = 128 + run.from.len() + run.topic().map_or(0, |topic| topic.len());
+        let metadata = usize::from(page.counts_runs) * metadata + history.as_ref().map_or(0, |history| history.bytes());
+        if page.messages > 0 && metadata > page.bytes_left {
+            return Ok(false);
+        }
+        page.bytes_left = page.bytes_left.saturating_sub(metadata);
         let mut sizes = indexes.clone().map(|index| run.sizes.get(index)).take_while(|size| page.try_add(*size));
         let Some(content_bytes) = sizes.next() else { return Ok(false) };
         let first = Delivery {
@@ -386,6 +446,8 @@ impl StateMachine {
             topic: run.topic().cloned(),
             receipt: run.receipt(),
             ttl_ms: None,
+            priority: run.priority(),
+            history,
         };
         let deliveries = DeliveryRun { first, rest: sizes.collect() };
         let is_whole = deliveries.count() == indexes.len();
@@ -399,9 +461,10 @@ impl StateMachine {
         page.runs.push(PendingRun {
             deliveries,
             content,
-            wants_receipt: run.wants_receipt(),
+            wants_receipt: run.wants_receipt() && found.span.copy == CopyKind::Sent,
+            tag: Tag(0),
             visible_since: run.visible_since(),
-            expires_at: run.expires_at().map(|deadline| deadline.to_elapsed(self.stamp())),
+            expires_at: run.expiry_of(found.span).map(|deadline| deadline.to_elapsed(self.stamp())),
         });
         Ok(is_whole)
     }
@@ -422,7 +485,7 @@ impl StateMachine {
     /// stay online until the leader reassigns them.
     pub fn list_clients(&self, after: Option<&Name>, limit: usize) -> (Vec<ClientInfo>, bool) {
         let mut clients = self.registry.after(after);
-        let infos = clients.by_ref().take(limit).map(Client::info).collect();
+        let infos = clients.by_ref().take(limit).map(Destination::info).collect();
         (infos, clients.next().is_some())
     }
 
@@ -434,7 +497,7 @@ impl StateMachine {
     /// Like [`Self::list_clients`], for the reply inboxes.
     pub fn list_reply_inboxes(&self, after: Option<&Name>, limit: usize) -> (Vec<ClientInfo>, bool) {
         let mut inboxes = self.registry.reply_inboxes_after(after);
-        let infos = inboxes.by_ref().take(limit).map(Client::info).collect();
+        let infos = inboxes.by_ref().take(limit).map(Destination::info).collect();
         (infos, inboxes.next().is_some())
     }
 
@@ -457,12 +520,16 @@ impl StateMachine {
     /// Up to `limit` topics after the name `after`, in name order, and whether more follow.
     pub fn list_topics(&self, after: Option<&Name>, limit: usize) -> (Vec<TopicInfo>, bool) {
         let mut topics = self.topics.after(after);
-        let info = |topic: &Topic| TopicInfo { name: topic.name.clone(), subscribers: topic.subscribers.len() as u64 };
+        let info = |topic: &Topic| TopicInfo {
+            name: topic.name.clone(),
+            subscribers: topic.subscribers.len() as u64,
+            retained: self.registry.topic_key(&topic.name).map(|key| self.registry.get(key).inbox.backlog()),
+        };
         let infos = topics.by_ref().take(limit).map(info).collect();
         (infos, topics.next().is_some())
     }
 
-    /// Up to `limit` direct subscribers of a topic after `after`, in registration order, and whether more follow.
+    /// Up to `limit` clients that subscribe to a topic by name, after `after`, in registration order, and whether more follow.
     /// Returns `None` if the topic does not exist.
     pub fn list_subscribers(
         &self,
@@ -472,11 +539,10 @@ impl StateMachine {
     ) -> Option<(Vec<Subscriber>, bool)> {
         let topic = self.topics.get(self.topics.id_of(topic)?)?;
         let after = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut subscribers = topic.subscribers.range((after, Bound::Unbounded));
-        let info = |(registration, key): (&RegistrationId, &u32)| Subscriber {
-            name: self.registry.get(*key).name.clone(),
-            registration: *registration,
-        };
+        let subscribers =
+            topic.subscribers.range((after, Bound::Unbounded)).map(|(_, (key, _))| self.registry.get(*key));
+        let mut subscribers = subscribers.filter(|subscriber| subscriber.role == Role::Client);
+        let info = |client: &Destination| Subscriber { name: client.name.clone(), registration: client.id };
         let infos = subscribers.by_ref().take(limit).map(info).collect();
         Some((infos, subscribers.next().is_some()))
     }
@@ -491,10 +557,10 @@ impl StateMachine {
     pub fn subscriptions(&self, name: &str) -> Option<(u64, Vec<Name>, Vec<String>)> {
         let client = self.registry.get(self.registry.client_key_of(name)?);
         let Some(config) = &client.config else { return Some((client.id.0, Vec::new(), Vec::new())) };
-        let topics = config.topics.iter().filter_map(|id| self.topics.get(*id));
+        let topics = config.topics.keys().filter_map(|id| self.topics.get(*id));
         let mut topics: Vec<Name> = topics.map(|topic| topic.name.clone()).collect();
         topics.sort_unstable();
-        Some((config.revisions.current(), topics, config.filters.iter().map(|filter| filter.to_string()).collect()))
+        Some((config.revisions.current(), topics, config.filters.keys().map(|filter| filter.to_string()).collect()))
     }
 
     /// Up to `limit` uncollected delivery receipts after receipt index `after`, as `(receipt index, sequence,
@@ -516,9 +582,9 @@ impl StateMachine {
         self.producers.find(producer).is_some_and(|open| open.receipts.is_empty() && up_to <= open.collected)
     }
 
-    /// The servers that have assigned clients, in name order.
+    /// The servers that have assigned clients or connected queue consumers, in name order.
     pub fn assigned_servers(&self) -> impl Iterator<Item = &Name> {
-        self.registry.assigned_servers()
+        self.registry.assigned_servers().chain(self.consumers.servers()).collect::<BTreeSet<_>>().into_iter()
     }
 
     /// The counts to show to users: [`Self::totals`] without reply inboxes, their backlog and internal producers. Takes
@@ -527,7 +593,7 @@ impl StateMachine {
         let mut totals = self.totals();
         totals.clients = self.registry.len();
         totals.producers -= self.producers.internal();
-        for Client { inbox, .. } in self.registry.reply_inboxes_after(None) {
+        for Destination { inbox, .. } in self.registry.reply_inboxes_after(None) {
             totals.backlog = totals.backlog.saturating_sub(inbox.backlog());
             totals.backlog_bytes = totals.backlog_bytes.saturating_sub(inbox.backlog_bytes());
         }
@@ -540,6 +606,9 @@ impl StateMachine {
         Totals {
             clients: self.registry.len() + self.registry.reply_inbox_count(),
             producers: self.producers.len(),
+            queues: self.registry.queue_count(),
+            queue_consumers: self.consumers.live_count(),
+            cursors: self.cursors.count,
             backlog: counts.backlog,
             backlog_bytes: counts.backlog_bytes,
             unflushed_bytes: self.unflushed_bytes(),
@@ -564,7 +633,9 @@ impl StateMachine {
         // An object also has a name and entries in several maps.
         const INDEX_BYTES: usize = 160;
         let of = |count: u64, bytes: usize| count.saturating_mul((bytes + INDEX_BYTES) as u64);
-        of(self.totals().clients, size_of::<Client>())
+        of(self.registry.total(), size_of::<Destination>())
+            + of(self.consumers.len(), size_of::<super::queue::consumers::QueueConsumer>())
+            + of(self.cursors.count, size_of::<super::topic_logs::Cursor>())
             + of(self.producers.len(), size_of::<super::producers::Producer>())
             + of(self.topics.len(), size_of::<Topic>())
     }
@@ -579,7 +650,11 @@ impl StateMachine {
         // Estimated size of a record including its B-tree overhead.
         const RECORD_BYTES: u64 = 128;
         // A client has two records, and each run has one more for the location of its contents.
-        let catalog = 2 * self.totals().clients + self.producers.len() + self.topics.len();
+        let catalog = 2 * self.registry.total()
+            + self.consumers.len()
+            + self.cursors.count
+            + self.producers.len()
+            + self.topics.len();
         (catalog + self.messages.rows() + self.messages.runs.len()).saturating_mul(RECORD_BYTES)
     }
 

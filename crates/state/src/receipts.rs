@@ -10,6 +10,7 @@
 use bytes::Bytes;
 use restante_proto::client::SendFailure;
 use restante_proto::limits::RECEIPTS_RESENT_MAX;
+use restante_proto::query::Counters;
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt};
 use restante_proto::{Id, MessageId, ProducerId, Sequence};
 
@@ -18,6 +19,7 @@ use super::apply::{CommandContext, EffectSink};
 use super::effect::Effect;
 use super::log::Span;
 use super::producers::PendingReceipt;
+use super::registry::Role;
 use super::runs::{Extra, Run, Sizes, Tracked};
 
 /// Maximum number of receipts that one entry resends in total, since a tiny request can trigger thousands. A client
@@ -34,13 +36,20 @@ pub(super) struct DueReceipt {
     pub tracked: Tracked,
 }
 
-/// Why a copy of a message left its inbox.
+/// How a copy of a message ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReleaseReason {
     Acked,
+    /// Its inbox, queue or topic was deleted.
     Deregistered,
     Expired,
     Dropped,
+    DeadLettered,
+    Redriven,
+    Purged,
+    Skipped,
+    Cancelled,
+    Replaced,
 }
 
 impl ReleaseReason {
@@ -50,9 +59,28 @@ impl ReleaseReason {
             Self::Acked => &mut outcome.acked,
             Self::Deregistered => &mut outcome.ended,
             Self::Expired => &mut outcome.expired,
-            Self::Dropped => &mut outcome.dropped,
+            Self::DeadLettered => &mut outcome.dead_lettered,
+            Self::Dropped | Self::Redriven | Self::Purged | Self::Skipped | Self::Cancelled | Self::Replaced => {
+                &mut outcome.dropped
+            }
         };
         *count = count.saturating_add(1);
+    }
+
+    /// Adds `messages` to the matching counter.
+    pub fn add_to(self, counters: &mut Counters, messages: u64) {
+        let count = match self {
+            Self::Acked => &mut counters.acked,
+            Self::Deregistered | Self::Purged => &mut counters.purged,
+            Self::Expired => &mut counters.expired,
+            Self::Dropped => &mut counters.dropped,
+            Self::DeadLettered => &mut counters.dead_lettered,
+            Self::Redriven => &mut counters.redriven,
+            Self::Skipped => &mut counters.skipped,
+            Self::Cancelled => &mut counters.cancelled,
+            Self::Replaced => &mut counters.replaced,
+        };
+        *count = count.wrapping_add(messages);
     }
 }
 
@@ -71,7 +99,7 @@ impl StateMachine {
     }
 
     pub(super) fn issue_receipt(&mut self, receipt: DueReceipt, emit: EffectSink<'_>) {
-        let DueReceipt { message, sent_by, sequence, tracked: Tracked { sender, producer, outcome } } = receipt;
+        let DueReceipt { message, sent_by, sequence, tracked: Tracked { sender, producer, outcome, .. } } = receipt;
         // Drop the receipt if the sender has deregistered.
         let Some(owner) = self.owner_of(sender) else { return };
         let producer = self.id_base.apply(producer);
@@ -116,11 +144,11 @@ impl StateMachine {
         open.collected += newly_collected;
         let client = self.registry.get_mut(open.owner);
         client.inbox.unreserve(newly_collected, 0);
-        super::checkpoint::touch_client(&mut self.changes, open.owner, client);
+        super::checkpoint::touch_destination(&mut self.changes, open.owner, client);
         // Resend one page only: repeating the whole backlog on every collection would overwhelm the client.
         let next =
-            open.receipts.iter().take(RECEIPTS_RESENT_MAX.min(RESENT_PER_ENTRY_MAX - self.entry_receipts_resent));
-        self.entry_receipts_resent += next.len();
+            open.receipts.iter().take(RECEIPTS_RESENT_MAX.min(RESENT_PER_ENTRY_MAX - self.entry.receipts_resent));
+        self.entry.receipts_resent += next.len();
         for (receipt_index, PendingReceipt { sequence, outcome, .. }) in (open.collected + 1..).zip(next) {
             emit(Effect::DeliveryReceipt { producer, receipt_index, sequence: *sequence, outcome: *outcome });
         }
@@ -135,13 +163,18 @@ impl StateMachine {
         emit: EffectSink<'_>,
     ) {
         let id = receipt_message_id(message);
-        let client = self.client_mut(owner);
+        let client = self.destination_mut(owner);
         client.inbox.unreserve(1, 0);
-        let (registration, from) = (client.id, client.name.clone());
+        if client.role == Role::Anonymous {
+            // Its inbox has no consumer.
+            return;
+        }
+        let from = client.name.clone();
         let run = Run {
             producer: receipt.producer,
             sequence: receipt.sequence,
             timestamp: self.utc,
+            visible_at: self.time,
             from,
             digest: 0,
             sizes: Sizes::new(&[0]),
@@ -150,7 +183,7 @@ impl StateMachine {
             extra: Some(Box::new(Extra { receipt: Some(receipt), ..Extra::default() })),
         };
         self.messages.insert(id, run, &Bytes::new(), &[]);
-        let offset = self.append(owner, Span::single(id), 0);
-        emit(Effect::Appended { registration, offset, count: 1 });
+        self.count_received(owner, 1);
+        self.append_to_log(owner, Span::single(id), 0, emit);
     }
 }

@@ -3,23 +3,25 @@
 //! A key is `shard (u16) | kind (u8) | ids`, big-endian, so that a record sorts after those it refers to. A value is
 //! `version (u8) | postcard`, except that the contents of a run are stored as they are.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::borrow::Cow;
+use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::inbox::{Retained, Usage};
 use super::log::LogCounters;
-use super::producers::{PackedOutcome, PendingReceipt};
+use super::meter::Meter;
+use super::producers::{PendingReceipt, StoredOutcome};
+use super::registry::{Details, Role};
 use super::revisions::Revisions;
 use restante_proto::records::CONTENT_KIND;
-use restante_proto::sharing::Unreached;
 use restante_proto::{
     Epoch, FeatureLevel, IdBase, MessageId, NamespaceId, Quotas, RegistrationId, RequestId, Scope, ShardId, Stamp, Time,
 };
 
 /// The version of the record format.
-pub const RECORDS_VERSION: u8 = 4;
+pub const RECORDS_VERSION: u8 = 5;
 /// The only shard.
 const SHARD: ShardId = Scope::DEFAULT.shard;
 
@@ -39,17 +41,25 @@ pub(super) enum Kind {
     Subscriber = 13,
     Subscription = 14,
     Settings = 17,
+    Consumer = 18,
+    Cursor = 19,
     /// Describes the message state. It is the last kind that a start loads.
     Messages = 31,
     Run = 32,
     Span = 33,
     Retained = 34,
     Timer = 35,
+    Annotation = 36,
+    Chain = 37,
+    Ready = 38,
+    Schedule = 39,
+    IdempotencyKey = 40,
+    Request = 41,
     Contents = CONTENT_KIND,
 }
 
 impl Kind {
-    const ALL: [Self; 18] = [
+    const ALL: [Self; 26] = [
         Self::Meta,
         Self::Progress,
         Self::Disk,
@@ -62,11 +72,19 @@ impl Kind {
         Self::Subscriber,
         Self::Subscription,
         Self::Settings,
+        Self::Consumer,
+        Self::Cursor,
         Self::Messages,
         Self::Run,
         Self::Span,
         Self::Retained,
         Self::Timer,
+        Self::Annotation,
+        Self::Chain,
+        Self::Ready,
+        Self::Schedule,
+        Self::IdempotencyKey,
+        Self::Request,
         Self::Contents,
     ];
 }
@@ -130,6 +148,7 @@ pub(super) struct ServerRecord<'a> {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RegistrationRecord<'a> {
     pub namespace: NamespaceId,
+    pub role: Role,
     pub name: &'a str,
     pub request_id: RequestId,
 }
@@ -150,6 +169,8 @@ pub(super) struct InboxRecord<'a> {
     pub possibly_seen_up_to: u64,
     /// Set once the client has been updated. Subscriptions and settings have their own records.
     pub config: Option<Revisions>,
+    pub meter: Cow<'a, Meter>,
+    pub details: Option<Cow<'a, Details>>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -175,8 +196,7 @@ pub(super) struct ProducerRecord<'a> {
     pub confirmed: u64,
     pub last_used: Time,
     pub last_checked: Time,
-    pub outcomes: &'a VecDeque<PackedOutcome>,
-    pub unreached: &'a BTreeMap<u64, Unreached>,
+    pub outcomes: &'a VecDeque<StoredOutcome>,
     pub collected: u64,
     pub receipts: &'a VecDeque<PendingReceipt>,
 }
@@ -189,8 +209,7 @@ pub(super) struct OwnedProducerRecord {
     pub confirmed: u64,
     pub last_used: Time,
     pub last_checked: Time,
-    pub outcomes: VecDeque<PackedOutcome>,
-    pub unreached: BTreeMap<u64, Unreached>,
+    pub outcomes: VecDeque<StoredOutcome>,
     pub collected: u64,
     pub receipts: VecDeque<PendingReceipt>,
 }
@@ -229,10 +248,12 @@ pub(super) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
         Kind::Meta | Kind::Messages => 0,
         Kind::Server => ids.len(),
         Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Producer | Kind::Retired => 8,
-        Kind::Topic | Kind::Settings | Kind::Run | Kind::Contents => 8,
+        Kind::Topic | Kind::Settings | Kind::Consumer | Kind::Run | Kind::Contents => 8,
+        Kind::Annotation | Kind::Schedule | Kind::IdempotencyKey | Kind::Request => 16,
+        Kind::Chain | Kind::Ready => 24,
         Kind::Disk | Kind::Subscriber | Kind::Span | Kind::Retained => 16,
         Kind::Timer => 32,
-        Kind::Subscription => ids.len().max(9),
+        Kind::Subscription | Kind::Cursor => ids.len().max(9),
     };
     if ShardId::from_be_bytes([*a, *b]) == SHARD && ids.len() == expected { Ok((kind, ids)) } else { Err(bad()) }
 }

@@ -5,17 +5,19 @@ use std::io;
 use super::StateMachine;
 use super::apply::{CommandContext, EffectSink, RequestError};
 use super::effect::{Effect, Response};
-use super::inbox::{Consumer, Inbox};
-use super::log::{Log, LogCounters, LogId};
+use super::inbox::Consumer;
 use super::producers::Producer;
-use super::registry::Client;
+use super::queue::NewConsumer;
+use super::registry::{Destination, Role};
 use super::validate::REASSIGNED_CLIENTS_MAX;
 use restante_proto::client::PresenceChange;
 use restante_proto::command::Command;
-use restante_proto::idempotency::{KEY_REQUEST_IDS, keys_max};
-use restante_proto::internal::{is_internal_request_id, requester_of};
+use restante_proto::internal::{ANONYMOUS, is_internal_request_id, is_reply_name, requester_of};
 use restante_proto::limits;
-use restante_proto::{Epoch, ErrorCode, Name, Offset, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, Time};
+use restante_proto::operation::Outcome;
+use restante_proto::{
+    Epoch, ErrorCode, Id, Name, Offset, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, Time,
+};
 
 impl StateMachine {
     /// Applies a command that has a request id and emits its response.
@@ -46,7 +48,7 @@ impl StateMachine {
         let response = match command {
             Command::Register { request_id, name, server } => self.register(context, request_id, name, server, emit)?,
             Command::Deregister { name, registration, .. } => self.deregister(name, registration, emit)?,
-            Command::OpenProducer { request_id, name } => self.open_producer(context, request_id, name, emit)?,
+            Command::OpenProducer { request_id, name } => self.open_producer(context, request_id, name)?,
             Command::CloseProducer { producer, .. } => self.close_producer_by_id(producer, emit),
             Command::Attach { request_id, name, server, expected, resumes, prefetch } => {
                 self.attach_session(request_id, name, server, expected, resumes, prefetch, emit)?
@@ -69,15 +71,36 @@ impl StateMachine {
             Command::SetDrained { request_id, server, drained } => {
                 self.servers.set_drained(request_id, server, drained).map(|()| Response::ServerDrained)?
             }
-            Command::SetInboxQuota { quota, .. } => {
-                self.quotas.set_inbox(quota);
+            Command::SetInboxQuota { request_id, quota } => {
+                self.once(request_id, |state| {
+                    state.quotas.set_inbox(quota);
+                    Ok(Outcome::Done)
+                })?;
+                Response::Done
+            }
+            Command::Operate { request_id, operation } => {
+                Response::Operated(self.operate(context, request_id, operation, emit)?)
+            }
+            Command::Consume { request_id, queue, server, connection, resumes, prefetch, lease_ms, reports_starts } => {
+                let new = NewConsumer { request_id, queue, prefetch, lease_ms, reports_starts };
+                self.consume(context, new, checked_server(server)?, connection, resumes, emit)?
+            }
+            Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms } => {
+                let new = NewConsumer { request_id, queue, prefetch: max_messages, lease_ms, reports_starts: false };
+                self.receive(context, new, max_bytes, emit)?
+            }
+            Command::Settle { consumer, started, settlements, .. } => {
+                self.settle(consumer, started, &settlements, emit)?
+            }
+            Command::CloseConsumer { consumer, started, .. } => {
+                self.close_consumer(consumer, started, emit)?;
                 Response::Done
             }
             Command::ReadClock { .. } => Response::Clock(self.time),
             Command::CreateTopic { request_id, topic } => self.create_topic(context, request_id, topic)?,
-            Command::DeleteTopic { topic, .. } => self.delete_topic(topic)?,
+            Command::DeleteTopic { topic, .. } => self.delete_topic(context, topic, emit)?,
             Command::UpdateClient { name, expected, writer, change, .. } => {
-                self.update_client(name, expected, writer, change)?
+                self.update_client(context, name, expected, writer, change)?
             }
             Command::Send { .. }
             | Command::SendBatch { .. }
@@ -91,6 +114,7 @@ impl StateMachine {
             | Command::StreamOpened { .. }
             | Command::DeclareFeatureLevel { .. }
             | Command::RaiseFeatureLevel { .. }
+            | Command::QueueConsumerLost { .. }
             | Command::ReassignClients { .. } => return Ok(None),
         };
         Ok(Some(response))
@@ -114,22 +138,16 @@ impl StateMachine {
                 Err(ErrorCode::AlreadyRegistered { registration })
             };
         }
+        if &*name == ANONYMOUS {
+            return Err(ErrorCode::ReservedName);
+        }
         self.check_registration_limit(&name)?;
         let registration = self.id_base.apply(context.id);
-        let client = Client {
-            id: registration,
-            name,
-            request_id,
-            assigned_server: server,
-            last_seen: self.time,
-            producers: Default::default(),
-            inbox: Inbox::new(Log::new(LogCounters::new(LogId(context.id.0)))),
-            scheduled: 0,
-            config: None,
-            dirty: false,
-        };
+        let role = if is_reply_name(&name) { Role::ReplyInbox } else { Role::Client };
+        let client =
+            Destination { request_id, assigned_server: server, ..self.new_destination(context.id, role, name) };
         let key = self.registry.insert(client);
-        self.touch_client(key);
+        self.touch_destination(key);
         self.emit_presence(key, PresenceChange::Registered, emit);
         Ok(Response::Registered { registration })
     }
@@ -179,13 +197,8 @@ impl StateMachine {
         for (_, producer) in producers {
             self.close_producer(producer, emit);
         }
-        self.clear_client_config(key)?;
         self.emit_presence(key, PresenceChange::Deregistered, emit);
-        let mut client = self.registry.remove(key);
-        self.drop_inbox(&mut client.inbox)?;
-        self.changes.registration_removed(client.id, self.id_base);
-        emit(Effect::Fenced { registration: client.id, epoch: client.inbox.epoch(), by: None });
-        self.issue_due_receipts(emit);
+        self.remove_destination(key, emit)?;
         Ok(Response::Deregistered)
     }
 
@@ -194,21 +207,24 @@ impl StateMachine {
         context: CommandContext<'_>,
         request_id: RequestId,
         name: &str,
-        emit: EffectSink<'_>,
     ) -> Result<Response, ErrorCode> {
-        let owner = self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?;
+        let owner = match (name, self.registry.anonymous_key()) {
+            (ANONYMOUS, Some(key)) => key,
+            (ANONYMOUS, None) => {
+                let id = self.spare_id();
+                self.add_destination(id, Role::Anonymous, checked_name(ANONYMOUS)?)
+            }
+            _ => self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?,
+        };
         let client = self.registry.get_mut(owner);
         let registration = client.id;
         if let Some(producer) = client.producers.get(&request_id) {
             return Ok(Response::ProducerOpened { producer: self.producers.get(*producer).id, registration });
         }
-        if KEY_REQUEST_IDS.contains(&request_id) {
-            self.make_room_for_key(owner, emit)?;
-        }
-        let client = self.registry.get_mut(owner);
         let quota = self.quotas.producers_per_client;
         // Internal producers are counted apart. Their limit has a floor, because every server needs some of its own.
         let (open, quota) = match is_internal_request_id(request_id) {
+            _ if client.role == Role::Anonymous => (client.producers.len(), limits::ANONYMOUS_PRODUCERS_MAX),
             true => (client.internal_producers(), quota.max(limits::PRODUCERS_PER_CLIENT_DEFAULT)),
             false => (client.own_producers(), quota),
         };
@@ -220,22 +236,6 @@ impl StateMachine {
         client.producers.insert(request_id, key);
         super::checkpoint::touch_producer(&mut self.changes, key, self.producers.get_mut(key));
         Ok(Response::ProducerOpened { producer, registration })
-    }
-
-    /// If a client holds its maximum of idempotency keys, closes the producer of the least recently used one, unless
-    /// that is still within its minimum window.
-    fn make_room_for_key(&mut self, owner: u32, emit: EffectSink<'_>) -> Result<(), ErrorCode> {
-        let quota = keys_max(self.quotas.producers_per_client);
-        let keys = self.registry.get(owner).producers.range(KEY_REQUEST_IDS).map(|(_, key)| *key);
-        if keys.clone().count() < quota as usize {
-            return Ok(());
-        }
-        let window_ms = limits::IDEMPOTENCY_WINDOW_MIN.as_millis() as u64;
-        let oldest = keys.min_by_key(|key| self.producers.get(*key).last_used.0);
-        let expired =
-            oldest.filter(|key| self.producers.get(*key).last_used.0.saturating_add(window_ms) <= self.time.0);
-        self.close_producer(expired.ok_or(ErrorCode::TooManyProducers { quota })?, emit);
-        Ok(())
     }
 
     /// Closes a producer. Succeeds if it is already closed.
@@ -303,7 +303,7 @@ impl StateMachine {
         if client.inbox.epoch() == epoch && client.inbox.open_stream(server.clone()) {
             client.last_seen = self.time;
             self.registry.assign_server(key, server);
-            self.touch_client(key);
+            self.touch_destination(key);
             self.emit_presence_changes(key, before, emit);
         }
     }
@@ -337,14 +337,18 @@ impl StateMachine {
             if expected != current {
                 return Err(ErrorCode::EpochMismatch { current }.into());
             }
+            client.inbox.record_possibly_seen(&self.messages.spans)?;
+            let seen = if resumes { 0 } else { client.inbox.possibly_seen_up_to() };
             let by = client.inbox.attach(&self.messages.spans, consumer, resumes)?;
             if current > Epoch(0) {
                 emit(Effect::Fenced { registration: id, epoch: current, by: Some(by) });
             }
+            self.count_abandoned(key, seen, emit)?;
         }
+        let client = self.registry.get_mut(key);
         client.last_seen = self.time;
         let (epoch, acked) = (client.inbox.epoch(), client.inbox.ack_floor());
-        self.touch_client(key);
+        self.touch_destination(key);
         Ok((key, Response::Attached { registration: id, epoch, acked }))
     }
 
@@ -398,7 +402,7 @@ impl StateMachine {
         if self.registry.get(key).inbox.connected_server().is_none() {
             self.registry.assign_server(key, server);
         }
-        self.touch_client(key);
+        self.touch_destination(key);
         self.emit_presence_changes(key, before, emit);
         Ok(Response::ServerAssigned { registration })
     }
@@ -434,13 +438,16 @@ impl StateMachine {
         if servers.is_empty() {
             return Ok(());
         }
+        for id in self.consumers.connected_to(from, Id(0)).take(REASSIGNED_CLIENTS_MAX).collect::<Vec<_>>() {
+            self.lose_consumer(id, None, false, emit);
+        }
         for registration in self.registry.assigned_to(from, REASSIGNED_CLIENTS_MAX) {
             let Some(key) = self.registry.key(registration) else { continue };
             let before = self.registry.get(key).presence();
             self.lose_connection(key, from, emit)?;
             let index = (registration.0 ^ registration.index()) % servers.len() as u64;
             self.registry.assign_server(key, servers[index as usize].clone());
-            self.touch_client(key);
+            self.touch_destination(key);
             self.emit_presence_changes(key, before, emit);
         }
         Ok(())
@@ -460,9 +467,12 @@ impl StateMachine {
             return Err(ErrorCode::EpochMismatch { current }.into());
         }
         let before = client.presence();
+        // Without a report, the attempt is counted by the next attach. A retry counts nothing.
+        let seen = delivered.filter(|_| client.inbox.consumer().is_some()).unwrap_or_default();
         client.inbox.detach(&self.messages.spans, delivered)?;
         client.last_seen = self.time;
-        self.touch_client(key);
+        self.count_abandoned(key, seen.0, emit)?;
+        self.touch_destination(key);
         self.emit_presence_changes(key, before, emit);
         Ok(Response::Detached)
     }
@@ -479,7 +489,7 @@ impl StateMachine {
         let Some(key) = self.registry.key(registration) else { return Ok(()) };
         let before = self.registry.get(key).presence();
         if self.registry.get(key).inbox.epoch() == epoch && self.lose_connection(key, server, emit)? {
-            self.touch_client(key);
+            self.touch_destination(key);
             self.emit_presence_changes(key, before, emit);
         }
         Ok(())

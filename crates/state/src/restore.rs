@@ -3,8 +3,10 @@
 use bytes::Bytes;
 
 use super::checkpoint::Change;
+use super::queue::consumers::{Attachment, QueueConsumer};
 use super::records::{self, BadRecord, InboxRecord, Kind, MetaRecord, OwnedProducerRecord, ProducerRecord};
 use super::revisions::Revisions;
+use super::topic_logs::Cursor;
 use restante_proto::{Id, IdBase, Time};
 
 /// The log index and time of a stored state.
@@ -32,7 +34,7 @@ pub fn decode_applied_state(value: &[u8]) -> Result<AppliedState, BadRecord> {
 
 /// Rewrites a record for a new cluster whose log continues after `applied`. Returns `None` if the record is dropped.
 ///
-/// Server, disk and batch records are dropped, consumers are detached, and all pending messages are marked as
+/// Server, disk and batch records are dropped, consumers are detached and lose their leases, and all pending messages are marked as
 /// redelivered. Ids stay as they are until the new cluster is bootstrapped; see [`IdRenewal`].
 ///
 /// # Errors
@@ -54,7 +56,22 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
                 ..record
             })
         }
-        Kind::Registration
+        Kind::Consumer => {
+            let mut consumer = records::decode_all::<QueueConsumer>(value)?;
+            if !consumer.has_ended() {
+                // The first entry returns its messages, without counting an attempt.
+                (consumer.attachment, consumer.started) = (Attachment::Lost { until: Time(0) }, 0);
+            }
+            records::encode(&consumer)
+        }
+        Kind::Cursor => records::encode(&Cursor { is_open: false, ..records::decode_all(value)? }),
+        Kind::Annotation
+        | Kind::Chain
+        | Kind::Ready
+        | Kind::Schedule
+        | Kind::IdempotencyKey
+        | Kind::Request
+        | Kind::Registration
         | Kind::Producer
         | Kind::Topic
         | Kind::Subscriber
@@ -125,7 +142,6 @@ impl IdRenewal {
                     last_used: record.last_used,
                     last_checked: record.last_checked,
                     outcomes: &record.outcomes,
-                    unreached: &record.unreached,
                     collected: record.collected,
                     receipts: &record.receipts,
                 };
@@ -133,6 +149,8 @@ impl IdRenewal {
             }
             Kind::Topic | Kind::Progress | Kind::Disk | Kind::Server | Kind::Retired => return Ok(()),
             Kind::Messages | Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => return Ok(()),
+            Kind::Consumer | Kind::Cursor | Kind::Annotation | Kind::Chain | Kind::Ready => return Ok(()),
+            Kind::Schedule | Kind::IdempotencyKey | Kind::Request => return Ok(()),
         };
         let mut new_key = key.to_vec();
         if let Some(position) = position {

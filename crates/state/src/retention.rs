@@ -36,7 +36,7 @@ impl StateMachine {
             Ok(Some(run.sizes.sum(run.indexes(acked.span)?)))
         })?;
         let Some(bytes) = bytes else { return Ok(()) };
-        let inbox = &mut self.client_mut(key).inbox;
+        let inbox = &mut self.destination_mut(key).inbox;
         let (log, retained) = (inbox.log.id(), &mut inbox.retained);
         retained.from = if retained.messages == 0 { acked.first } else { retained.from.min(acked.first) };
         retained.messages += acked.count();
@@ -58,14 +58,14 @@ impl StateMachine {
             let inbox = &self.registry.get(key).inbox;
             let (log, retained) = (inbox.log.id(), inbox.retained);
             if retained.messages <= max_messages
-                && counted_bytes(retained.messages, retained.bytes) <= self.max_bytes(key)
+                && counted_bytes(retained.messages, retained.bytes) <= self.limits(key).max_bytes
             {
                 return Ok(());
             }
             let oldest = self.messages.retained.first([log.0, retained.from], [log.0, u64::MAX])?;
             let ([_, offset], _) = oldest.ok_or_else(|| inconsistent("a retained message is missing"))?;
             self.evict_retained(key, offset)?;
-            self.client_mut(key).inbox.retained.from = offset.saturating_add(1);
+            self.destination_mut(key).inbox.retained.from = offset.saturating_add(1);
         }
     }
 
@@ -92,7 +92,7 @@ impl StateMachine {
             run.retained = run.retained.saturating_sub(1);
             Ok(run.sizes.sum(run.indexes(span)?))
         })?;
-        let retained = &mut self.client_mut(key).inbox.retained;
+        let retained = &mut self.destination_mut(key).inbox.retained;
         retained.messages = retained.messages.saturating_sub(1);
         retained.bytes = retained.bytes.saturating_sub(bytes);
         Ok(())

@@ -42,8 +42,10 @@ impl Revisions {
     pub fn advance(&mut self, expected: u64, writer: u64, change: ClientUpdate<'_>) -> Result<(), ErrorCode> {
         let subject = match change {
             ClientUpdate::SetInbox(_) => 0,
-            ClientUpdate::Subscribe(topic) | ClientUpdate::Unsubscribe(topic) => xxh3_64_with_seed(topic.as_bytes(), 1),
-            ClientUpdate::SubscribeFilter(filter) | ClientUpdate::UnsubscribeFilter(filter) => {
+            ClientUpdate::Subscribe(topic, _) | ClientUpdate::Unsubscribe(topic) => {
+                xxh3_64_with_seed(topic.as_bytes(), 1)
+            }
+            ClientUpdate::SubscribeFilter(filter, _) | ClientUpdate::UnsubscribeFilter(filter) => {
                 xxh3_64_with_seed(filter.as_bytes(), 2)
             }
         };
@@ -71,15 +73,22 @@ mod tests {
     #[test]
     fn delayed_update_cannot_undo_a_later_one() {
         let mut revisions = Revisions::new(Id(100));
-        let (on, off) = (ClientUpdate::Subscribe("news"), ClientUpdate::Unsubscribe("news"));
+        let (on, off) = (ClientUpdate::Subscribe("news", Default::default()), ClientUpdate::Unsubscribe("news"));
         let mismatch = |current| Err(ErrorCode::RevisionMismatch { current });
         assert_eq!(revisions.advance(99, 1, on), mismatch(100), "an earlier registration");
         assert_eq!(revisions.advance(100, 2, on), Ok(()));
         assert_eq!(revisions.advance(100, 2, off), Ok(()), "the same writer");
-        assert_eq!(revisions.advance(100, 1, ClientUpdate::SubscribeFilter("news")), Ok(()), "another subject");
+        assert_eq!(
+            revisions.advance(100, 1, ClientUpdate::SubscribeFilter("news", Default::default())),
+            Ok(()),
+            "another subject"
+        );
         assert_eq!(revisions.advance(100, 1, on), mismatch(103));
         for n in 0..SUBJECTS_MAX {
-            assert_eq!(revisions.advance(revisions.current(), 2, ClientUpdate::Subscribe(&n.to_string())), Ok(()));
+            assert_eq!(
+                revisions.advance(revisions.current(), 2, ClientUpdate::Subscribe(&n.to_string(), Default::default())),
+                Ok(())
+            );
         }
         assert!(revisions.subjects.len() <= SUBJECTS_MAX);
         assert_eq!(revisions.advance(100, 1, on), mismatch(revisions.current()), "the subject is forgotten");

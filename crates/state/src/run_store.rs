@@ -205,6 +205,7 @@ mod tests {
             producer: Id(1),
             sequence: Sequence(1),
             timestamp: Timestamp(0),
+            visible_at: Default::default(),
             from: Name::new("a").unwrap(),
             digest: 0,
             sizes: Sizes::new(&[range.len() as u32]),

@@ -1,19 +1,19 @@
 //! Runs: the unit in which messages are stored.
 //!
 //! A **run** is the messages that one command added. They have one producer, consecutive sequences and consecutive ids.
-//! A run is stored once, however many logs refer to it, and is removed with its last reference. A message with several
-//! recipients or with options is a run of its own.
+//! A run is stored once, however many logs refer to it, and is removed with its last reference. A message with options,
+//! or for a list of clients, is a run of its own.
 
 use std::io;
 use std::ops::Range;
 
 use restante_proto::limits::{CONTENT_BYTES_MAX, RUN_MESSAGES_MAX};
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt};
-use restante_proto::{Id, Name, ProducerId, Sequence, Timestamp};
+use restante_proto::{Id, Name, ProducerId, Sequence, Time, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::deadline::Deadline;
-use super::log::{LogId, Span};
+use super::log::{CopyKind, LogId, Span};
 use super::records::Kind;
 use super::store::inconsistent;
 use super::table::Row;
@@ -26,14 +26,16 @@ pub(super) struct Run {
     pub sequence: Sequence,
     /// When the run was accepted.
     pub timestamp: Timestamp,
+    /// The elapsed time at which it entered its logs, from which their age limits count.
+    pub visible_at: Time,
     pub from: Name,
     /// A hash of the contents, through which they enter the state digest.
     #[serde(with = "postcard::fixint::le")]
     pub digest: u64,
     pub sizes: Sizes,
-    /// Number of pending copies of its messages. A delayed message counts as one until it is due.
+    /// Number of copies of its messages that are in a log or delayed.
     pub pending: u32,
-    /// Number of retained copies of its messages.
+    /// Number of acked copies that inboxes retain.
     pub retained: u32,
     pub extra: Option<Box<Extra>>,
 }
@@ -48,7 +50,7 @@ impl Row for Run {
 pub(super) struct Extra {
     /// The topic that the message was published to.
     pub topic: Option<Name>,
-    /// Set if the sender requested a delivery receipt.
+    /// Set while the sender waits for a delivery receipt.
     pub tracked: Option<Tracked>,
     /// Set if this message is itself a delivery receipt.
     pub receipt: Option<DeliveryReceipt>,
@@ -56,6 +58,7 @@ pub(super) struct Extra {
     pub expires_at: Option<Deadline>,
     /// When the delay ends.
     pub due: Option<Timestamp>,
+    pub priority: u8,
 }
 
 /// The progress towards a delivery receipt.
@@ -65,6 +68,8 @@ pub(super) struct Tracked {
     pub sender: LogId,
     /// The producer's id without the cluster's id base, so that it still finds the producer after a restore.
     pub producer: Id,
+    /// Number of [`CopyKind::Sent`] copies that are not released yet.
+    pub copies: u32,
     /// The outcomes of the copies released so far.
     pub outcome: DeliveryOutcome,
 }
@@ -123,8 +128,13 @@ impl Run {
         self.extra.as_ref()?.receipt
     }
 
-    pub fn expires_at(&self) -> Option<Deadline> {
-        self.extra.as_ref()?.expires_at
+    /// When a copy expires.
+    pub fn expiry_of(&self, span: Span) -> Option<Deadline> {
+        self.extra.as_ref()?.expires_at.filter(|_| span.copy != CopyKind::Moved)
+    }
+
+    pub fn priority(&self) -> u8 {
+        self.extra.as_ref().map_or(0, |extra| extra.priority)
     }
 
     pub fn wants_receipt(&self) -> bool {
@@ -136,7 +146,8 @@ impl Run {
         self.extra.as_ref().and_then(|extra| extra.due).unwrap_or(self.timestamp)
     }
 
-    /// Number of messages that are pending, retained or delayed. Only a run of one has several copies of a message.
+    /// Number of messages that are pending, retained or delayed. It is an upper bound for a published run of several
+    /// messages, because copies are counted per run.
     pub fn live_messages(&self) -> u64 {
         (u64::from(self.pending) + u64::from(self.retained)).min(self.sizes.len() as u64)
     }

@@ -1,17 +1,32 @@
-//! Sends to one client without options, singly or in runs, and the deduplication that all sends share.
+//! Sends to one client, queue or topic without options, singly or in runs, and the deduplication that all sends share.
 
 use std::io;
 
 use restante_proto::client::SendFailure;
+use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{Id, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::StateMachine;
+use super::annotations::{KeyHash, key_hashes};
 use super::apply::{CommandContext, EffectSink};
 use super::effect::Effect;
-use super::log::Span;
-use super::producers::SequenceCheck;
+use super::fanout::{Claims, NotSent, Outgoing};
+use super::log::{Located, Span};
+use super::producers::{SequenceCheck, combine_digests};
+use super::registry::Role;
 use super::runs::{Run, Sizes};
+
+/// Messages that are about to enter a log. Their run must be stored already.
+#[derive(Clone, Copy)]
+pub(super) struct Arrival<'a> {
+    pub span: Span,
+    /// Size of their contents.
+    pub bytes: u64,
+    pub priority: u8,
+    /// Empty, or the key of each message.
+    pub keys: &'a [Option<KeyHash>],
+}
 
 /// The messages of a `Send` or `SendBatch` command, borrowed from the frame.
 #[derive(Clone, Copy)]
@@ -20,13 +35,13 @@ pub(super) struct Sends<'a> {
     /// The sequence of the first message.
     pub sequence: Sequence,
     pub confirmed: Sequence,
-    pub to: &'a str,
+    pub to: &'a Target<'a>,
     pub sizes: &'a [u32],
     /// The contents, concatenated.
     pub contents: &'a [u8],
 }
 
-impl Sends<'_> {
+impl<'a> Sends<'a> {
     /// Splits off the first `count` messages.
     fn split_to(&mut self, count: usize) -> Self {
         let (sizes, later_sizes) = self.sizes.split_at(count);
@@ -39,12 +54,29 @@ impl Sends<'_> {
 
     /// Hashes the recipient and content of each message, to tell a resend from another message with its sequence.
     fn digests(&self) -> impl Iterator<Item = u64> {
-        let (to, mut rest) = (xxh3_64(self.to.as_bytes()).rotate_left(29), self.contents);
+        let (name, seed) = match self.to {
+            Target::Client(name) => (*name, 0),
+            Target::Queue(name) => (*name, 1),
+            Target::Topic(name) => (*name, 2),
+            _ => ("", 3),
+        };
+        let (to, mut rest) = (xxh3_64_with_seed(name.as_bytes(), seed).rotate_left(29), self.contents);
         self.sizes.iter().map(move |size| {
             let content;
             (content, rest) = rest.split_at(*size as usize);
             xxh3_64(content) ^ to
         })
+    }
+
+    /// The size of the smallest content.
+    fn smallest(&self) -> u64 {
+        self.sizes.iter().copied().min().unwrap_or(0).into()
+    }
+
+    fn outgoing(&self, context: CommandContext<'a>, sender: u32, digest: u64) -> Outgoing<'a> {
+        let Self { producer, sequence, sizes, contents, .. } = *self;
+        let (to, options) = (self.to.clone(), SendOptions::default());
+        Outgoing { context, producer, sequence, sender, digest, to, options, sizes, contents }
     }
 }
 
@@ -58,68 +90,110 @@ impl StateMachine {
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
         while !sends.sizes.is_empty() {
-            let count = if sends.sizes.len() > 1 && self.accepts_all(&sends) { sends.sizes.len() } else { 1 };
+            let count = if sends.sizes.len() > 1 && self.accepts_all(context, &sends) { sends.sizes.len() } else { 1 };
             self.send_run(context, sends.split_to(count), emit)?;
             context.id = Id(context.id.0 + count as u64);
         }
         Ok(())
     }
 
-    /// Whether every message is new and fits both the producer's limit and the inbox.
-    fn accepts_all(&self, sends: &Sends<'_>) -> bool {
+    /// Whether every message is new, fits the producer's limit, and has the same route.
+    fn accepts_all(&mut self, context: CommandContext<'_>, sends: &Sends<'_>) -> bool {
         let count = sends.sizes.len() as u64;
         let Some(producer) = self.producers.find(sends.producer) else { return false };
-        let confirmed = producer.confirmed.max(sends.confirmed.0);
-        sends.sequence.0 == producer.last() + 1
+        let (confirmed, sender) = (producer.confirmed.max(sends.confirmed.0), producer.owner);
+        let is_next = sends.sequence.0 == producer.last() + 1
             && confirmed <= producer.last()
-            && producer.last() - confirmed + count <= u64::from(self.quotas.producer_max_in_flight)
-            && self
-                .registry
-                .key_of(sends.to)
-                .is_some_and(|key| !self.lacks_capacity(key, sends.contents.len() as u32, count - 1))
+            && producer.last() - confirmed + count <= u64::from(self.quotas.producer_max_in_flight);
+        let fits = |state: &Self, key| !state.lacks_capacity(key, sends.contents.len() as u64, count - 1);
+        is_next
+            && match sends.to {
+                Target::Topic(_) => {
+                    // The run is routed again to store it, so this lookup does not count against the budget.
+                    let lookups = self.entry.lookups;
+                    let route = self.route(&sends.outgoing(context, sender, 0), sends.smallest(), &Claims::default());
+                    self.entry.lookups = lookups;
+                    route.is_ok_and(|route| route.recipients.into_iter().all(|key| fits(self, key)))
+                }
+                to => self.recipient(to).is_ok_and(|key| fits(self, key)),
+            }
+    }
+
+    /// The key of the inbox or queue that a run is for.
+    fn recipient(&self, to: &Target<'_>) -> Result<u32, SendRejection> {
+        match to {
+            Target::Client(name) => self.registry.key_of(name).ok_or(SendRejection::NoSuchClient),
+            Target::Queue(name) => self.registry.queue_key(name).ok_or(SendRejection::NoSuchQueue),
+            _ => Err(SendRejection::NoSuchClient),
+        }
     }
 
     /// Applies one message, or several that [`Self::accepts_all`].
     fn send_run(&mut self, context: CommandContext<'_>, sends: Sends<'_>, emit: EffectSink<'_>) -> io::Result<()> {
         let Sends { producer, sequence, confirmed, .. } = sends;
-        let (origin, count, bytes) = (context.origin, sends.sizes.len() as u32, sends.contents.len() as u32);
+        let (origin, count, bytes) = (context.origin, sends.sizes.len() as u32, sends.contents.len() as u64);
         let mut digests = sends.digests().peekable();
         let Some(&digest) = digests.peek() else { return Ok(()) };
-        let Some((key, owner)) = self.admit(context, producer, sequence, confirmed, digest, emit) else {
+        let Some((key, sender)) = self.admit(context, producer, sequence, confirmed, digest, emit) else {
             return Ok(());
         };
-        let recipient = match self.registry.key_of(sends.to) {
-            None => Err(SendRejection::NoSuchClient),
-            Some(recipient) if self.is_full(recipient, bytes, None) => Err(SendRejection::InboxFull),
-            Some(recipient) => Ok(recipient),
-        };
-        let recipient = match recipient {
-            Ok(recipient) => recipient,
-            Err(rejection) => {
-                let outcome = SendOutcome::Rejected(rejection);
-                self.producers.get_mut(key).push(digest, outcome);
-                emit(Effect::Sent { origin, producer, sequence, count, result: Ok(outcome), duplicate: false });
-                return Ok(());
+        if let Target::Topic(_) = sends.to {
+            return self.publish_run(context, sends, (key, sender), emit);
+        }
+        let is_queue = matches!(sends.to, Target::Queue(_));
+        let full = if is_queue { SendRejection::QueueFull } else { SendRejection::InboxFull };
+        let recipient = match self.recipient(sends.to) {
+            Ok(recipient) if !self.is_full(recipient, bytes, 0) => recipient,
+            found => {
+                let rejection = found.err().unwrap_or(full);
+                let send = sends.outgoing(context, sender, digest);
+                return self.finish_send(key, &send, Err(rejection.into()), false, emit);
             }
         };
         self.free_capacity(recipient, bytes, 0, emit)?;
-        let first = self.append(recipient, Span { run: context.id, skip: 0, count: count as u16 }, bytes.into());
+        let first = SendOutcome::Accepted(Offset(self.registry.get(recipient).inbox.end() + 1));
         let run = Run {
             producer,
             sequence,
             timestamp: self.utc,
-            from: self.registry.get(owner).name.clone(),
-            digest: self.producers.get_mut(key).push_accepted(digests, first),
+            visible_at: self.time,
+            from: self.registry.get(sender).name.clone(),
+            digest: self.producers.get_mut(key).push_run(digests, first),
             sizes: Sizes::new(sends.sizes),
             pending: count,
             retained: 0,
             extra: None,
         };
         self.messages.insert(context.id, run, context.entry, sends.contents);
-        let result = Ok(SendOutcome::Accepted(first));
-        emit(Effect::Sent { origin, producer, sequence, count, result, duplicate: false });
-        emit(Effect::Appended { registration: self.registry.get(recipient).id, offset: first, count });
-        Ok(())
+        emit(Effect::Sent { origin, producer, sequence, count, result: Ok(first), duplicate: false });
+        let keys = if is_queue { key_hashes(sends.sizes, sends.contents) } else { Vec::new() };
+        let span = Span { count: count as u16, ..Span::single(context.id) };
+        self.count_received(recipient, count.into());
+        self.append(recipient, Arrival { span, bytes, priority: 0, keys: &keys }, emit).map(drop)
+    }
+
+    /// The part of [`Self::send_run`] that is for topics. Takes the keys of the producer and the sender.
+    fn publish_run(
+        &mut self,
+        context: CommandContext<'_>,
+        sends: Sends<'_>,
+        (key, sender): (u32, u32),
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
+        let digests: Vec<u64> = sends.digests().collect();
+        let send = sends.outgoing(context, sender, digests.iter().copied().fold(0, combine_digests));
+        // A subscriber that is too full for the smallest message is too full for all of them.
+        let route = self.route(&send, sends.smallest(), &Claims::default());
+        match route.and_then(|route| self.store(&send, &route, emit).map_err(NotSent::Read)) {
+            Ok(first) => {
+                self.producers.get_mut(key).push_run(digests.into_iter(), first);
+                let (origin, count) = (context.origin, sends.sizes.len() as u32);
+                let Sends { producer, sequence, .. } = sends;
+                emit(Effect::Sent { origin, producer, sequence, count, result: Ok(first), duplicate: false });
+                Ok(())
+            }
+            failure => self.finish_send(key, &send, failure, false, emit),
+        }
     }
 
     /// Deduplicates a send. Returns the producer's and the sender's keys if the send is new; otherwise emits its result
@@ -145,7 +219,7 @@ impl StateMachine {
         record.confirm(confirmed);
         let owner = record.owner;
         let check = record.check_sequence(sequence, digest, self.quotas.producer_max_in_flight);
-        self.client_mut(owner).last_seen = self.time;
+        self.destination_mut(owner).last_seen = self.time;
         match check {
             SequenceCheck::Next => Some((key, owner)),
             SequenceCheck::Resolved(result) => {
@@ -157,14 +231,31 @@ impl StateMachine {
         }
     }
 
-    /// Appends messages with `bytes` bytes of content to a client's inbox, and returns the offset of the first.
-    pub(super) fn append(&mut self, key: u32, span: Span, bytes: u64) -> Offset {
-        self.touch_client(key);
-        let inbox = &mut self.registry.get_mut(key).inbox;
-        inbox.usage.backlog_bytes += bytes;
+    /// Appends messages to the log of an inbox, a queue or a topic, and returns the offset of the first.
+    pub(super) fn append(&mut self, key: u32, arrival: Arrival<'_>, emit: EffectSink<'_>) -> io::Result<Offset> {
+        let new = self.append_to_log(key, arrival.span, arrival.bytes, emit);
+        let role = self.registry.get(key).role;
+        match role {
+            Role::Queue => self.enqueue(key, new, arrival.priority, arrival.keys)?,
+            Role::Topic => self.retain_published(key, new, arrival.keys)?,
+            _ => return Ok(Offset(new.first)),
+        }
+        self.entry.appended += new.count();
+        Ok(Offset(new.first))
+    }
+
+    /// The part of [`Self::append`] that all logs have in common, which is all that an inbox needs.
+    pub(super) fn append_to_log(&mut self, key: u32, span: Span, bytes: u64, emit: EffectSink<'_>) -> Located {
+        self.touch_destination(key);
+        let destination = self.registry.get_mut(key);
+        destination.inbox.usage.backlog_bytes += bytes;
         self.messages.tail_spans += 1;
-        self.messages.counts.backlog += u64::from(span.count);
-        self.messages.counts.backlog_bytes += bytes;
-        Offset(inbox.log.append(span))
+        if destination.role != Role::Topic {
+            self.messages.counts.backlog += u64::from(span.count);
+            self.messages.counts.backlog_bytes += bytes;
+        }
+        let first = destination.inbox.log.append(span);
+        emit(Effect::Appended { registration: destination.id, offset: Offset(first), count: span.count.into() });
+        Located { first, span }
     }
 }

@@ -1,5 +1,8 @@
 //! Serializes the state into records, for checkpoints and for the state digest.
 
+use std::borrow::Cow;
+use std::ops::Bound;
+
 use bytes::Bytes;
 use serde::Serialize;
 use slab::Slab;
@@ -7,17 +10,19 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::StateMachine;
 use super::checkpoint::{Change, DirtyKey};
+use super::log::LogId;
 use super::messages::MessagesRecord;
 use super::producers::Producer;
 use super::records::{
     self, ConsumerRecord, InboxRecord, Kind, MetaRecord, ProducerRecord, ProgressRecord, RegistrationRecord,
     ServerRecord, TopicRecord,
 };
-use super::registry::Client;
+use super::registry::Destination;
 use super::servers::{Progress, Servers};
+use super::topic_logs::Cursor;
 use super::topics::{Topic, TopicId};
-use restante_proto::sharing::InboxSettings;
-use restante_proto::{RegistrationId, ReplicaId, Scope};
+use restante_proto::sharing::{InboxSettings, WhenFull};
+use restante_proto::{Name, RegistrationId, ReplicaId, Scope};
 
 /// The part of a record's key after its kind.
 pub(super) enum Id<'a> {
@@ -103,21 +108,25 @@ pub(super) fn membership(servers: &Servers, to: &mut impl Records) {
     }
 }
 
-pub(super) fn registration(client: &Client, to: &mut impl Records) {
-    let record =
-        RegistrationRecord { namespace: Scope::DEFAULT.namespace, name: &client.name, request_id: client.request_id };
+pub(super) fn registration(client: &Destination, to: &mut impl Records) {
+    let record = RegistrationRecord {
+        namespace: Scope::DEFAULT.namespace,
+        role: client.role,
+        name: &client.name,
+        request_id: client.request_id,
+    };
     to.put(Kind::Registration, Id::Numbers(&[client.id.0]), &record);
 }
 
 /// Hashes a client's derived state. The redelivery marks are hashed again so that omitting them from the inbox
 /// record is detected before the next attach.
-fn counts(client: &Client, is_listed: bool, to: &mut Digest) {
+fn counts(client: &Destination, is_listed: bool, to: &mut Digest) {
     let inbox = &client.inbox;
-    let counts = (is_listed, inbox.redelivered_up_to(), inbox.possibly_seen_up_to());
+    let counts = (is_listed, inbox.redelivered_up_to(), inbox.possibly_seen_up_to(), client.ready());
     to.put(Kind::Inbox, Id::Numbers(&[client.id.0, 0]), &counts);
 }
 
-pub(super) fn inbox(client: &Client, to: &mut impl Records) {
+pub(super) fn inbox(client: &Destination, to: &mut impl Records) {
     let inbox = &client.inbox;
     let record = InboxRecord {
         server: &client.assigned_server,
@@ -137,6 +146,8 @@ pub(super) fn inbox(client: &Client, to: &mut impl Records) {
         redelivered_up_to: inbox.redelivered_up_to(),
         possibly_seen_up_to: inbox.possibly_seen_up_to(),
         config: client.config.as_ref().map(|config| config.revisions.clone()),
+        meter: Cow::Borrowed(&client.meter),
+        details: client.details.as_deref().map(Cow::Borrowed),
     };
     to.put(Kind::Inbox, Id::Numbers(&[client.id.0]), &record);
 }
@@ -149,7 +160,6 @@ pub(super) fn producer(producer: &Producer, to: &mut impl Records) {
         last_used: producer.last_used,
         last_checked: producer.last_checked,
         outcomes: &producer.outcomes,
-        unreached: &producer.unreached,
         collected: producer.collected,
         receipts: &producer.receipts,
     };
@@ -165,19 +175,29 @@ fn topic(id: TopicId, topic: &Topic, to: &mut impl Records) {
     to.put(Kind::Topic, Id::Numbers(&[id.0]), &record);
 }
 
-fn subscriber(topic: TopicId, registration: RegistrationId, to: &mut impl Records) {
-    to.put(Kind::Subscriber, Id::Numbers(&[topic.0, registration.0]), &());
+fn subscriber(topic: TopicId, registration: RegistrationId, when_full: WhenFull, to: &mut impl Records) {
+    to.put(Kind::Subscriber, Id::Numbers(&[topic.0, registration.0]), &when_full);
 }
 
-fn subscription(registration: RegistrationId, filter: &str, to: &mut impl Records) {
-    to.put(Kind::Subscription, Id::Bytes(&subscription_id(registration, filter)), &());
+fn subscription(registration: RegistrationId, filter: &str, when_full: WhenFull, to: &mut impl Records) {
+    to.put(Kind::Subscription, Id::Bytes(&named_id(registration.0, filter)), &when_full);
 }
 
-fn subscription_id(registration: RegistrationId, filter: &str) -> Vec<u8> {
-    [&registration.0.to_be_bytes(), filter.as_bytes()].concat()
+fn cursor(log: LogId, name: &str, cursor: &Cursor, to: &mut impl Records) {
+    to.put(Kind::Cursor, Id::Bytes(&named_id(log.0, name)), cursor);
 }
 
-fn settings(client: &Client, to: &mut impl Records) {
+fn named_id(id: u64, name: &str) -> Vec<u8> {
+    [&id.to_be_bytes(), name.as_bytes()].concat()
+}
+
+fn named_key(kind: Kind, id: u64, name: &str) -> Vec<u8> {
+    let mut key = Vec::new();
+    records::put_key_of_bytes(&mut key, kind, &named_id(id, name));
+    key
+}
+
+fn settings(client: &Destination, to: &mut impl Records) {
     let settings = client.config.as_ref().map(|config| config.settings).unwrap_or_default();
     if settings != InboxSettings::default() {
         to.put(Kind::Settings, Id::Numbers(&[client.id.0]), &settings);
@@ -193,19 +213,29 @@ pub(super) fn dirty_key(state: &StateMachine, dirty: &DirtyKey, to: &mut Vec<Cha
             records::key(Kind::Topic, &[id.0])
         }
         DirtyKey::Subscriber(id, registration) => {
-            if state.topics.get(*id).is_some_and(|existing| existing.subscribers.contains_key(registration)) {
-                subscriber(*id, *registration, to);
+            if let Some((_, when_full)) = state.topics.get(*id).and_then(|topic| topic.subscribers.get(registration)) {
+                subscriber(*id, *registration, *when_full, to);
             }
             records::key(Kind::Subscriber, &[id.0, registration.0])
         }
         DirtyKey::Subscription(registration, filter) => {
-            let config = state.registry.find(*registration).and_then(|client| client.config.as_ref());
-            if config.is_some_and(|config| config.filters.contains(filter)) {
-                subscription(*registration, filter, to);
+            let config = state.registry.any_key(*registration).and_then(|key| state.registry.get(key).config.as_ref());
+            if let Some(when_full) = config.and_then(|config| config.filters.get(filter)) {
+                subscription(*registration, filter, *when_full, to);
             }
-            let mut key = Vec::new();
-            records::put_key_of_bytes(&mut key, Kind::Subscription, &subscription_id(*registration, filter));
-            key
+            named_key(Kind::Subscription, registration.0, filter)
+        }
+        DirtyKey::Consumer(id) => {
+            state
+                .consumers
+                .get(*id)
+                .into_iter()
+                .for_each(|consumer| to.put(Kind::Consumer, Id::Numbers(&[id.0]), consumer));
+            records::key(Kind::Consumer, &[id.0])
+        }
+        DirtyKey::Cursor(log, name) => {
+            state.cursors.get(*log, name).into_iter().for_each(|existing| cursor(*log, name, existing, to));
+            named_key(Kind::Cursor, log.0, name)
         }
         DirtyKey::Settings(registration) => {
             state.registry.find(*registration).into_iter().for_each(|client| settings(client, to));
@@ -246,6 +276,10 @@ enum DigestCursor {
     Producer(usize),
     /// The first topic with at least this id.
     Topic(TopicId),
+    /// The first queue consumer with at least this id.
+    Consumer(restante_proto::Id),
+    /// The first cursor in this log or a later one that follows the name.
+    Cursor(LogId, Option<Name>),
     Done,
 }
 
@@ -311,8 +345,8 @@ impl StateMachine {
                 inbox(client, to);
                 counts(client, self.registry.is_in_server_index(client), to);
                 let Some(config) = &client.config else { return (DigestCursor::Client(index + 1), 1) };
-                config.topics.iter().for_each(|id| subscriber(*id, client.id, to));
-                config.filters.iter().for_each(|filter| subscription(client.id, filter, to));
+                config.topics.iter().for_each(|(id, when_full)| subscriber(*id, client.id, *when_full, to));
+                config.filters.iter().for_each(|(filter, when_full)| subscription(client.id, filter, *when_full, to));
                 settings(client, to);
                 (DigestCursor::Client(index + 1), 1 + config.len())
             }
@@ -327,10 +361,28 @@ impl StateMachine {
             }
             DigestCursor::Topic(id) => {
                 let Some((id, existing)) = self.topics.at_or_after(id) else {
-                    return (DigestCursor::Done, 0);
+                    return (DigestCursor::Consumer(restante_proto::Id(0)), 0);
                 };
                 topic(id, existing, to);
                 (DigestCursor::Topic(restante_proto::Id(id.0 + 1)), 1)
+            }
+            DigestCursor::Consumer(id) => {
+                let Some((id, consumer)) = self.consumers.at_or_after(id) else {
+                    return (DigestCursor::Cursor(LogId(0), None), 0);
+                };
+                to.put(Kind::Consumer, Id::Numbers(&[id.0]), consumer);
+                (DigestCursor::Consumer(restante_proto::Id(id.0 + 1)), 1 + consumer.leases.len() / 8)
+            }
+            DigestCursor::Cursor(log, ref after) => {
+                let Some((log, cursors)) = self.cursors.by_log.range(log..).next() else {
+                    return (DigestCursor::Done, 0);
+                };
+                let after = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+                let Some((name, existing)) = cursors.range::<Name, _>((after, Bound::Unbounded)).next() else {
+                    return (DigestCursor::Cursor(LogId(log.0 + 1), None), 0);
+                };
+                cursor(*log, name, existing, to);
+                (DigestCursor::Cursor(*log, Some(name.clone())), 1)
             }
             DigestCursor::Done => (DigestCursor::Done, 0),
         }

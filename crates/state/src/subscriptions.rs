@@ -1,16 +1,17 @@
-//! Commands that create and delete topics and change a client's subscriptions or inbox settings.
+//! Commands that create and delete topics and change subscriptions or inbox settings.
 //!
-//! The log orders these commands with the messages: a publish reaches exactly the clients that are subscribed when it
+//! The log orders these commands with the messages: a publish reaches exactly those that are subscribed when it
 //! is applied.
 
 use std::io;
 
 use super::StateMachine;
-use super::apply::{CommandContext, RequestError};
+use super::apply::{CommandContext, EffectSink, RequestError};
 use super::checkpoint::DirtyKey;
+use super::delayed::topic_schedule;
 use super::effect::Response;
 use super::revisions::Revisions;
-use super::topics::{ClientConfig, Clients, Topic};
+use super::topics::{ClientConfig, Filter, Subscribers, Topic, TopicId};
 use restante_proto::limits::{FANOUT_MAX, RETAINED_MESSAGES_MAX, SUBSCRIPTIONS_MAX, TOPICS_MAX};
 use restante_proto::sharing::{ClientUpdate, InboxSettings};
 use restante_proto::{BadName, ErrorCode, Name, NameKind, RequestId};
@@ -26,23 +27,44 @@ impl StateMachine {
         if let Some(existing) = self.topics.id_of(&name).and_then(|id| self.topics.get(id)) {
             return if existing.request_id == request_id { Ok(Response::Done) } else { Err(ErrorCode::TopicExists) };
         }
+        self.add_topic(context.id, name, request_id).map(|_| Response::Done)
+    }
+
+    /// The id of a topic, which is created if it is missing.
+    pub(super) fn ensure_topic(&mut self, context: CommandContext<'_>, name: &str) -> Result<TopicId, ErrorCode> {
+        match self.topics.id_of(name) {
+            Some(id) => Ok(id),
+            None => self.add_topic(context.id, Name::topic(name).map_err(malformed)?, 0),
+        }
+    }
+
+    fn add_topic(&mut self, id: TopicId, name: Name, request_id: RequestId) -> Result<TopicId, ErrorCode> {
         if self.topics.len() >= TOPICS_MAX {
             return Err(ErrorCode::TooManyTopics { limit: TOPICS_MAX });
         }
-        self.topics.insert(context.id, Topic { name, request_id, subscribers: Clients::new() });
-        self.changes.touch(DirtyKey::Topic(context.id));
-        Ok(Response::Done)
+        self.topics.insert(id, Topic { name, request_id, subscribers: Subscribers::new() });
+        self.changes.touch(DirtyKey::Topic(id));
+        Ok(id)
     }
 
-    pub(super) fn delete_topic(&mut self, name: &str) -> Result<Response, ErrorCode> {
-        let id = self.topics.id_of(name).ok_or(ErrorCode::NoSuchTopic)?;
-        let topic = self.topics.remove(id).ok_or(ErrorCode::NoSuchTopic)?;
+    /// Deletes a topic with its direct subscriptions, its retained messages and its delayed ones.
+    pub(super) fn delete_topic(
+        &mut self,
+        context: CommandContext<'_>,
+        name: &str,
+        emit: EffectSink<'_>,
+    ) -> Result<Response, RequestError> {
+        let had_delayed = self.drop_scheduled(topic_schedule(Some(name)), context.id, emit)?;
+        let Some((id, topic)) = self.topics.id_of(name).and_then(|id| Some((id, self.topics.remove(id)?))) else {
+            return if had_delayed { Ok(Response::Done) } else { Err(ErrorCode::NoSuchTopic.into()) };
+        };
+        self.remove_topic_log(name, emit)?;
         self.changes.touch(DirtyKey::Topic(id));
-        for (registration, key) in topic.subscribers {
+        for (subscriber, (key, _)) in topic.subscribers {
             if let Some(config) = &mut self.registry.get_mut(key).config {
                 config.topics.remove(&id);
             }
-            self.changes.touch(DirtyKey::Subscriber(id, registration));
+            self.changes.touch(DirtyKey::Subscriber(id, subscriber));
         }
         Ok(Response::Done)
     }
@@ -50,68 +72,76 @@ impl StateMachine {
     /// Applies a client update unless it conflicts with one after the revision `expected`.
     pub(super) fn update_client(
         &mut self,
+        context: CommandContext<'_>,
         name: &str,
         expected: u64,
         writer: u64,
         change: ClientUpdate<'_>,
     ) -> Result<Response, RequestError> {
         let key = self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?;
-        self.touch_client(key);
-        let client = self.registry.get_mut(key);
-        let revisions = Revisions::new(client.id);
-        let config =
-            client.config.get_or_insert_with(|| Box::new(ClientConfig { revisions, ..ClientConfig::default() }));
         // Advance the revision even if the update is rejected, so that a delayed copy cannot succeed later.
-        config.revisions.advance(expected, writer, change)?;
-        self.apply_client_update(key, change)?;
+        self.config_mut(key).revisions.advance(expected, writer, change)?;
+        self.update_config(context, key, change)?;
         if let ClientUpdate::SetInbox(_) = change {
             self.trim_retained(key)?;
         }
         Ok(Response::Done)
     }
 
-    fn apply_client_update(&mut self, key: u32, change: ClientUpdate<'_>) -> Result<(), ErrorCode> {
-        let client = self.registry.get_mut(key);
-        let registration = client.id;
-        let Some(config) = &mut client.config else { return Ok(()) };
-        let limit = SUBSCRIPTIONS_MAX as u64;
+    fn config_mut(&mut self, key: u32) -> &mut ClientConfig {
+        let destination = self.destination_mut(key);
+        let revisions = Revisions::new(destination.id);
+        destination.config.get_or_insert_with(|| Box::new(ClientConfig { revisions, ..ClientConfig::default() }))
+    }
+
+    /// Changes the subscriptions of a client or a queue, or a client's inbox settings.
+    pub(super) fn update_config(
+        &mut self,
+        context: CommandContext<'_>,
+        key: u32,
+        change: ClientUpdate<'_>,
+    ) -> Result<(), ErrorCode> {
+        let subscriber = self.registry.get(key).id;
+        let too_many = ErrorCode::TooManySubscriptions { limit: SUBSCRIPTIONS_MAX as u64 };
+        let is_at_limit = self.config_mut(key).len() >= SUBSCRIPTIONS_MAX;
         match change {
-            ClientUpdate::Subscribe(name) => {
-                let id = self.topics.id_of(name).ok_or(ErrorCode::NoSuchTopic)?;
-                let topic = self.topics.get_mut(id).ok_or(ErrorCode::NoSuchTopic)?;
-                if topic.subscribers.contains_key(&registration) {
-                    return Ok(());
+            ClientUpdate::Subscribe(name, when_full) => {
+                let existing = self.topics.id_of(name).and_then(|id| self.topics.get(id));
+                if !existing.is_some_and(|topic| topic.subscribers.contains_key(&subscriber)) {
+                    if is_at_limit {
+                        return Err(too_many);
+                    }
+                    if existing.is_some_and(|topic| topic.subscribers.len() >= FANOUT_MAX) {
+                        return Err(ErrorCode::TopicFull { limit: FANOUT_MAX as u64 });
+                    }
                 }
-                if config.len() >= SUBSCRIPTIONS_MAX {
-                    return Err(ErrorCode::TooManySubscriptions { limit });
-                }
-                if topic.subscribers.len() >= FANOUT_MAX {
-                    return Err(ErrorCode::TopicFull { limit: FANOUT_MAX as u64 });
-                }
-                topic.subscribers.insert(registration, key);
-                config.topics.insert(id);
-                self.changes.touch(DirtyKey::Subscriber(id, registration));
+                let id = self.ensure_topic(context, name)?;
+                self.topics.get_mut(id).ok_or(ErrorCode::NoSuchTopic)?.subscribers.insert(subscriber, (key, when_full));
+                self.config_mut(key).topics.insert(id, when_full);
+                self.changes.touch(DirtyKey::Subscriber(id, subscriber));
             }
             ClientUpdate::Unsubscribe(name) => {
                 let id = self.topics.id_of(name).ok_or(ErrorCode::NoSuchTopic)?;
-                let topic = self.topics.get_mut(id).ok_or(ErrorCode::NoSuchTopic)?;
-                if topic.subscribers.remove(&registration).is_some() {
-                    config.topics.remove(&id);
-                    self.changes.touch(DirtyKey::Subscriber(id, registration));
+                if self.topics.get_mut(id).ok_or(ErrorCode::NoSuchTopic)?.subscribers.remove(&subscriber).is_some() {
+                    self.config_mut(key).topics.remove(&id);
+                    self.changes.touch(DirtyKey::Subscriber(id, subscriber));
                 }
             }
-            ClientUpdate::SubscribeFilter(filter) => {
+            ClientUpdate::SubscribeFilter(filter, when_full) => {
                 NameKind::Filter.check(filter).map_err(malformed)?;
-                if config.filters.contains(filter) {
-                    return Ok(());
+                if is_at_limit && !self.config_mut(key).filters.contains_key(filter) {
+                    return Err(too_many);
                 }
-                if config.len() >= SUBSCRIPTIONS_MAX {
-                    return Err(ErrorCode::TooManySubscriptions { limit });
+                let filter: Filter = filter.into();
+                self.config_mut(key).filters.insert(filter.clone(), when_full);
+                self.topics.subscribe(filter.clone(), subscriber, key, when_full);
+                self.changes.touch(DirtyKey::Subscription(subscriber, filter));
+            }
+            ClientUpdate::UnsubscribeFilter(filter) => {
+                if let Some((filter, _)) = self.config_mut(key).filters.remove_entry(filter) {
+                    self.topics.unsubscribe(&filter, subscriber);
+                    self.changes.touch(DirtyKey::Subscription(subscriber, filter));
                 }
-                let filter: super::topics::Filter = filter.into();
-                config.filters.insert(filter.clone());
-                self.topics.subscribe(filter.clone(), registration, key);
-                self.changes.touch(DirtyKey::Subscription(registration, filter));
             }
             ClientUpdate::SetInbox(settings) => {
                 let limit = RETAINED_MESSAGES_MAX;
@@ -121,34 +151,28 @@ impl StateMachine {
                         "an inbox can retain at most {limit} acked messages, not {retained}"
                     )));
                 }
-                config.settings = settings;
-                self.changes.touch(DirtyKey::Settings(registration));
-            }
-            ClientUpdate::UnsubscribeFilter(filter) => {
-                if let Some(filter) = config.filters.take(filter) {
-                    self.topics.unsubscribe(&filter, registration);
-                    self.changes.touch(DirtyKey::Subscription(registration, filter));
-                }
+                self.config_mut(key).settings = settings;
+                self.changes.touch(DirtyKey::Settings(subscriber));
             }
         }
         Ok(())
     }
 
-    /// Removes a deregistering client's subscriptions, settings and retained messages.
-    pub(super) fn clear_client_config(&mut self, key: u32) -> io::Result<()> {
+    /// Removes the subscriptions, inbox settings and retained acked messages of a destination that is being deleted.
+    pub(super) fn clear_config(&mut self, key: u32) -> io::Result<()> {
         let client = self.registry.get_mut(key);
         let registration = client.id;
         let Some(config) = client.config.take() else { return Ok(()) };
         if config.settings != InboxSettings::default() {
             self.changes.touch(DirtyKey::Settings(registration));
         }
-        for id in config.topics {
+        for id in config.topics.into_keys() {
             if let Some(topic) = self.topics.get_mut(id) {
                 topic.subscribers.remove(&registration);
             }
             self.changes.touch(DirtyKey::Subscriber(id, registration));
         }
-        for filter in config.filters {
+        for filter in config.filters.into_keys() {
             self.topics.unsubscribe(&filter, registration);
             self.changes.touch(DirtyKey::Subscription(registration, filter));
         }

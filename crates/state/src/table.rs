@@ -57,6 +57,11 @@ pub(super) struct Table<const N: usize, V> {
     /// The keys of the changed rows that are not removed, if [`Row::ORDERED`].
     order: BTreeSet<[u64; N]>,
     summary: Summary,
+    /// Number of changed rows that are not removed. If that is all rows, no read needs the store.
+    in_memory: u64,
+    /// For each range that [`Table::first_in`] has searched since the last flush, by its start: no row that is only in
+    /// the store precedes this key. `None` if there is no such row.
+    stored_from: FxHashMap<[u64; N], Option<[u64; N]>>,
 }
 
 impl<const N: usize, V> Default for Table<N, V> {
@@ -68,7 +73,14 @@ impl<const N: usize, V> Default for Table<N, V> {
 impl<const N: usize, V> Table<N, V> {
     /// Opens the table whose records are in `store`.
     pub fn open(store: SharedStore, summary: Summary) -> Self {
-        Self { store, changed: FxHashMap::default(), order: BTreeSet::new(), summary }
+        Self {
+            store,
+            changed: FxHashMap::default(),
+            order: BTreeSet::new(),
+            summary,
+            in_memory: 0,
+            stored_from: FxHashMap::default(),
+        }
     }
 }
 
@@ -82,19 +94,27 @@ impl<const N: usize, V: Row> Table<N, V> {
         self.changed.len() as u64 * CHANGED_ROW_BYTES
     }
 
+    fn is_all_in_memory(&self) -> bool {
+        self.in_memory == self.summary.rows
+    }
+
     pub fn get(&self, key: [u64; N]) -> io::Result<Option<Cow<'_, V>>> {
         match self.changed.get(&key) {
             Some(changed) => Ok(changed.value.as_ref().map(Cow::Borrowed)),
+            None if self.is_all_in_memory() => Ok(None),
             None => Ok(read(&self.store, key)?.and_then(|stored| stored.value).map(Cow::Owned)),
         }
     }
 
     pub fn get_mut(&mut self, key: [u64; N]) -> io::Result<Option<&mut V>> {
+        let is_all_in_memory = self.is_all_in_memory();
         let changed = match self.changed.entry(key) {
             Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(_) if is_all_in_memory => return Ok(None),
             Entry::Vacant(entry) => match read(&self.store, key)? {
                 Some(stored) => {
                     self.order.extend(V::ORDERED.then_some(key));
+                    self.in_memory += 1;
                     entry.insert(stored)
                 }
                 None => return Ok(None),
@@ -111,10 +131,15 @@ impl<const N: usize, V: Row> Table<N, V> {
         (changed.value, changed.taken) = (Some(value), false);
         self.order.extend(V::ORDERED.then_some(key));
         self.summary.rows = self.summary.rows.saturating_add(1);
+        self.in_memory += 1;
     }
 
     pub fn remove(&mut self, key: [u64; N]) -> io::Result<Option<V>> {
-        let removed = match self.changed.entry(key) {
+        let is_all_in_memory = self.is_all_in_memory();
+        let entry = self.changed.entry(key);
+        let was_in_memory = matches!(entry, Entry::Occupied(_));
+        let removed = match entry {
+            Entry::Vacant(_) if is_all_in_memory => return Ok(None),
             Entry::Occupied(entry) if !entry.get().may_be_stored => entry.remove().value,
             Entry::Occupied(entry) => {
                 let changed = entry.into_mut();
@@ -127,6 +152,7 @@ impl<const N: usize, V: Row> Table<N, V> {
             self.order.remove(&key);
         }
         self.summary.rows = self.summary.rows.saturating_sub(u64::from(removed.is_some()));
+        self.in_memory -= u64::from(was_in_memory && removed.is_some());
         Ok(removed)
     }
 
@@ -148,18 +174,42 @@ impl<const N: usize, V: Row> Table<N, V> {
         debug_assert!(V::ORDERED);
         let changed = self.order.range(from..).next().filter(|key| **key <= to);
         let changed = changed.and_then(|key| Some((*key, self.changed.get(key)?.value.as_ref()?)));
-        let mut stored = Ok(None);
-        if !changed.is_some_and(|(key, value)| is_first(key, value)) {
-            let [from, to] = [from, changed.map_or(to, |(key, _)| key)].map(|ids| records::key(V::KIND, &ids));
-            self.store.scan(&from, &to, &mut |key, value| {
-                stored = records::ids_of(key).and_then(|key| match self.changed.contains_key(&key) {
-                    true => Ok(None),
-                    false => Ok(Some((key, Cow::Owned(records::decode_all(value)?)))),
-                });
-                if matches!(stored, Ok(None)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            })?;
+        let mut stored = None;
+        if !self.is_all_in_memory() && !changed.is_some_and(|(key, value)| is_first(key, value)) {
+            stored = self.first_stored(from, changed.map_or(to, |(key, _)| key))?;
         }
-        Ok(stored.map_err(unreadable)?.or(changed.map(|(key, value)| (key, Cow::Borrowed(value)))))
+        let stored = stored.map(|(key, value)| (key, Cow::Owned(value)));
+        Ok(stored.or(changed.map(|(key, value)| (key, Cow::Borrowed(value)))))
+    }
+
+    /// Like [`Self::first`], for a range that is searched again and again with the same bounds. It passes over each
+    /// removed row of the store only once.
+    pub fn first_in(&mut self, from: [u64; N], to: [u64; N]) -> io::Result<Option<([u64; N], V)>> {
+        let changed = self.order.range(from..=to).next().copied();
+        if !self.is_all_in_memory()
+            && let Some(start) = self.stored_from.get(&from).copied().unwrap_or(Some(from))
+            && changed.is_none_or(|changed| start < changed)
+        {
+            let stored = self.first_stored(start, to)?;
+            self.stored_from.insert(from, stored.as_ref().map(|(key, _)| *key));
+            if stored.as_ref().is_some_and(|(key, _)| changed.is_none_or(|changed| *key < changed)) {
+                return Ok(stored);
+            }
+        }
+        Ok(changed.and_then(|key| Some((key, self.changed.get(&key)?.value.clone()?))))
+    }
+
+    /// The first row in `from..=to` that has not changed since it was stored.
+    fn first_stored(&self, from: [u64; N], to: [u64; N]) -> io::Result<Option<([u64; N], V)>> {
+        let ([from, to], mut stored) = ([from, to].map(|ids| records::key(V::KIND, &ids)), Ok(None));
+        self.store.scan(&from, &to, &mut |key, value| {
+            stored = records::ids_of(key).and_then(|key| match self.changed.contains_key(&key) {
+                true => Ok(None),
+                false => Ok(Some((key, records::decode_all(value)?))),
+            });
+            if matches!(stored, Ok(None)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        stored.map_err(unreadable)
     }
 
     /// The table's current summary. Takes time proportional to the number of changed rows.
@@ -194,6 +244,8 @@ impl<const N: usize, V: Row> Table<N, V> {
         self.changed.retain(|_, changed| !changed.taken);
         self.changed.shrink_to_fit();
         self.order.retain(|key| self.changed.contains_key(key));
+        self.in_memory = self.changed.values().filter(|changed| changed.value.is_some()).count() as u64;
+        self.stored_from = FxHashMap::default();
     }
 }
 
@@ -260,6 +312,8 @@ mod tests {
                     assert_eq!(first, map.iter().map(|(k, v)| (*k, *v)).find(|(key, _)| (from..=4).contains(key)));
                     assert_eq!(table.get([from]).unwrap().as_deref(), map.get(&from));
                 }
+                let first = table.first_in([1], [4]).unwrap().map(|([key], value)| (key, value));
+                assert_eq!(first, map.range(1..=4).next().map(|(key, value)| (*key, *value)));
                 let mut fresh = Table::<1, u8>::default();
                 map.iter().for_each(|(key, value)| fresh.insert([*key], *value));
                 assert_eq!(table.summary(), fresh.summary());

@@ -3,12 +3,14 @@
 //! Timers are rows of a table, ordered by kind and deadline. Only the first key of each kind and clock is kept in
 //! memory, so an entry reads nothing unless a timer is due.
 
+use std::borrow::Cow;
 use std::io;
 
-use restante_proto::{Id, Stamp, Time};
+use restante_proto::{Stamp, Time};
 use serde::{Deserialize, Serialize};
 
 use super::deadline::Deadline;
+use super::delayed::Delayed;
 use super::log::LogId;
 use super::records::Kind;
 use super::store::inconsistent;
@@ -20,21 +22,53 @@ pub(super) enum TimerKind {
     Delay,
     Expiry,
     Retention,
+    /// Work that an earlier entry has left. It is always due.
     Trim,
+    Retry,
+    Age,
+    /// Filed under the time at which the key was stored, so that a change of the window applies to all keys.
+    IdempotencyKey,
+    Request,
 }
 
-const KINDS: [TimerKind; 4] = [TimerKind::Delay, TimerKind::Expiry, TimerKind::Retention, TimerKind::Trim];
+const KINDS: [TimerKind; 8] = {
+    use TimerKind::{Age, Delay, Expiry, IdempotencyKey, Request, Retention, Retry, Trim};
+    [Delay, Expiry, Retention, Trim, Retry, Age, IdempotencyKey, Request]
+};
 
 /// Identifies a timer. Timers of one kind with equal deadlines fire in the order of their ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TimerKey {
     pub kind: TimerKind,
     pub deadline: Deadline,
-    /// A message id and 0, or a log and an offset.
+    /// What the timer refers to, such as a log and an offset.
     pub ids: [u64; 2],
 }
 
 impl TimerKey {
+    pub fn retry(at: Time, log: LogId, offset: u64) -> Self {
+        Self { kind: TimerKind::Retry, deadline: Deadline::elapsed(at), ids: [log.0, offset] }
+    }
+
+    pub fn age(at: Time, log: LogId) -> Self {
+        Self { kind: TimerKind::Age, deadline: Deadline::elapsed(at), ids: [log.0, 0] }
+    }
+
+    /// The key of a [`Timer::Trim`] that ends at the offset `to`.
+    pub fn trim(log: LogId, to: u64) -> Self {
+        Self { kind: TimerKind::Trim, deadline: Deadline::elapsed(Time(0)), ids: [log.0, to] }
+    }
+
+    /// The key of a [`Timer::Review`]. No offset is that high.
+    pub fn review(log: LogId) -> Self {
+        Self::trim(log, u64::MAX)
+    }
+
+    /// The key of a [`Timer::Cancel`].
+    pub fn cancel(schedule: u64) -> Self {
+        Self::trim(LogId(schedule), u64::MAX - 1)
+    }
+
     fn row(self) -> [u64; 4] {
         [self.kind as u64, self.deadline.0, self.ids[0], self.ids[1]]
     }
@@ -43,29 +77,45 @@ impl TimerKey {
 /// What a timer does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Timer {
-    /// Moves a delayed message into its inboxes.
-    Delay { sender: LogId, to: Destination },
+    /// Delivers a delayed message.
+    Delay(Delayed),
     /// Withdraws a message from these logs and offsets, where it is still pending.
     Expiry { slots: Vec<(LogId, u64)> },
     /// Evicts a retained message.
     Retention,
     /// Continues to remove a log's messages, from this offset up to the one in the key.
     Trim { from: u64 },
+    /// Continues to purge a log, or to enforce its limits.
+    Review,
+    /// Continues to cancel the delayed messages of a deleted destination, with ids in `from..=to`.
+    Cancel { from: u64, to: u64 },
+    /// Ends the backoff of a message in a queue.
+    Retry { priority: u8 },
+    /// Checks the age of a log's oldest message.
+    Age,
+    /// Forgets an idempotency key.
+    IdempotencyKey { sender: LogId },
+    /// Forgets the result of an operation.
+    Request,
+}
+
+impl Timer {
+    pub fn kind(&self) -> TimerKind {
+        match self {
+            Self::Delay(_) => TimerKind::Delay,
+            Self::Expiry { .. } => TimerKind::Expiry,
+            Self::Retention => TimerKind::Retention,
+            Self::Trim { .. } | Self::Review | Self::Cancel { .. } => TimerKind::Trim,
+            Self::Retry { .. } => TimerKind::Retry,
+            Self::Age => TimerKind::Age,
+            Self::IdempotencyKey { .. } => TimerKind::IdempotencyKey,
+            Self::Request => TimerKind::Request,
+        }
+    }
 }
 
 impl Row for Timer {
     const KIND: Kind = Kind::Timer;
-}
-
-/// The recipients of a delayed message.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Destination {
-    /// Named recipients, each with reserved capacity. Those that deregister are skipped.
-    Clients(Vec<LogId>),
-    /// The subscribers of the topic with this id at the due time.
-    Topic(Id),
-    /// All clients registered at the due time.
-    Broadcast,
 }
 
 /// Number of timers of each kind.
@@ -103,6 +153,14 @@ impl Timers {
         self.counts[kind as usize]
     }
 
+    pub fn get(&self, key: TimerKey) -> io::Result<Option<Cow<'_, Timer>>> {
+        self.table.get(key.row())
+    }
+
+    pub fn get_mut(&mut self, key: TimerKey) -> io::Result<Option<&mut Timer>> {
+        self.table.get_mut(key.row())
+    }
+
     /// Adds a timer. Its key must be unused.
     pub fn insert(&mut self, key: TimerKey, timer: Timer) {
         self.table.insert(key.row(), timer);
@@ -134,8 +192,12 @@ impl Timers {
     }
 
     /// The earliest deadline in elapsed time. `now` converts the deadlines that are in UTC.
-    pub fn next_due(&self, now: Stamp) -> Option<Time> {
-        self.first.iter().flatten().flatten().map(|key| key.deadline.to_elapsed(now)).min()
+    pub fn next_due(&self, now: Stamp, idempotency_window_ms: u64) -> Option<Time> {
+        let deadline = |key: &TimerKey| match key.kind {
+            TimerKind::IdempotencyKey => key.deadline.plus_ms(idempotency_window_ms),
+            _ => key.deadline,
+        };
+        self.first.iter().flatten().flatten().map(|key| deadline(key).to_elapsed(now)).min()
     }
 
     /// The first timer with the kind and clock of `key`.

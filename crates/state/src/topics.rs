@@ -1,20 +1,20 @@
 //! Topics, their subscribers, and filter subscriptions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use super::revisions::Revisions;
 use restante_proto::limits::FANOUT_MAX;
-use restante_proto::sharing::InboxSettings;
+use restante_proto::sharing::{InboxSettings, WhenFull};
 use restante_proto::{Id, Name, RegistrationId, RequestId};
 
 /// The [`Id`] of a topic.
 pub(super) type TopicId = Id;
 /// A topic filter, possibly with wildcards.
 pub(super) type Filter = Arc<str>;
-/// Maps registrations to client keys.
-pub(super) type Clients = BTreeMap<RegistrationId, u32>;
+/// Maps the ids of inboxes and queues to their keys and their subscriptions' policies.
+pub(super) type Subscribers = BTreeMap<Id, (u32, WhenFull)>;
 
 /// Recipient searches stop one past the fan-out limit, which is enough to detect that it is exceeded.
 const RECIPIENT_SEARCH_LIMIT: usize = FANOUT_MAX + 1;
@@ -24,7 +24,7 @@ pub(super) struct Topic {
     pub name: Name,
     /// The request that created the topic.
     pub request_id: RequestId,
-    pub subscribers: Clients,
+    pub subscribers: Subscribers,
 }
 
 /// All topics and filter subscriptions.
@@ -32,15 +32,15 @@ pub(super) struct Topic {
 pub(super) struct Topics {
     by_id: BTreeMap<TopicId, Topic>,
     by_name: BTreeMap<Name, TopicId>,
-    filters: BTreeMap<Filter, Clients>,
+    filters: BTreeMap<Filter, Subscribers>,
 }
 
-/// A client's subscriptions, inbox settings and retained messages.
+/// The subscriptions of a client or a queue, and a client's inbox settings.
 #[derive(Debug, Default)]
 pub(super) struct ClientConfig {
     pub revisions: Revisions,
-    pub topics: BTreeSet<TopicId>,
-    pub filters: BTreeSet<Filter>,
+    pub topics: BTreeMap<TopicId, WhenFull>,
+    pub filters: BTreeMap<Filter, WhenFull>,
     pub settings: InboxSettings,
 }
 
@@ -91,8 +91,8 @@ impl Topics {
         Some(topic)
     }
 
-    pub fn subscribe(&mut self, filter: Filter, registration: RegistrationId, key: u32) {
-        self.filters.entry(filter).or_default().insert(registration, key);
+    pub fn subscribe(&mut self, filter: Filter, registration: RegistrationId, key: u32, when_full: WhenFull) {
+        self.filters.entry(filter).or_default().insert(registration, (key, when_full));
     }
 
     pub fn unsubscribe(&mut self, filter: &str, registration: RegistrationId) {
@@ -104,41 +104,58 @@ impl Topics {
         }
     }
 
-    /// Adds a topic's direct and filter subscribers to `found`, deduplicated and in registration order, up to
-    /// [`RECIPIENT_SEARCH_LIMIT`]. Returns the number of lookups, which counts against the entry's work budget even if
-    /// nothing matched.
-    pub fn recipients(&self, topic: &Topic, found: &mut Vec<(RegistrationId, u32)>) -> usize {
-        found.extend(topic.subscribers.iter().map(|(registration, key)| (*registration, *key)));
-        if self.filters.is_empty() {
-            return found.len();
-        }
-        let subscribers = found.len();
-        let prefixes_visited = self.walk(&mut String::with_capacity(topic.name.len()), &topic.name, found);
+    /// The keys of a topic's direct and filter subscribers with their strictest policy, deduplicated and in id order, up
+    /// to [`RECIPIENT_SEARCH_LIMIT`]. Also returns the number of lookups, which counts against the entry's work budget
+    /// even if nothing matched.
+    pub fn recipients(&self, topic: &str) -> (Vec<(u32, WhenFull)>, usize) {
+        let mut found = Vec::new();
+        let prefixes_visited = self.visit_matches(topic, &mut |_, subscribers| {
+            // The oldest N subscribers overall are among the oldest N of each filter.
+            let oldest = subscribers.iter().take(RECIPIENT_SEARCH_LIMIT);
+            found.extend(oldest.map(|(id, (key, when_full))| (*id, *when_full, *key)));
+        });
         let lookups = prefixes_visited + found.len();
-        if found.len() > subscribers {
-            found.sort_unstable();
-            found.dedup();
-        }
-        found.truncate(RECIPIENT_SEARCH_LIMIT);
-        lookups
+        found.sort();
+        found.dedup_by_key(|(id, ..)| *id);
+        let found = found.into_iter().take(RECIPIENT_SEARCH_LIMIT);
+        (found.map(|(_, when_full, key)| (key, when_full)).collect(), lookups)
     }
 
-    /// Collects the subscribers of filters that start with `prefix` and match `rest`, the remaining levels of a topic
-    /// name. Returns the number of prefixes visited, which can double with each level.
-    fn walk(&self, prefix: &mut String, rest: &str, found: &mut Vec<(RegistrationId, u32)>) -> usize {
+    /// The subscriptions that match a topic, as the subscriber's key, the filter and the policy: the first `limit` of
+    /// each filter, from the subscriber `from` on.
+    pub fn subscriptions(&self, topic: &str, from: Id, limit: usize) -> Vec<(u32, &str, WhenFull)> {
+        let mut found = Vec::new();
+        self.visit_matches(topic, &mut |filter, subscribers| {
+            found.extend(subscribers.range(from..).take(limit).map(|(_, (key, when_full))| (*key, filter, *when_full)));
+        });
+        found
+    }
+
+    /// Calls `visit` for the topic, if it exists, and for each filter that matches it. Returns the number of prefixes
+    /// visited.
+    fn visit_matches<'a>(&'a self, topic: &str, visit: Visitor<'_, 'a>) -> usize {
+        if let Some(existing) = self.id_of(topic).and_then(|id| self.get(id)) {
+            visit(&existing.name, &existing.subscribers);
+        }
+        if self.filters.is_empty() { 0 } else { self.walk(&mut String::with_capacity(topic.len()), topic, visit) }
+    }
+
+    /// Visits the filters that start with `prefix` and match `rest`, the remaining levels of a topic name. Returns the
+    /// number of prefixes visited, which can double with each level.
+    fn walk<'a>(&'a self, prefix: &mut String, rest: &str, visit: Visitor<'_, 'a>) -> usize {
         let mut prefixes_visited = 1;
         let (level, more) = rest.split_once('.').map_or((rest, None), |(level, more)| (level, Some(more)));
         let length = prefix.len();
-        self.collect_subscribers(prefix, ">", found);
+        self.visit_filter(prefix, ">", visit);
         for level in [level, "*"] {
             match more {
-                None => self.collect_subscribers(prefix, level, found),
+                None => self.visit_filter(prefix, level, visit),
                 Some(more) => {
                     prefix.push_str(level);
                     prefix.push('.');
                     let next = self.filters.range::<str, _>((Bound::Included(&**prefix), Bound::Unbounded)).next();
                     if next.is_some_and(|(filter, _)| filter.starts_with(&**prefix)) {
-                        prefixes_visited += self.walk(prefix, more, found);
+                        prefixes_visited += self.walk(prefix, more, visit);
                     }
                     prefix.truncate(length);
                 }
@@ -147,16 +164,18 @@ impl Topics {
         prefixes_visited
     }
 
-    fn collect_subscribers(&self, prefix: &mut String, level: &str, found: &mut Vec<(RegistrationId, u32)>) {
+    fn visit_filter<'a>(&'a self, prefix: &mut String, level: &str, visit: Visitor<'_, 'a>) {
         let length = prefix.len();
         prefix.push_str(level);
-        if let Some(clients) = self.filters.get(&**prefix) {
-            // The oldest N subscribers overall are among the oldest N of each filter.
-            found.extend(clients.iter().take(RECIPIENT_SEARCH_LIMIT).map(|(registration, key)| (*registration, *key)));
+        if let Some((filter, subscribers)) = self.filters.get_key_value(&**prefix) {
+            visit(filter, subscribers);
         }
         prefix.truncate(length);
     }
 }
+
+/// Receives a topic or filter with its subscribers.
+type Visitor<'v, 'a> = &'v mut dyn FnMut(&'a str, &'a Subscribers);
 
 #[cfg(test)]
 mod tests {
@@ -176,17 +195,15 @@ mod tests {
         let mut topics = Topics::default();
         for (n, filter) in filters.iter().enumerate() {
             assert!(is_filter(filter), "{filter}");
-            topics.subscribe(filter.as_str().into(), Id(n as u64), n as u32);
+            topics.subscribe(filter.as_str().into(), Id(n as u64), n as u32, WhenFull::Skip);
         }
         for name in ["a", "b", "a.b", "b.b", "a.b.a", "b.a.b.a", "c", "c.a", "a.b.c", ".", "a.", ".a", "a..b", "a%2Eb"]
         {
             assert!(is_topic(name));
-            let name = Name::new(name).expect("a name");
-            let topic = Topic { name: name.clone(), request_id: 0, subscribers: Clients::from([(Id(0), 0)]) };
-            let mut found = Vec::new();
-            assert!(topics.recipients(&topic, &mut found) > found.len());
-            let expected = (0..filters.len()).filter(|n| *n == 0 || matches_filter(&name, &filters[*n]));
-            assert_eq!(found, expected.map(|n| (Id(n as u64), n as u32)).collect::<Vec<_>>(), "{name}");
+            let (found, lookups) = topics.recipients(name);
+            assert!(lookups > found.len());
+            let expected = (0..filters.len()).filter(|n| matches_filter(name, &filters[*n]));
+            assert_eq!(found, expected.map(|n| (n as u32, WhenFull::Skip)).collect::<Vec<_>>(), "{name}");
         }
         for (n, filter) in filters.iter().enumerate() {
             topics.unsubscribe(filter, Id(n as u64));
@@ -199,11 +216,8 @@ mod tests {
         let mut topics = Topics::default();
         for n in 0..2 * RECIPIENT_SEARCH_LIMIT as u64 {
             let filter = if n % 2 == 0 { "a" } else { "*" };
-            topics.subscribe(filter.into(), Id(n), n as u32);
+            topics.subscribe(filter.into(), Id(n), n as u32, WhenFull::Skip);
         }
-        let topic = Topic { name: Name::new("a").expect("a name"), request_id: 0, subscribers: Clients::new() };
-        let mut found = Vec::new();
-        topics.recipients(&topic, &mut found);
-        assert!(found.into_iter().eq((0..RECIPIENT_SEARCH_LIMIT as u64).map(|n| (Id(n), n as u32))));
+        assert!(topics.recipients("a").0.into_iter().map(|(key, _)| key).eq(0..RECIPIENT_SEARCH_LIMIT as u32));
     }
 }

@@ -3,7 +3,7 @@
 use restante_proto::command::{self, Command};
 use restante_proto::frame;
 use restante_proto::limits;
-use restante_proto::sharing::Target;
+use restante_proto::sharing::{AckAndSend, SendOptions, Target, is_topic};
 
 /// Maximum number of producers that one tick checks for idleness. If more are due, another tick follows immediately.
 pub(super) const TICK_PRODUCERS_MAX: usize = 1024;
@@ -37,7 +37,11 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
             return Err(MalformedCommand("the content is too large"));
         }
         Command::Send { .. } => return Ok((command, content)),
-        Command::SendBatch { sizes, .. } => {
+        Command::SendBatch { to, sizes, .. } => {
+            if !matches!(to, Target::Client(_) | Target::Queue(_) | Target::Topic(_)) {
+                return Err(MalformedCommand("a run must be for one client, queue or topic"));
+            }
+            check_send(to, SendOptions::default())?;
             if sizes.is_empty() || sizes.len() > limits::RUN_MESSAGES_MAX || content.len() > limits::RUN_BYTES_MAX {
                 return Err(MalformedCommand("the run is empty or too large"));
             }
@@ -47,16 +51,12 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
             return Ok((command, content));
         }
         Command::SendWithOptions { to, options, .. } => {
-            if options.delay_ms > 0 && options.deliver_at.is_some() {
-                return Err(MalformedCommand("the send has both a delay and a delivery instant; use one"));
-            }
+            check_send(to, *options)?;
             if content.len() > limits::CONTENT_BYTES_MAX {
                 return Err(MalformedCommand("the content is too large"));
             }
-            if let Target::Clients(clients) = to
-                && (clients.is_empty() || clients.len() > limits::RECIPIENTS_MAX)
-            {
-                return Err(MalformedCommand("the send has no recipients or too many"));
+            if let Target::AckAndSend(operation) = to {
+                check_results(operation, *options, content)?;
             }
             return Ok((command, content));
         }
@@ -72,9 +72,58 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
                 below = *to;
             }
         }
+        Command::Settle { settlements, .. } => {
+            if settlements.len() > limits::SETTLEMENTS_MAX {
+                return Err(MalformedCommand("the command has too many settlements"));
+            }
+            let mut below = 0;
+            for (tags, _) in settlements {
+                if tags.first.0 <= below || tags.last < tags.first || tags.last.0 == u64::MAX {
+                    return Err(MalformedCommand("the settlements' ranges are not ascending and disjoint"));
+                }
+                below = tags.last.0;
+            }
+        }
         _ => {}
     }
     if content.is_empty() { Ok((command, content)) } else { Err(MalformedCommand("trailing bytes after the command")) }
+}
+
+fn check_send(to: &Target<'_>, options: SendOptions) -> Result<(), MalformedCommand> {
+    let reason = match to {
+        Target::Clients(clients) if clients.is_empty() || clients.len() > limits::RECIPIENTS_MAX => {
+            "the send has no recipients or too many"
+        }
+        Target::Topic(topic) if !is_topic(topic) => "the topic's name is invalid",
+        _ if options.delay_ms > 0 && options.deliver_at.is_some() => {
+            "the send has both a delay and a delivery instant; use one"
+        }
+        _ if options.priority > limits::PRIORITY_MAX => "the priority is too high",
+        _ if options.receipt && options.idempotency_key.is_some() => {
+            "the send has both a delivery receipt and an idempotency key; use one"
+        }
+        _ => return Ok(()),
+    };
+    Err(MalformedCommand(reason))
+}
+
+fn check_results(operation: &AckAndSend, options: SendOptions, contents: &[u8]) -> Result<(), MalformedCommand> {
+    if options != (SendOptions { idempotency_key: options.idempotency_key, ..SendOptions::default() }) {
+        return Err(MalformedCommand("the options of an ack-and-send belong to its results"));
+    }
+    if operation.results.len() > limits::RESULTS_MAX {
+        return Err(MalformedCommand("the ack-and-send has too many results"));
+    }
+    if operation.results.iter().map(|result| u64::from(result.content_bytes)).sum::<u64>() != contents.len() as u64 {
+        return Err(MalformedCommand("the sizes of the results do not add up to their contents"));
+    }
+    for result in &operation.results {
+        if result.options.receipt || result.options.idempotency_key.is_some() {
+            return Err(MalformedCommand("a result can have neither a delivery receipt nor an idempotency key"));
+        }
+        check_send(&result.to.target(), result.options)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -82,7 +131,6 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
-    use restante_proto::sharing::SendOptions;
     use restante_proto::{Epoch, Id, Offset, RequestId, Sequence};
 
     fn payload(command: &Command<'_>, content: &[u8]) -> Vec<u8> {

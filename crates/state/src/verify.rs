@@ -8,10 +8,15 @@ use restante_proto::Id;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::StateMachine;
+use super::annotations::{Annotation, ChainEnd};
+use super::delayed::Due;
 use super::load::{LoadError, Loader};
 use super::log::{LogId, Span};
 use super::messages::{Messages, MessagesRecord, RetainedMessage};
+use super::queue::ready::ReadyRange;
 use super::records::{self, BadRecord, Kind};
+use super::registry::Role;
+use super::remembered::{KeyedSend, RequestResult};
 use super::runs::Run;
 use super::store::SharedStore;
 use super::table::{Row, Summary};
@@ -30,14 +35,26 @@ enum Relation {
     LogLength,
     /// An inbox counts its retained messages.
     RetainedMessages,
+    /// A log counts its annotations.
+    Annotations,
+    /// A queue's messages that are in no other state are in its ready ranges.
+    Ready,
+    /// The last message of each key's chain is in the table of chains.
+    Chains,
+    /// Each delayed message, remembered result and waiting retry has a timer.
+    Timers,
 }
 
-const MISMATCHES: [&str; 5] = [
+const MISMATCHES: [&str; 9] = [
     "the runs do not match the spans and timers that refer to them",
     "the runs do not match the retained messages",
     "the runs do not match the stored contents",
     "the inboxes do not match their spans",
     "the inboxes do not match their retained messages",
+    "the logs do not match their annotations",
+    "the queues do not match their ready ranges",
+    "the chains of keys do not match the annotations",
+    "the timers do not match the rows that they act on",
 ];
 
 #[derive(Default)]
@@ -73,7 +90,7 @@ impl Verifier {
         if kind <= Kind::Messages {
             return Ok(());
         }
-        let [first, second, third] = records::ids_of(key).map_err(unreadable)?;
+        let [first, second, third, fourth] = records::ids_of(key).map_err(unreadable)?;
         match kind {
             Kind::Run => {
                 let run: Run = decode(&mut self.found.runs, key, value)?;
@@ -85,7 +102,7 @@ impl Verifier {
                 self.add(Relation::Contents, first, run.sizes.total());
                 self.found.counts.messages += run.live_messages();
                 self.found.counts.content_bytes += run.sizes.total();
-                self.found.counts.tracked += u64::from(run.wants_receipt() && run.pending > 0);
+                self.found.counts.tracked += u64::from(run.wants_receipt());
             }
             Kind::Span => {
                 let span = decode(&mut self.found.spans, key, value)?;
@@ -97,17 +114,54 @@ impl Verifier {
                 self.subtract(Relation::RetainedMessages, first, 1);
             }
             Kind::Timer => {
-                let kind = match decode(&mut self.found.timers, key, value)? {
-                    Timer::Delay { .. } => TimerKind::Delay,
-                    Timer::Expiry { .. } => TimerKind::Expiry,
-                    Timer::Retention => TimerKind::Retention,
-                    Timer::Trim { .. } => TimerKind::Trim,
-                };
-                if kind as u64 != first {
+                let timer: Timer = decode(&mut self.found.timers, key, value)?;
+                if timer.kind() as u64 != first {
                     return Err(LoadError::Inconsistent("a timer is filed under another kind"));
                 }
-                self.subtract(Relation::PendingCopies, third, u64::from(kind == TimerKind::Delay));
-                self.found.timer_counts[kind as usize] += 1;
+                self.found.timer_counts[timer.kind() as usize] += 1;
+                match &timer {
+                    Timer::Delay(delayed) => {
+                        self.subtract(Relation::PendingCopies, delayed.span.run.0, 1);
+                        self.subtract(Relation::Timers, timed(TimerKind::Delay, fourth, third), 1);
+                    }
+                    Timer::Retry { .. } | Timer::IdempotencyKey { .. } | Timer::Request => {
+                        self.subtract(Relation::Timers, timed(timer.kind(), third, fourth), 1);
+                    }
+                    _ => {}
+                }
+            }
+            Kind::Annotation => {
+                let annotation: Annotation = decode(&mut self.found.annotations, key, value)?;
+                self.subtract(Relation::Annotations, first, self.is_live(first).into());
+                self.add(
+                    Relation::Timers,
+                    timed(TimerKind::Retry, first, second),
+                    annotation.retry_at.is_some().into(),
+                );
+                if let Some(link) = annotation.link.filter(|link| link.next == 0) {
+                    self.add(Relation::Chains, first ^ link.hash as u64, second);
+                }
+            }
+            Kind::Chain => {
+                let ChainEnd(last) = decode(&mut self.found.chains, key, value)?;
+                self.subtract(Relation::Chains, first ^ third, last);
+            }
+            Kind::Ready => {
+                let ReadyRange(from) = decode(&mut self.found.ready, key, value)?;
+                let count = third.wrapping_sub(from).wrapping_add(1);
+                self.subtract(Relation::Ready, first, if self.is_live(first) { count } else { 0 });
+            }
+            Kind::Schedule => {
+                decode::<Due>(&mut self.found.schedule, key, value)?;
+                self.add(Relation::Timers, timed(TimerKind::Delay, first, second), 1);
+            }
+            Kind::IdempotencyKey => {
+                decode::<KeyedSend>(&mut self.found.idempotency_keys, key, value)?;
+                self.add(Relation::Timers, timed(TimerKind::IdempotencyKey, first, second), 1);
+            }
+            Kind::Request => {
+                decode::<RequestResult>(&mut self.found.requests, key, value)?;
+                self.add(Relation::Timers, timed(TimerKind::Request, first, second), 1);
             }
             _ if value.is_empty() => return Err(LoadError::Inconsistent("a record of contents is empty")),
             _ => self.subtract(Relation::Contents, first, value.len() as u64),
@@ -133,6 +187,11 @@ impl Verifier {
         Ok(())
     }
 
+    /// Whether a log has a destination. The rows of a deleted one remain until a trim has removed them.
+    fn is_live(&self, log: u64) -> bool {
+        self.loader.state.owner_of(LogId(log)).is_some()
+    }
+
     fn add(&mut self, relation: Relation, id: u64, count: u64) {
         let balance = &mut self.balances[relation as usize];
         *balance = balance.wrapping_add(count.wrapping_mul(xxh3_64_with_seed(&[], id) | 1));
@@ -144,10 +203,16 @@ impl Verifier {
 
     fn finish(mut self) -> Result<StateMachine, LoadError> {
         let (mut state, stored) = std::mem::take(&mut self.loader).finish()?;
-        for client in state.registry.after(None).chain(state.registry.reply_inboxes_after(None)) {
+        for client in state.registry.iter() {
             let (inbox, log) = (&client.inbox, client.inbox.log.id().0);
             self.add(Relation::LogLength, log, inbox.backlog());
             self.add(Relation::RetainedMessages, log, inbox.retained.messages);
+            self.add(Relation::Annotations, log, client.details().annotated.count);
+            let tails = client.queue().into_iter().flat_map(|queue| &queue.ready);
+            self.add(Relation::Ready, log, tails.fold(client.ready(), |rest, tail| rest.wrapping_sub(tail.len())));
+            if client.role == Role::Topic {
+                continue;
+            }
             let counts = &mut self.found.counts;
             counts.backlog = counts.backlog.saturating_add(inbox.backlog());
             counts.backlog_bytes = counts.backlog_bytes.saturating_add(inbox.backlog_bytes());
@@ -155,12 +220,18 @@ impl Verifier {
         if let Some(relation) = self.balances.iter().position(|balance| *balance != 0) {
             return Err(LoadError::Inconsistent(MISMATCHES[relation]));
         }
+        self.found.counts.counters = stored.counts.counters;
         if self.found != stored {
             return Err(LoadError::Inconsistent("the message state does not match its totals and checksums"));
         }
         (state.messages, state.failed) = (Messages::described(&SharedStore::default(), &stored, state.applied), true);
         Ok(state)
     }
+}
+
+/// Identifies the row that a timer acts on.
+fn timed(kind: TimerKind, first: u64, second: u64) -> u64 {
+    xxh3_64_with_seed(&second.to_le_bytes(), first) ^ kind as u64
 }
 
 /// Decodes a row and adds it to the summary of its table.

@@ -1,0 +1,373 @@
+//! Linearizable reads of queues, subscriptions, retained topics, cursors and scheduled messages.
+//!
+//! A query travels in a [`Request::Query`](crate::client::Request::Query) and writes nothing to the log. A `limit` is
+//! raised to at least 1 and capped at [`crate::limits::QUERY_RESULTS_MAX`].
+
+use serde::{Deserialize, Serialize};
+
+use crate::queue::{QueueSettings, RetryPolicy};
+use crate::retention::{Bookmark, OpenCursor, Retention, Start};
+use crate::sharing::{Address, WhenFull};
+use crate::time::Timestamp;
+use crate::types::{ConsumerId, Id, Name, Offset};
+
+/// A question about the state. Each is answered by the [`Answer`] of the same name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Query {
+    /// Lists queues in name order.
+    Queues {
+        /// Start after this name.
+        after: Option<Name>,
+        /// Maximum number of results.
+        limit: u32,
+    },
+    /// Describes a queue.
+    Queue(Name),
+    /// Lists a queue's consumers, oldest first.
+    Consumers {
+        /// The queue's name.
+        queue: Name,
+        /// Start after this consumer.
+        after: Option<ConsumerId>,
+        /// Maximum number of results.
+        limit: u32,
+    },
+    /// Reads a queue's messages in offset order, without leasing them.
+    Peek {
+        /// The queue's name.
+        queue: Name,
+        /// Start after this offset.
+        after: Offset,
+        /// Maximum number of messages.
+        limit: u32,
+    },
+    /// Describes the inbox of a client.
+    Inbox(Name),
+    /// Describes a topic.
+    Topic(Name),
+    /// Lists the subscriptions of an inbox or a queue, or those that match a topic. The topic need not exist.
+    Subscriptions {
+        /// The subscriber or the topic.
+        of: Address,
+        /// Start after the subscription with this [`Subscription::subscriber_id`] and [`Subscription::filter`].
+        after: Option<(Id, Name)>,
+        /// Maximum number of results.
+        limit: u32,
+    },
+    /// Reads a retained topic.
+    Read {
+        /// The topic's name.
+        topic: Name,
+        /// Where to start.
+        start: Start,
+        /// If set, the read is rejected unless this cursor is still open under its epoch.
+        cursor: Option<OpenCursor>,
+        /// Maximum number of messages, capped at [`crate::limits::READ_MESSAGES_MAX`].
+        limit: u32,
+    },
+    /// Lists a retained topic's cursors in name order.
+    Cursors {
+        /// The topic's name.
+        topic: Name,
+        /// Start after this name.
+        after: Option<Name>,
+        /// Maximum number of results.
+        limit: u32,
+    },
+    /// Describes a cursor.
+    Cursor {
+        /// The topic's name.
+        topic: Name,
+        /// The cursor's name.
+        name: Name,
+    },
+    /// Lists delayed messages that are not due yet, by destination and then in the order of their acceptance.
+    Scheduled {
+        /// Only those for this destination.
+        to: Option<Address>,
+        /// The [`Answer::Scheduled::next`] of the previous page.
+        after: Option<(u64, u64)>,
+        /// Maximum number of results.
+        limit: u32,
+    },
+    /// Reads the settings and counters of the whole cluster.
+    Totals,
+}
+
+/// The answer to a [`Query`]. Messages, if it has any, accompany it as a list of runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer {
+    /// A page of queues.
+    Queues(Page<QueueInfo>),
+    /// One queue.
+    Queue(Box<QueueInfo>),
+    /// A page of consumers.
+    Consumers(Page<ConsumerInfo>),
+    /// A page of a queue's messages.
+    Peek {
+        /// The id of the queue that the offsets belong to.
+        id: Id,
+        /// The state of the messages in each run.
+        states: Page<MessageState>,
+    },
+    /// One inbox.
+    Inbox(Box<InboxInfo>),
+    /// One topic.
+    Topic(Box<TopicDetails>),
+    /// A page of subscriptions.
+    Subscriptions(Page<Subscription>),
+    /// A page of a retained topic. It has no messages only if the reader is at the end.
+    Read {
+        /// Where the next read starts.
+        next: Bookmark,
+        /// Number of offsets before these messages that retention or a purge removed before they were read. Messages
+        /// that were replaced by a later one with their key are only included if they lie among those.
+        missed: u64,
+        /// The topic's last offset.
+        end: Offset,
+    },
+    /// A page of cursors.
+    Cursors(Page<CursorInfo>),
+    /// One cursor.
+    Cursor(CursorInfo),
+    /// A page of delayed messages. Each has a run of its own, with offset 0.
+    Scheduled {
+        /// The schedule of each message.
+        items: Vec<Scheduled>,
+        /// Where the next page starts, if there is one.
+        next: Option<(u64, u64)>,
+    },
+    /// The whole cluster.
+    Totals {
+        /// The sums over all inboxes and queues, including deleted ones.
+        counters: Counters,
+        /// Number of stored idempotency keys.
+        idempotency_keys: u64,
+        /// How long an idempotency key is remembered, in milliseconds.
+        idempotency_window_ms: u64,
+    },
+}
+
+/// Part of a listing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Page<T> {
+    /// The results.
+    pub items: Vec<T>,
+    /// Whether more results follow.
+    pub more: bool,
+}
+
+/// How many messages came in, and how each of them ended.
+///
+/// `received` equals [`Self::ended`] plus the messages that are still [held](Stats::held). A delayed message is
+/// received when it is due or cancelled.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Counters {
+    /// Messages that were sent, published, dead-lettered or redriven to here, including skipped ones.
+    pub received: u64,
+    /// Messages that a consumer acked.
+    pub acked: u64,
+    /// Messages that outlived their TTL or the retention's age limit.
+    pub expired: u64,
+    /// Messages that were dropped to stay within a size limit.
+    pub dropped: u64,
+    /// Messages that were moved to the dead-letter queue.
+    pub dead_lettered: u64,
+    /// Messages that a redrive moved elsewhere.
+    pub redriven: u64,
+    /// Messages that were purged, deleted singly, or deleted with their inbox or queue.
+    pub purged: u64,
+    /// Publishes and broadcasts that were skipped because the destination was full.
+    pub skipped: u64,
+    /// Delayed messages that were cancelled.
+    pub cancelled: u64,
+    /// Messages of a retained topic that a later one with the same key replaced.
+    pub replaced: u64,
+}
+
+impl Counters {
+    /// Each way in which a message can end, with its name in JSON and metrics, and its count.
+    pub fn endings(&self) -> [(&'static str, u64); 9] {
+        [
+            ("acked", self.acked),
+            ("expired", self.expired),
+            ("dropped", self.dropped),
+            ("dead_lettered", self.dead_lettered),
+            ("redriven", self.redriven),
+            ("purged", self.purged),
+            ("skipped", self.skipped),
+            ("cancelled", self.cancelled),
+            ("replaced", self.replaced),
+        ]
+    }
+
+    /// Number of messages that have ended.
+    pub fn ended(&self) -> u64 {
+        self.endings().into_iter().fold(0, |sum, (_, count)| sum.wrapping_add(count))
+    }
+}
+
+/// Messages per minute, averaged over the last 5 to 10 seconds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rates {
+    /// The rate at which messages came in.
+    pub received_per_minute: u64,
+    /// The rate at which messages were acked.
+    pub acked_per_minute: u64,
+}
+
+/// The messages of an inbox, a queue, a retained topic or a cursor.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stats {
+    /// Messages that can be delivered now.
+    pub ready: u64,
+    /// Messages that are leased, or within the prefetch window of an inbox's consumer.
+    pub in_flight: u64,
+    /// Messages that wait for an earlier one with the same key.
+    pub blocked: u64,
+    /// Messages that wait for their next attempt.
+    pub retrying: u64,
+    /// Delayed messages that are not due yet.
+    pub delayed: u64,
+    /// Size of the contents, in bytes. 0 for a cursor.
+    pub bytes: u64,
+    /// How long the oldest message has been here, in milliseconds.
+    pub oldest_age_ms: Option<u64>,
+    /// Number of consumers that are attached.
+    pub consumers: u32,
+    /// The totals since creation.
+    pub counters: Counters,
+    /// The recent rates.
+    pub rates: Rates,
+}
+
+impl Stats {
+    /// Number of messages that were received and have not ended.
+    pub fn held(&self) -> u64 {
+        [self.ready, self.in_flight, self.blocked, self.retrying].into_iter().fold(0, u64::saturating_add)
+    }
+}
+
+/// A queue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueueInfo {
+    /// The queue's name.
+    pub name: Name,
+    /// The queue's id. A queue that is deleted and created again, or restored from a backup, has a new one.
+    pub id: Id,
+    /// The queue's settings.
+    pub settings: QueueSettings,
+    /// The name of its dead-letter queue, which may not exist yet.
+    pub dead_letter_queue: Name,
+    /// Its messages.
+    pub stats: Stats,
+}
+
+/// An inbox.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InboxInfo {
+    /// The inbox's retry policy.
+    pub retry: RetryPolicy,
+    /// The name of its dead-letter queue, which may not exist yet.
+    pub dead_letter_queue: Name,
+    /// Its messages.
+    pub stats: Stats,
+}
+
+/// A consumer of a queue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConsumerInfo {
+    /// The consumer's id.
+    pub id: ConsumerId,
+    /// The server that holds its connection. `None` if it is disconnected or received without a connection.
+    pub server: Option<Name>,
+    /// Its limit of leases.
+    pub prefetch: u32,
+    /// Number of leases that it holds.
+    pub in_flight: u64,
+    /// Number of leases that it was granted in total.
+    pub delivered: u64,
+    /// How long it has held leases without acking or nacking one, in milliseconds. A hung consumer stands out by this.
+    pub stalled_ms: u64,
+}
+
+/// The state of a message in a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MessageState {
+    /// It can be leased.
+    Ready,
+    /// It is leased.
+    InFlight,
+    /// It waits for an earlier message with the same key.
+    Blocked,
+    /// It waits for its next attempt.
+    Retrying {
+        /// When it becomes ready.
+        at: Timestamp,
+    },
+}
+
+/// A topic.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicDetails {
+    /// The topic's name.
+    pub name: Name,
+    /// Its log, if the topic is retained.
+    pub log: Option<TopicLog>,
+}
+
+/// The log of a retained topic.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopicLog {
+    /// The log's id. See [`Bookmark`].
+    pub id: Id,
+    /// Which messages it keeps.
+    pub retention: Retention,
+    /// The offset of the oldest message, or one past `end` if there is none.
+    pub first: Offset,
+    /// The last assigned offset.
+    pub end: Offset,
+    /// Its messages, which all count as ready.
+    pub stats: Stats,
+}
+
+/// A subscription of an inbox or a queue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subscription {
+    /// The inbox or queue.
+    pub subscriber: Address,
+    /// The id of the registration or the queue.
+    pub subscriber_id: Id,
+    /// A topic, or a filter with wildcards.
+    pub filter: Name,
+    /// What a publish does if the subscriber is full.
+    pub when_full: WhenFull,
+}
+
+/// A named cursor of a retained topic.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CursorInfo {
+    /// The cursor's name.
+    pub name: Name,
+    /// The committed progress.
+    pub bookmark: Bookmark,
+    /// Number of offsets after the bookmark that retention has already removed.
+    pub missed: u64,
+    /// Milliseconds since the cursor was last opened, moved or committed.
+    pub idle_ms: u64,
+    /// `ready` is the lag: the retained messages after the bookmark, or an upper bound if some were replaced or have
+    /// expired. `consumers` is 1 from the opening of the cursor until it is closed or moved. `acked` counts the offsets
+    /// that commits have passed.
+    pub stats: Stats,
+}
+
+/// A delayed message that is not due yet.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scheduled {
+    /// The id by which to cancel it. Unlike the message's id, it is not valid after a restore.
+    pub id: Id,
+    /// Its destination.
+    pub to: Address,
+    /// When it is due.
+    pub due: Timestamp,
+}

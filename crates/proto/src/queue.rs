@@ -1,0 +1,337 @@
+//! Queue settings, leases, and the ways in which a consumer settles a delivery.
+//!
+//! A queue leases each message to one consumer at a time. A consumer's leases are numbered by [`Tag`], so an ack or a
+//! nack names one delivery of a message, and not the message itself.
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::limits;
+use crate::sharing::{Address, Overflow};
+use crate::time::Timestamp;
+use crate::types::{ErrorCode, Name, Tag};
+
+/// What happens to a message after a failed attempt. An attempt fails by [`Nack::Retry`], or because the consumer had
+/// started the message and then died or let its lease expire.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetryPolicy {
+    /// The message is dead-lettered when this many attempts have failed. `None` retries without limit.
+    pub max_attempts: Option<u32>,
+    /// The delay after the first failed attempt, in milliseconds. It doubles with each further one.
+    pub backoff_ms: u64,
+    /// The longest delay that the backoff reaches, in milliseconds.
+    pub max_backoff_ms: u64,
+    /// The dead-letter queue, or `None` for [`default_dead_letter_queue`]. It is created if it is missing when needed.
+    pub dead_letter_queue: Option<Name>,
+}
+
+impl RetryPolicy {
+    /// The default of inboxes and of automatically created dead-letter queues: no limit on attempts.
+    pub const UNLIMITED: Self = Self {
+        max_attempts: None,
+        backoff_ms: limits::BACKOFF_MS_DEFAULT,
+        max_backoff_ms: limits::MAX_BACKOFF_MS_DEFAULT,
+        dead_letter_queue: None,
+    };
+
+    /// The delay after the failure of attempt number `attempt`, counting from 1, in milliseconds.
+    pub fn backoff_after(&self, attempt: u32) -> u64 {
+        self.backoff_ms.saturating_mul(2u64.saturating_pow(attempt.saturating_sub(1))).min(self.max_backoff_ms)
+    }
+
+    /// Whether a message is dead-lettered after this many failed attempts.
+    pub fn is_exhausted(&self, attempts: u32) -> bool {
+        self.max_attempts.is_some_and(|max| attempts >= max)
+    }
+
+    /// Applies a change.
+    ///
+    /// # Errors
+    /// [`ErrorCode::InvalidSetting`] if the value is out of range.
+    pub fn set(&mut self, setting: RetrySetting) -> Result<(), ErrorCode> {
+        match setting {
+            RetrySetting::MaxAttempts(Some(0)) => return Err(invalid("max_attempts must be at least 1")),
+            RetrySetting::MaxAttempts(max) => self.max_attempts = max,
+            RetrySetting::BackoffMs(millis) => self.backoff_ms = millis,
+            RetrySetting::MaxBackoffMs(millis) => self.max_backoff_ms = millis,
+            RetrySetting::DeadLetterQueue(queue) => self.dead_letter_queue = queue,
+        }
+        Ok(())
+    }
+}
+
+impl Default for RetryPolicy {
+    fn default() -> Self {
+        Self::UNLIMITED
+    }
+}
+
+/// A change to one field of a [`RetryPolicy`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RetrySetting {
+    /// Sets [`RetryPolicy::max_attempts`]. At least 1.
+    MaxAttempts(Option<u32>),
+    /// Sets [`RetryPolicy::backoff_ms`].
+    BackoffMs(u64),
+    /// Sets [`RetryPolicy::max_backoff_ms`].
+    MaxBackoffMs(u64),
+    /// Sets [`RetryPolicy::dead_letter_queue`]. The queue must exist, and must not lead back to this one.
+    DeadLetterQueue(Option<Name>),
+}
+
+/// The name of the dead-letter queue of a queue (`NAME.dlq`) or of an inbox (`NAME.inbox.dlq`) that has not chosen
+/// one. If that is too long, the end of `name` is replaced by a hash.
+pub fn default_dead_letter_queue(name: &Name, is_inbox: bool) -> Name {
+    let suffix = if is_inbox { ".inbox.dlq" } else { ".dlq" };
+    Name::new(&format!("{name}{suffix}"))
+        .or_else(|_| {
+            let prefix = &name[..name.floor_char_boundary(200)];
+            Name::new(&format!("{prefix}-{:016x}{suffix}", xxh3_64(name.as_bytes())))
+        })
+        .expect("a prefix of a name with a short ASCII suffix is a name")
+}
+
+/// The settings of a queue. A change applies to the messages that the queue already holds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueueSettings {
+    /// How long a lease lasts unless the consumer asks for another duration, in milliseconds.
+    pub lease_ms: u64,
+    /// How long a consumer keeps its leases after its server has failed, in milliseconds. After its own connection
+    /// closes, it keeps them for at most [`limits::CLOSED_GRACE_MS`].
+    pub grace_ms: u64,
+    /// Attempts, backoff and the dead-letter queue.
+    pub retry: RetryPolicy,
+    /// A message expires this many milliseconds after it entered the queue, or earlier if its own TTL says so.
+    pub ttl_ms: Option<u64>,
+    /// Maximum number of messages, including leased and delayed ones, or `None` for the cluster's quota.
+    pub max_messages: Option<u64>,
+    /// Maximum size of the messages in bytes, or `None` for the cluster's quota. Each message counts its content plus
+    /// [`limits::MESSAGE_OVERHEAD_BYTES`].
+    pub max_bytes: Option<u64>,
+    /// What happens when the queue is full. Leased messages are never dropped.
+    pub overflow: Overflow,
+    /// A paused queue accepts messages but leases none. Existing leases continue.
+    pub paused: bool,
+}
+
+impl Default for QueueSettings {
+    fn default() -> Self {
+        Self {
+            lease_ms: limits::LEASE_MS_DEFAULT,
+            grace_ms: limits::GRACE_MS_DEFAULT,
+            retry: RetryPolicy { max_attempts: Some(limits::MAX_ATTEMPTS_DEFAULT), ..RetryPolicy::UNLIMITED },
+            ttl_ms: None,
+            max_messages: None,
+            max_bytes: None,
+            overflow: Overflow::Reject,
+            paused: false,
+        }
+    }
+}
+
+impl QueueSettings {
+    /// Applies a change.
+    ///
+    /// # Errors
+    /// [`ErrorCode::InvalidSetting`] if the value is out of range.
+    pub fn set(&mut self, setting: QueueSetting) -> Result<(), ErrorCode> {
+        match setting {
+            QueueSetting::LeaseMs(millis) => self.lease_ms = check_lease(millis)?,
+            QueueSetting::GraceMs(millis) => self.grace_ms = millis,
+            QueueSetting::Retry(setting) => self.retry.set(setting)?,
+            QueueSetting::TtlMs(millis) => self.ttl_ms = check_positive("ttl_ms", millis)?,
+            QueueSetting::MaxMessages(max) => self.max_messages = check_positive("max_messages", max)?,
+            QueueSetting::MaxBytes(max) => self.max_bytes = check_positive("max_bytes", max)?,
+            QueueSetting::Overflow(overflow) => self.overflow = overflow,
+            QueueSetting::Paused(paused) => self.paused = paused,
+        }
+        Ok(())
+    }
+}
+
+/// A change to one field of the [`QueueSettings`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum QueueSetting {
+    /// Sets [`QueueSettings::lease_ms`]: 1 to [`limits::LEASE_MS_MAX`]. A running lease gets it at its next extension.
+    LeaseMs(u64),
+    /// Sets [`QueueSettings::grace_ms`].
+    GraceMs(u64),
+    /// Changes [`QueueSettings::retry`]. A message that is waiting for a retry keeps its due time.
+    Retry(RetrySetting),
+    /// Sets [`QueueSettings::ttl_ms`]. At least 1.
+    TtlMs(Option<u64>),
+    /// Sets [`QueueSettings::max_messages`]. At least 1.
+    MaxMessages(Option<u64>),
+    /// Sets [`QueueSettings::max_bytes`]. At least 1.
+    MaxBytes(Option<u64>),
+    /// Sets [`QueueSettings::overflow`].
+    Overflow(Overflow),
+    /// Sets [`QueueSettings::paused`].
+    Paused(bool),
+}
+
+/// Checks the duration of a lease, in milliseconds.
+///
+/// # Errors
+/// [`ErrorCode::InvalidSetting`] unless it is between 1 and [`limits::LEASE_MS_MAX`].
+pub fn check_lease(millis: u64) -> Result<u64, ErrorCode> {
+    match millis {
+        1..=limits::LEASE_MS_MAX => Ok(millis),
+        _ => Err(invalid(&format!("a lease must last between 1 ms and 12 hours, not {millis} ms"))),
+    }
+}
+
+pub(crate) fn check_positive(setting: &str, value: Option<u64>) -> Result<Option<u64>, ErrorCode> {
+    if value == Some(0) { Err(invalid(&format!("{setting} must be at least 1, or unset"))) } else { Ok(value) }
+}
+
+fn invalid(reason: &str) -> ErrorCode {
+    ErrorCode::InvalidSetting(reason.to_owned())
+}
+
+/// A consumer's report that it has not processed a message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Nack {
+    /// Makes the message available again at once, without counting the attempt.
+    Release,
+    /// Counts the attempt. The message is dead-lettered if that was its last one, and is otherwise delivered again.
+    Retry {
+        /// The delay in milliseconds, which replaces the backoff. `None` uses the backoff.
+        delay_ms: Option<u64>,
+        /// Why the attempt failed. Truncated to [`limits::ERROR_BYTES_MAX`].
+        error: Option<String>,
+    },
+    /// Counts the attempt and dead-letters the message now.
+    DeadLetter {
+        /// Why the message cannot be processed. Truncated to [`limits::ERROR_BYTES_MAX`].
+        reason: String,
+    },
+}
+
+/// What a consumer does with a lease.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Settlement {
+    /// Removes the message from the queue.
+    Ack,
+    /// Gives the message back.
+    Nack(Nack),
+    /// Moves the lease's deadline to a duration from now.
+    Extend {
+        /// The duration in milliseconds, capped at [`limits::LEASE_MS_MAX`], or `None` for that of a new lease.
+        lease_ms: Option<u64>,
+    },
+}
+
+impl Settlement {
+    /// Whether `status` is what this settlement leads to. A retry finds the status that the first copy left.
+    pub fn leads_to(&self, status: LeaseStatus) -> bool {
+        use LeaseStatus::{Acked, DeadLettered, Leased, Released, Retrying};
+        matches!(
+            (self, status),
+            (Self::Ack, Acked)
+                | (Self::Nack(Nack::Release), Released)
+                | (Self::Nack(Nack::Retry { .. }), Retrying | DeadLettered)
+                | (Self::Nack(Nack::DeadLetter { .. }), DeadLettered)
+                | (Self::Extend { .. }, Leased)
+        )
+    }
+}
+
+/// The consecutive tags from `first` to `last`, inclusive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tags {
+    /// The first tag. At least 1.
+    pub first: Tag,
+    /// The last tag. At least `first`.
+    pub last: Tag,
+}
+
+impl From<Tag> for Tags {
+    fn from(tag: Tag) -> Self {
+        Self { first: tag, last: tag }
+    }
+}
+
+/// Whether a lease is running, or how it ended. A lease ends once, and its status never changes afterwards, except to
+/// [`Self::Forgotten`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum LeaseStatus {
+    /// The lease is running.
+    #[error("the lease is running")]
+    Leased,
+    /// The consumer acked the message.
+    #[error("the message was already acked")]
+    Acked,
+    /// The consumer released the message.
+    #[error("the message was already released")]
+    Released,
+    /// The consumer nacked the message for a retry.
+    #[error("the message was already nacked for a retry")]
+    Retrying,
+    /// The consumer's nack moved the message to the dead-letter queue.
+    #[error("the message was already dead-lettered")]
+    DeadLettered,
+    /// The deadline passed, the consumer ended or was fenced, or the queue was deleted.
+    #[error("the lease has expired, so the message may be with another consumer; extend leases before their deadline")]
+    Expired,
+    /// The cluster never granted this lease. That includes the leases of a cluster from before a restore.
+    #[error("this cluster has not granted that lease; receive the message again")]
+    NotGranted,
+    /// The delivery has ended, but the cluster does not know how: too long ago, or in an inbox.
+    #[error("the delivery has already ended, and the cluster no longer knows how")]
+    Forgotten,
+}
+
+/// What has happened to a message that is not on its first delivery.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct History {
+    /// Number of earlier deliveries, wherever the message was then.
+    pub deliveries: u32,
+    /// Number of failed attempts since the message entered this queue or inbox.
+    pub attempts: u32,
+    /// Why the last of those attempts failed, if known.
+    pub last_error: Option<String>,
+    /// Set while the message is in a dead-letter queue.
+    pub dead_letter: Option<DeadLetter>,
+}
+
+impl History {
+    /// An upper bound on the encoded size, in bytes.
+    pub fn bytes(&self) -> usize {
+        let dead_letter = self.dead_letter.as_ref();
+        48 + self.last_error.as_ref().map_or(0, String::len)
+            + dead_letter.map_or(0, |dead| limits::NAME_BYTES_MAX + dead.error.as_ref().map_or(0, String::len))
+    }
+}
+
+/// Where a dead-lettered message came from, and why.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeadLetter {
+    /// The queue or inbox in which the message failed.
+    pub origin: Address,
+    /// Number of attempts that failed there.
+    pub attempts: u32,
+    /// Why the last attempt failed, if known.
+    pub error: Option<String>,
+    /// When the message was dead-lettered.
+    pub at: Timestamp,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backoff_doubles_up_to_its_maximum() {
+        let policy = RetryPolicy { backoff_ms: 100, max_backoff_ms: 500, ..RetryPolicy::UNLIMITED };
+        assert_eq!([1, 2, 3, 4, u32::MAX].map(|attempt| policy.backoff_after(attempt)), [100, 200, 400, 500, 500]);
+    }
+
+    #[test]
+    fn default_dead_letter_queue_of_a_long_name_is_another_name() {
+        let name = Name::new(&"€".repeat(85)).unwrap();
+        let first = default_dead_letter_queue(&name, false);
+        assert!(first != name && first != default_dead_letter_queue(&first, false));
+        assert_eq!(&*default_dead_letter_queue(&Name::new("jobs").unwrap(), false), "jobs.dlq");
+    }
+}

@@ -1,0 +1,159 @@
+//! Creates, changes and deletes queues, and removes or redrives their messages on request.
+
+use restante_proto::limits::QUEUES_MAX;
+use restante_proto::operation::Outcome;
+use restante_proto::queue::{
+    History, QueueSetting, QueueSettings, RetryPolicy, RetrySetting, default_dead_letter_queue,
+};
+use restante_proto::{ErrorCode, Id, Name, Offset};
+
+use super::Queue;
+use crate::StateMachine;
+use crate::apply::{CommandContext, EffectSink, RequestError};
+use crate::receipts::ReleaseReason;
+use crate::registry::Role;
+
+/// Maximum number of messages that one step of a redrive examines.
+const REDRIVEN_PER_STEP_MAX: usize = 2048;
+/// Length of the longest chain of dead-letter queues that is searched for a cycle.
+const DEAD_LETTER_CHAIN_MAX: usize = 64;
+
+impl StateMachine {
+    pub(crate) fn queue_key(&self, name: &str) -> Result<u32, ErrorCode> {
+        self.registry.queue_key(name).ok_or(ErrorCode::NoSuchQueue)
+    }
+
+    pub(crate) fn create_queue(
+        &mut self,
+        context: CommandContext<'_>,
+        name: Name,
+        changes: Vec<QueueSetting>,
+    ) -> Result<Outcome, RequestError> {
+        if let Some(key) = self.registry.queue_key(&name) {
+            let current = &self.queue(key)?.settings;
+            let is_same = self.changed_settings(&name, current.clone(), changes)? == *current;
+            return if is_same { Ok(Outcome::Done) } else { Err(ErrorCode::QueueExists.into()) };
+        }
+        let settings = self.changed_settings(&name, QueueSettings::default(), changes)?;
+        if self.registry.queue_count() >= QUEUES_MAX {
+            return Err(ErrorCode::TooManyQueues { limit: QUEUES_MAX }.into());
+        }
+        self.add_queue(context.id, name, settings);
+        Ok(Outcome::Created)
+    }
+
+    pub(crate) fn add_queue(&mut self, id: Id, name: Name, settings: QueueSettings) -> u32 {
+        let key = self.add_destination(id, Role::Queue, name);
+        self.destination_mut(key).details_mut().queue = Some(Box::new(Queue { settings, ..Queue::default() }));
+        key
+    }
+
+    pub(crate) fn update_queue(&mut self, name: &Name, changes: Vec<QueueSetting>) -> Result<Outcome, RequestError> {
+        let key = self.queue_key(name)?;
+        let settings = self.changed_settings(name, self.queue(key)?.settings.clone(), changes)?;
+        self.queue_mut(key)?.settings = settings;
+        self.review_later(key);
+        Ok(Outcome::Done)
+    }
+
+    /// Applies and checks changes to the settings of the queue `name`.
+    fn changed_settings(
+        &self,
+        name: &Name,
+        mut settings: QueueSettings,
+        changes: Vec<QueueSetting>,
+    ) -> Result<QueueSettings, ErrorCode> {
+        for change in changes {
+            if let QueueSetting::Retry(change) = &change
+                && *change != RetrySetting::DeadLetterQueue(Some(name.clone()))
+            {
+                self.check_retry_setting(change)?;
+            }
+            settings.set(change)?;
+        }
+        // A default dead-letter queue may be missing now, but will be created, so the chain continues through it.
+        let (mut queue, mut policy) = (name.clone(), &settings.retry);
+        for _ in 0..DEAD_LETTER_CHAIN_MAX {
+            let next = policy.dead_letter_queue.clone().unwrap_or_else(|| default_dead_letter_queue(&queue, false));
+            if next == *name {
+                return Err(ErrorCode::DeadLetterCycle { through: queue });
+            }
+            let existing = self.registry.queue_key(&next).map(|key| self.registry.get(key).retry_policy());
+            (queue, policy) = (next, existing.unwrap_or(const { &RetryPolicy::UNLIMITED }));
+        }
+        Ok(settings)
+    }
+
+    pub(crate) fn check_retry_setting(&self, setting: &RetrySetting) -> Result<(), ErrorCode> {
+        match setting {
+            RetrySetting::DeadLetterQueue(Some(queue)) if self.registry.queue_key(queue).is_none() => {
+                Err(ErrorCode::NoSuchDeadLetterQueue { queue: queue.clone() })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn delete_queue(&mut self, name: &str, emit: EffectSink<'_>) -> Result<Outcome, RequestError> {
+        let key = self.queue_key(name)?;
+        let destination = self.registry.get(key);
+        let messages = destination.inbox.backlog().saturating_add(destination.details().delayed);
+        self.end_consumers(key, emit);
+        self.remove_destination(key, emit)?;
+        Ok(Outcome::Removed { messages, more: false })
+    }
+
+    pub(crate) fn delete_message(
+        &mut self,
+        queue: &str,
+        id: Option<Id>,
+        Offset(offset): Offset,
+        emit: EffectSink<'_>,
+    ) -> Result<Outcome, RequestError> {
+        let key = self.queue_key(queue)?;
+        if id.is_some_and(|id| id != self.registry.get(key).id) {
+            return Err(ErrorCode::LogReplaced.into());
+        }
+        if self.queue(key)?.leased.contains(&offset) {
+            return Err(ErrorCode::MessageLeased.into());
+        }
+        if !self.withdraw(key, (offset, offset), ReleaseReason::Purged, emit)? {
+            return Err(ErrorCode::NoSuchMessage.into());
+        }
+        self.issue_due_receipts(emit);
+        Ok(Outcome::Done)
+    }
+
+    pub(crate) fn redrive(
+        &mut self,
+        queue: &str,
+        to: Option<&str>,
+        Offset(mut from): Offset,
+        up_to: Option<Offset>,
+        emit: EffectSink<'_>,
+    ) -> Result<Outcome, RequestError> {
+        let (key, to) = (self.queue_key(queue)?, to.map(|to| self.queue_key(to)).transpose()?);
+        if to == Some(key) {
+            return Err(ErrorCode::InvalidSetting("a queue cannot be redriven into itself".into()).into());
+        }
+        let up_to = up_to.map_or(u64::MAX, |offset| offset.0).min(self.registry.get(key).inbox.end());
+        let (mut moved, mut skipped) = (0, 0);
+        for _ in 0..REDRIVEN_PER_STEP_MAX {
+            let Some(found) = self.first_unleased(key, from, up_to)?.map(|found| found.head()) else {
+                return Ok(Outcome::Redriven { moved, skipped, next: None });
+            };
+            from = found.first + 1;
+            let history = self.history(self.registry.get(key), found.first)?.unwrap_or_default();
+            let origin = || self.registry.resolve(&history.dead_letter.as_ref()?.origin);
+            let bytes = self.content_bytes(found.span)?;
+            let Some(target) = to.or_else(origin).filter(|to| *to != key && !self.is_full(*to, bytes, 0)) else {
+                skipped += 1;
+                continue;
+            };
+            self.unready(key, found)?;
+            let history = History { deliveries: history.deliveries, ..History::default() };
+            self.move_message(key, found, target, ReleaseReason::Redriven, history, emit)?;
+            moved += 1;
+        }
+        Ok(Outcome::Redriven { moved, skipped, next: Some((Offset(from), Offset(up_to))) })
+    }
+}
