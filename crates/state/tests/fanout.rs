@@ -5,7 +5,7 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
 use restante_proto::limits;
-use restante_proto::sharing::{ClientUpdate, SendOptions, Target};
+use restante_proto::sharing::{ClientUpdate, SendOptions, Target, WhenFull};
 use restante_proto::{ErrorCode, Origin, ProducerId, Quotas, SendOutcome, SendRejection, Sequence, Time};
 use restante_state::{Change, Effect, Response, StateMachine};
 
@@ -74,7 +74,7 @@ impl Cluster {
         for n in 0..subscribers {
             let name = format!("client{n}");
             let expected = cluster.state.registration(&name).expect("it is registered").registration.0;
-            let change = ClientUpdate::Subscribe("all");
+            let change = ClientUpdate::Subscribe("all", WhenFull::Skip);
             cluster.put(
                 &Command::UpdateClient { request_id: 1 + n as u128, name: &name, expected, writer: 1, change },
                 b"",
@@ -145,7 +145,8 @@ fn filter_lookups_count_toward_the_entry_limit() {
     for n in 0..1u64 << (LEVELS - 1) {
         let parts = (0..LEVELS - 1).map(|part| if n >> part & 1 == 0 { "a." } else { "*." });
         let filter = parts.collect::<String>() + "b";
-        let (request_id, expected, change) = (2 + u128::from(n), joined + n, ClientUpdate::SubscribeFilter(&filter));
+        let (request_id, expected, change) =
+            (2 + u128::from(n), joined + n, ClientUpdate::SubscribeFilter(&filter, WhenFull::Skip));
         cluster.put(&Command::UpdateClient { request_id, name: "client0", expected, writer: 1, change }, b"");
     }
     let effects = cluster.apply();
@@ -169,11 +170,11 @@ fn fanout_per_message_is_limited() {
     cluster.put(&Command::Register { request_id: 1, name: "one-more", server: "a" }, b"");
     cluster.apply();
     let expected = cluster.state.registration("one-more").expect("it is registered").registration.0;
-    let change = ClientUpdate::Subscribe("all");
+    let change = ClientUpdate::Subscribe("all", WhenFull::Skip);
     cluster.put(&Command::UpdateClient { request_id: 5, name: "one-more", expected, writer: 1, change }, b"");
     let full = Response::Rejected(ErrorCode::TopicFull { limit: limits::FANOUT_MAX as u64 });
     assert!(matches!(&cluster.apply()[..], [Effect::Responded { response: answer, .. }] if *answer == full));
-    let change = ClientUpdate::SubscribeFilter("*");
+    let change = ClientUpdate::SubscribeFilter("*", WhenFull::Skip);
     cluster.put(
         &Command::UpdateClient { request_id: 6, name: "one-more", expected: expected + 1, writer: 1, change },
         b"",
@@ -200,7 +201,7 @@ fn delayed_fanout_is_truncated_to_the_limit() {
     cluster.put(&Command::Register { request_id: 1, name: "one-more", server: "a" }, b"");
     cluster.apply();
     let expected = cluster.state.registration("one-more").expect("it is registered").registration.0;
-    let change = ClientUpdate::SubscribeFilter("*");
+    let change = ClientUpdate::SubscribeFilter("*", WhenFull::Skip);
     cluster.put(&Command::UpdateClient { request_id: 5, name: "one-more", expected, writer: 1, change }, b"");
     cluster.apply();
     // Each of them takes all the work that one entry spends on timers.

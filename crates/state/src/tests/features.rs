@@ -2,7 +2,7 @@
 
 use restante_proto::client::PresenceChange;
 use restante_proto::internal::{internal_request_id, reply_name};
-use restante_proto::sharing::{ClientUpdate, DeliveryOutcome, InboxSettings, Overflow, SendOptions, Target};
+use restante_proto::sharing::{ClientUpdate, DeliveryOutcome, InboxSettings, Overflow, SendOptions, Target, WhenFull};
 use restante_proto::{ErrorCode, Name, Timestamp, limits};
 
 use super::*;
@@ -32,7 +32,7 @@ enum Start {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Interruption {
     None,
-    /// The send is repeated, as a retry with an idempotency key does.
+    /// The send is repeated.
     Resend,
     Takeover,
     Restore,
@@ -123,8 +123,11 @@ fn check_combination(route: Route, start: Start, interruption: Interruption, end
     fixture.request(Command::CreateTopic { request_id: 1, topic: "x.y" });
     let settings = InboxSettings { overflow: Overflow::DropOldest, retain_messages: 9, ..InboxSettings::default() };
     fixture.update("b", ClientUpdate::SetInbox(settings));
-    let subscription =
-        if route == Route::Filter { ClientUpdate::SubscribeFilter("x.*") } else { ClientUpdate::Subscribe("x.y") };
+    let subscription = if route == Route::Filter {
+        ClientUpdate::SubscribeFilter("x.*", WhenFull::Skip)
+    } else {
+        ClientUpdate::Subscribe("x.y", WhenFull::Skip)
+    };
     assert_eq!(fixture.update("b", subscription), Response::Done);
     fixture.take_over("b");
 
@@ -143,6 +146,7 @@ fn check_combination(route: Route, start: Start, interruption: Interruption, end
         // A TTL starts when the message is due, but a deadline is fixed. Both end at time 150.
         ttl_ms: if end == End::Ttl { 150 - due } else { 9000 },
         deadline: (end == End::Deadline).then_some(Time(150)),
+        ..SendOptions::default()
     };
     let tracked = Command::SendWithOptions { producer, sequence: Sequence(1), confirmed: Sequence(0), to, options };
     fixture.run(&[(tracked.clone(), b"x")]);
@@ -229,7 +233,7 @@ fn internal_objects_are_not_listed_counted_or_charged_to_quotas() {
     assert_eq!((rows, more), (vec![("a", 1), ("b", 0)], false));
     assert_eq!((fixture.state.client(REPLY_INBOX), fixture.state.registration(REPLY_INBOX)), (None, None));
     let unknown = Response::Rejected(ErrorCode::NotRegistered);
-    assert_eq!(fixture.update(REPLY_INBOX, ClientUpdate::SubscribeFilter(">")), unknown);
+    assert_eq!(fixture.update(REPLY_INBOX, ClientUpdate::SubscribeFilter(">", WhenFull::Skip)), unknown);
     assert_eq!(fixture.request(Command::OpenProducer { request_id: 1, name: REPLY_INBOX }), unknown);
     assert_eq!(fixture.presence_of(Command::Deregister { request_id: 1, name: REPLY_INBOX, registration: None }), []);
 }

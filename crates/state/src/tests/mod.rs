@@ -164,6 +164,12 @@ fn owned(effect: &Effect<'_>) -> Effect<'static> {
         Effect::DeliveryReceipt { producer, receipt_index, sequence, outcome } => {
             Effect::DeliveryReceipt { producer, receipt_index, sequence, outcome }
         }
+        Effect::Leased { consumer, tags, queue, offset } => Effect::Leased { consumer, tags, queue, offset },
+        Effect::LeasesExpired { consumer, tags } => Effect::LeasesExpired { consumer, tags },
+        Effect::ConsumerDetached { consumer, connection, server } => {
+            Effect::ConsumerDetached { consumer, connection, server }
+        }
+        Effect::Changed { id } => Effect::Changed { id },
         Effect::Presence(event) => Effect::Presence(event),
         Effect::Skipped { origin, .. } => Effect::Skipped { origin, reason: "" },
     }

@@ -1,6 +1,6 @@
 use super::*;
 use restante_proto::client::SendFailure;
-use restante_proto::sharing::{ClientUpdate, SendOptions, Target};
+use restante_proto::sharing::{ClientUpdate, SendOptions, Target, WhenFull};
 use restante_proto::{ErrorCode, Name, SendOutcome, SendRejection};
 
 fn sent(producer: ProducerId, sequence: u64, result: Result<SendOutcome, SendFailure>) -> Effect<'static> {
@@ -65,26 +65,6 @@ fn no_more_producers_than_the_quota() {
 }
 
 #[test]
-fn idempotency_keys_take_half_of_the_producers_and_the_oldest_gives_way() {
-    use restante_proto::idempotency::key_request_id;
-    let mut fixture = Fixture::default();
-    fixture.run(&[(Command::SetQuotas(Quotas { producers_per_client: 4, ..Quotas::default() }), b"")]);
-    fixture.register("a");
-    let oldest = fixture.open(key_request_id(2), "a");
-    fixture.time += 1000;
-    let newer = fixture.open(key_request_id(1), "a");
-    let full = Response::Rejected(ErrorCode::TooManyProducers { quota: 2 });
-    assert_eq!(fixture.request(Command::OpenProducer { request_id: key_request_id(3), name: "a" }), full);
-    assert_eq!(fixture.open(key_request_id(2), "a"), oldest, "a known key needs no quota");
-    fixture.open(1, "a");
-    fixture.open(2, "a");
-    fixture.time += restante_proto::limits::IDEMPOTENCY_WINDOW_MIN.as_millis() as u64 - 1000;
-    fixture.open(key_request_id(3), "a");
-    assert!(fixture.state.producer(oldest).is_none() && fixture.state.producer(newer).is_some());
-    assert_eq!(fixture.request(Command::OpenProducer { request_id: key_request_id(4), name: "a" }), full);
-}
-
-#[test]
 fn subscriptions_per_client_are_limited() {
     /// An update for `b` that follows `others` earlier updates.
     fn update(b: RegistrationId, others: u64, change: ClientUpdate<'_>) -> Command<'_> {
@@ -101,23 +81,26 @@ fn subscriptions_per_client_are_limited() {
     assert_eq!(fixture.request(Command::CreateTopic { request_id: 1, topic: "news" }), Response::Done);
     let filters: Vec<String> = (0..max).map(|n| format!("p{n}.>")).collect();
     for (others, filter) in (0..).zip(&filters) {
-        assert_eq!(fixture.request(update(b, others, ClientUpdate::SubscribeFilter(filter))), Response::Done);
+        assert_eq!(
+            fixture.request(update(b, others, ClientUpdate::SubscribeFilter(filter, WhenFull::Skip))),
+            Response::Done
+        );
     }
     let too_many = Response::Rejected(ErrorCode::TooManySubscriptions { limit: max });
-    assert_eq!(fixture.request(update(b, max, ClientUpdate::Subscribe("news"))), too_many);
-    assert_eq!(fixture.request(update(b, max + 1, ClientUpdate::SubscribeFilter("news"))), too_many);
+    assert_eq!(fixture.request(update(b, max, ClientUpdate::Subscribe("news", WhenFull::Skip))), too_many);
+    assert_eq!(fixture.request(update(b, max + 1, ClientUpdate::SubscribeFilter("news", WhenFull::Skip))), too_many);
     assert_eq!(fixture.request(update(b, max + 2, ClientUpdate::UnsubscribeFilter("p0.>"))), Response::Done);
-    assert_eq!(fixture.request(update(b, max + 3, ClientUpdate::Subscribe("news"))), Response::Done);
+    assert_eq!(fixture.request(update(b, max + 3, ClientUpdate::Subscribe("news", WhenFull::Skip))), Response::Done);
 }
 
 #[test]
-fn delayed_messages_per_sender_are_limited() {
+fn delayed_publishes_per_sender_are_limited() {
     let (mut fixture, producer, _) = two_clients();
     let limit = restante_proto::limits::SCHEDULED_MAX;
     let max = u64::from(limit);
     let delayed_send = |sequence: u64| {
         let options = SendOptions { delay_ms: 5, ..SendOptions::default() };
-        let (sequence, confirmed, to) = (Sequence(sequence), Sequence(sequence - 1), Target::Client("b"));
+        let (sequence, confirmed, to) = (Sequence(sequence), Sequence(sequence - 1), Target::Topic("news"));
         (Command::SendWithOptions { producer, sequence, confirmed, to, options }, &b"x"[..])
     };
     fixture.run(&(1..=max).map(delayed_send).collect::<Vec<_>>());

@@ -2,11 +2,18 @@
 
 use restante_proto::SendOutcome;
 use restante_proto::limits::{PREFETCH_MAX, RUN_MESSAGES_MAX};
+use restante_proto::sharing::Target;
 
 use super::*;
 
 fn send_batch(producer: ProducerId, sequence: u64, sizes: &[u32]) -> Command<'static> {
-    Command::SendBatch { producer, sequence: Sequence(sequence), confirmed: Sequence(0), to: "b", sizes: sizes.into() }
+    Command::SendBatch {
+        producer,
+        sequence: Sequence(sequence),
+        confirmed: Sequence(0),
+        to: Target::Client("b"),
+        sizes: sizes.into(),
+    }
 }
 
 /// A producer, and the inbox `b` with a consumer.

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
+use restante_proto::limits::{IDEMPOTENCY_KEY_COST_BYTES, MESSAGE_OVERHEAD_BYTES};
 use restante_proto::sharing::{
-    DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, SendOptions, Target, Unreached, matches_filter,
+    DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, SendOptions, Target, Unreached, WhenFull, matches_filter,
 };
 use restante_proto::{Id, Offset, Origin, ProducerId, RegistrationId, SendOutcome, SendRejection, Sequence};
 use restante_state::Effect;
 
-use super::model::{Client, Effects, Message, Model, Tracked};
+use super::model::{Client, Effects, Key, Message, Model, Tracked};
 
 /// A deadline on one of the two clocks.
 #[derive(Debug, Clone, Copy)]
@@ -29,13 +29,13 @@ impl Due {
 
     fn plus(self, millis: u64) -> Self {
         match self {
-            Self::Elapsed(due) => Self::Elapsed(due + millis),
-            Self::Utc(due) => Self::Utc(due + millis),
+            Self::Elapsed(due) => Self::Elapsed(due.saturating_add(millis)),
+            Self::Utc(due) => Self::Utc(due.saturating_add(millis)),
         }
     }
 }
 
-/// A delayed message that is not due yet.
+/// One copy of a delayed message that is not due yet.
 #[derive(Debug, Clone)]
 pub struct Delayed {
     pub due: Due,
@@ -43,19 +43,15 @@ pub struct Delayed {
     pub to: DelayedDestination,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DelayedDestination {
-    Clients(Vec<RegistrationId>),
-    /// The topic's id and name.
-    Topic(Id, String),
+    Client(RegistrationId),
+    Topic(String),
     Broadcast,
 }
 
-impl Delayed {
-    pub fn is_for(&self, client: RegistrationId) -> bool {
-        matches!(&self.to, DelayedDestination::Clients(clients) if clients.contains(&client))
-    }
-}
+/// The inboxes that a send reaches, and the number of those that it skips.
+type Route = (Vec<RegistrationId>, u32);
 
 impl Client {
     /// Retains an acked message according to the inbox's settings.
@@ -84,6 +80,8 @@ impl Model {
         let retained = self.clients.iter().flat_map(|client| &client.retained).filter_map(|(.., until)| *until);
         let delayed = self.delayed.iter().map(|delayed| delayed.due);
         let elapsed = |due: Due| (i128::from(self.time) + due.left((self.time, self.utc))).max(0) as u64;
+        let keys = self.keys.iter().map(|key| key.stored.saturating_add(self.quotas.idempotency_window_ms));
+        let silent = silent.chain(keys).chain(self.requests.values().copied());
         silent.chain(backlog.filter_map(|message| message.expires).chain(delayed).map(elapsed)).chain(retained).min()
     }
 
@@ -100,26 +98,43 @@ impl Model {
         (all.len() as u64, expiring.len() as u64, retention_timers as u64)
     }
 
-    /// A topic's direct and filter subscribers.
-    fn topic_recipients(&self, topic: Id, name: &str) -> Vec<RegistrationId> {
-        let Some(known) = self.topics.iter().find(|known| known.id == topic) else { return Vec::new() };
-        let fits = |client: &&Client| client.filters.iter().any(|filter| matches_filter(name, filter));
-        let subscribed = self.clients.iter().filter(fits).map(|client| client.id);
-        known.subscribers.iter().copied().chain(subscribed).collect::<BTreeSet<_>>().into_iter().collect()
+    /// An upper bound on the state's count of live messages. It counts the copies of a published run per run, and not
+    /// per message. The first count of [`Self::messages`] is the lower bound.
+    pub fn messages_at_most(&self) -> u64 {
+        let backlog = self.clients.iter().flat_map(|client| &client.messages).filter(|message| !message.acked);
+        let retained = self.clients.iter().flat_map(|client| &client.retained).map(|(_, message, _)| message);
+        let in_runs =
+            backlog.chain(retained).map(|message| message.id).filter(|id| self.published_in_runs.contains(id));
+        let copies: Vec<Id> = in_runs.collect();
+        self.messages().0 + (copies.len() - BTreeSet::from_iter(&copies).len()) as u64
+    }
+
+    /// A topic's direct and filter subscribers, or all clients for `None`, each with its strictest policy.
+    fn subscribers(&self, topic: Option<&str>) -> Vec<(RegistrationId, WhenFull)> {
+        let policy = |client: &Client| {
+            let Some(name) = topic else { return Some(WhenFull::Skip) };
+            let known = self.topics.iter().find(|known| known.name == name);
+            let filters = client.filters.iter().filter(|(filter, _)| matches_filter(name, filter));
+            filters
+                .map(|(_, policy)| policy)
+                .chain(known.and_then(|known| known.subscribers.get(&client.id)))
+                .min()
+                .copied()
+        };
+        let mut found: Vec<_> = self.visible().filter_map(|client| Some((client.id, policy(client)?))).collect();
+        found.sort_unstable();
+        found
     }
 
     fn all_clients(&self) -> Vec<RegistrationId> {
         self.clients.iter().map(|client| client.id).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    fn broadcast_recipients(&self) -> Vec<RegistrationId> {
-        self.visible().map(|client| client.id).collect::<BTreeSet<_>>().into_iter().collect()
-    }
-
     /// The slots and bytes reserved in an inbox, which overflow cannot drop.
     fn reserved(&self, client: RegistrationId) -> (u64, u64) {
         let retained = self.producers.iter().filter(|s| s.owner == client);
-        let delayed: Vec<_> = self.delayed.iter().filter(|delayed| delayed.is_for(client)).collect();
+        let to = DelayedDestination::Client(client);
+        let delayed: Vec<_> = self.delayed.iter().filter(|delayed| delayed.to == to).collect();
         let slots = self.tracked.iter().filter(|t| t.sender == client).count() as u64
             + retained.map(|s| s.receipts.len() as u64 - s.collected).sum::<u64>()
             + delayed.len() as u64;
@@ -127,7 +142,7 @@ impl Model {
     }
 
     fn lacks_capacity(&self, client: RegistrationId, bytes: usize, extra_slots: u64) -> bool {
-        let known = self.clients.iter().find(|known| known.id == client).expect("a client");
+        let known = self.owner(client).expect("a client");
         let (slots, reserved_bytes) = self.reserved(client);
         let slots = known.backlog().len() as u64 + slots + extra_slots;
         slots >= self.quotas.inbox_messages
@@ -137,7 +152,7 @@ impl Model {
 
     /// Whether an inbox cannot take the message even by dropping older ones.
     pub fn is_full(&self, client: RegistrationId, bytes: usize, extra_slots: u64) -> bool {
-        let known = self.clients.iter().find(|known| known.id == client).expect("a client");
+        let known = self.owner(client).expect("a client");
         let (slots, reserved_bytes) = self.reserved(client);
         let drops = known.settings.overflow == Overflow::DropOldest
             && slots + extra_slots < self.quotas.inbox_messages
@@ -147,7 +162,7 @@ impl Model {
     }
 
     pub fn free_capacity(&mut self, client: RegistrationId, bytes: usize, extra_slots: u64, effects: &mut Effects) {
-        while self.lacks_capacity(client, bytes, extra_slots) {
+        while self.lacks_capacity(client, bytes, extra_slots) && !self.is_full(client, bytes, extra_slots) {
             let known = self.client(client).expect("a client");
             let (offset, id) = known.backlog().first().map(|(offset, message)| (*offset, message.id)).expect("some");
             known.messages[offset as usize - 1].acked = true;
@@ -165,79 +180,21 @@ impl Model {
         content: &[u8],
         effects: &mut Effects,
     ) {
-        let key = format!("send {to:?} {options:?}");
-        let (at, from) = match self.admit(producer, sequence, confirmed, &key, content) {
+        let header = format!("send {to:?} {options:?}");
+        let sent = |result, duplicate| Effect::Sent { origin, producer, sequence, count: 1, result, duplicate };
+        let (at, from) = match self.admit(producer, sequence, confirmed, &header, content) {
             Ok(admitted) => admitted,
-            Err(result) => {
-                let repeated = result.is_ok();
-                return effects.push(Effect::Sent {
-                    origin,
-                    producer,
-                    sequence,
-                    count: 1,
-                    result,
-                    duplicate: repeated,
-                });
-            }
+            Err(result) => return effects.push(sent(result.clone(), result.is_ok())),
         };
         let sender = self.producers[at].owner;
-        let mut reached: Vec<RegistrationId> = Vec::new();
-        let mut unreached = Unreached::default();
-        let extra_slots = |client: RegistrationId| u64::from(options.receipt && client == sender);
-        let mut rejected = None;
-        let mut topic = None;
-        match to {
-            Target::Client(name) => match self.named(name) {
-                None => rejected = Some(SendRejection::NoSuchClient),
-                Some(client) if self.is_full(client.id, content.len(), extra_slots(client.id)) => {
-                    rejected = Some(SendRejection::InboxFull);
-                }
-                Some(client) => reached.push(client.id),
-            },
-            Target::Clients(names) => {
-                for (index, name) in names.iter().enumerate() {
-                    match self.named(name) {
-                        None => unreached.unknown |= 1 << index,
-                        Some(client) if self.is_full(client.id, content.len(), extra_slots(client.id)) => {
-                            unreached.full |= 1 << index;
-                        }
-                        Some(client) => reached.push(client.id),
-                    }
-                }
-                rejected = (!unreached.is_empty()).then_some(SendRejection::Recipients(unreached));
-            }
-            Target::Topic(name) => match self.topics.iter().find(|known| known.name == *name) {
-                None => rejected = Some(SendRejection::NoSuchTopic),
-                Some(known) => {
-                    topic = Some((known.id, (*name).to_owned()));
-                    reached = self.topic_recipients(known.id, name);
-                }
-            },
-            Target::Broadcast => reached = self.broadcast_recipients(),
-        }
-        if options.receipt && self.lacks_capacity(sender, 0, 0) {
-            rejected = Some(SendRejection::NoCapacityForReceipt);
-        }
-        reached.sort_unstable();
-        reached.dedup();
-        let all = reached.len();
-        let is_named = matches!(to, Target::Client(_) | Target::Clients(_));
         let due = match options.deliver_at {
             Some(instant) if instant.0 > self.utc => Due::Utc(instant.0),
-            _ => Due::Elapsed(self.time + options.delay_ms),
+            _ => Due::Elapsed(self.time.saturating_add(options.delay_ms)),
         };
-        let wait = due.left((self.time, self.utc)) as u64;
-        if wait > 0 && !is_named {
-            reached.clear();
-        }
-        reached.retain(|client| !self.is_full(*client, content.len(), extra_slots(*client)));
-        let full = (all - reached.len()) as u32;
-        if rejected.is_some() {
-            reached.clear();
-        }
-        for client in &reached {
-            self.free_capacity(*client, content.len(), extra_slots(*client), effects);
-        }
+        let deadlines = [
+            options.deadline.map(|deadline| Due::Elapsed(deadline.0.min(i64::MAX as u64))),
+            (options.ttl_ms > 0).then(|| due.plus(options.ttl_ms)),
+        ];
         let message = Message {
             id,
             producer,
@@ -246,52 +203,127 @@ impl Model {
             from,
             content: content.to_vec(),
             acked: false,
-            topic: topic.as_ref().map(|(_, name)| name.clone()),
+            topic: if let Target::Topic(name) = to { Some((*name).to_owned()) } else { None },
             receipt: None,
-            expires: [
-                options.deadline.map(|deadline| Due::Elapsed(deadline.0.min(i64::MAX as u64))),
-                (options.ttl_ms > 0).then(|| due.plus(options.ttl_ms)),
-            ]
-            .into_iter()
-            .flatten()
-            .min_by_key(|expires| expires.left((self.time, self.utc))),
+            expires: deadlines.into_iter().flatten().min_by_key(|expires| expires.left((self.time, self.utc))),
         };
-        let is_delayed = wait > 0 && rejected.is_none();
-        let mut arrived = Vec::new();
-        if !is_delayed {
-            self.put_all(&reached, &message, &mut arrived);
+        let earlier = options.idempotency_key.and_then(|hash| self.check_key(sender, hash, &header, content));
+        let outcome = earlier.unwrap_or_else(|| match self.route(sender, to, options, content.len()) {
+            Ok(route) => self.store(sender, to, options, (message, due), route, effects),
+            Err(rejection) => SendOutcome::Rejected(rejection),
+        });
+        let is_accepted = !matches!(outcome, SendOutcome::Rejected(_));
+        if let (Some(hash), None, true) = (options.idempotency_key, earlier, is_accepted) {
+            let (header, content) = (header.clone(), content.to_vec());
+            self.keys.push(Key { sender, hash, header, content, outcome, stored: self.time });
         }
-        let outcome = match (rejected, to, arrived.first()) {
-            (Some(rejection), ..) => SendOutcome::Rejected(rejection),
-            _ if is_delayed => SendOutcome::Scheduled(restante_proto::Timestamp(self.utc).plus_ms(wait)),
-            (None, Target::Client(_), Some(Effect::Appended { offset, .. })) => SendOutcome::Accepted(*offset),
-            _ => SendOutcome::Reached { inboxes: reached.len() as u32, full },
+        self.producers[at].sends.push((header, content.to_vec(), outcome));
+        effects.push(sent(Ok(outcome), earlier.is_some() && is_accepted));
+        if self.tracked.iter().any(|tracked| tracked.message == id && tracked.left == 0) {
+            self.issue_receipt(id, effects);
+        }
+    }
+
+    /// The outcome that an idempotency key decides, or `None` if the key is new.
+    fn check_key(&self, sender: RegistrationId, hash: u128, header: &str, content: &[u8]) -> Option<SendOutcome> {
+        let keys = || self.keys.iter().filter(|key| key.sender == sender);
+        let limit = (self.quotas.inbox_bytes / IDEMPOTENCY_KEY_COST_BYTES).max(1);
+        match keys().find(|key| key.hash == hash) {
+            Some(key) if key.header == header && key.content == content => Some(key.outcome),
+            Some(_) => Some(SendOutcome::Rejected(SendRejection::KeyReused)),
+            None if (keys().count() as u64) < limit => None,
+            None => Some(SendOutcome::Rejected(SendRejection::TooManyKeys { limit })),
+        }
+    }
+
+    fn route(
+        &self,
+        sender: RegistrationId,
+        to: &Target<'_>,
+        options: SendOptions,
+        bytes: usize,
+    ) -> Result<Route, SendRejection> {
+        if options.receipt && self.lacks_capacity(sender, 0, 0) {
+            return Err(SendRejection::NoCapacityForReceipt);
+        }
+        let is_full = |client| self.is_full(client, bytes, u64::from(options.receipt && client == sender));
+        let topic = match to {
+            Target::Client(name) => {
+                let client = self.named(name).ok_or(SendRejection::NoSuchClient)?.id;
+                return if is_full(client) { Err(SendRejection::InboxFull) } else { Ok((vec![client], 0)) };
+            }
+            Target::Clients(names) => {
+                let (mut reached, mut unreached) = (BTreeSet::new(), Unreached::default());
+                for (index, name) in names.iter().enumerate() {
+                    match self.named(name) {
+                        None => unreached.unknown |= 1 << index,
+                        Some(client) if is_full(client.id) => unreached.full |= 1 << index,
+                        Some(client) => drop(reached.insert(client.id)),
+                    }
+                }
+                let reached = (reached.into_iter().collect(), 0);
+                return if unreached.is_empty() { Ok(reached) } else { Err(SendRejection::Recipients(unreached)) };
+            }
+            Target::Queue(_) => return Err(SendRejection::NoSuchQueue),
+            Target::AckAndSend(_) => unreachable!("the model does not cover ack-and-send"),
+            Target::Topic(name) => Some(*name),
+            Target::Broadcast => None,
         };
-        self.producers[at].sends.push((key, content.to_vec(), outcome));
-        effects.push(Effect::Sent { origin, producer, sequence, count: 1, result: Ok(outcome), duplicate: false });
-        effects.append(&mut arrived);
-        if options.receipt && rejected.is_none() {
-            let left = if is_delayed { 0 } else { reached.len() as u32 };
-            self.tracked.push(Tracked {
-                message: id,
-                sender,
-                producer,
-                sequence: sequence.0,
-                outcome: DeliveryOutcome::default(),
-                left,
-            });
-            if left == 0 && !is_delayed {
-                self.issue_receipt(id, effects);
+        let subscribers = self.subscribers(topic);
+        if options.mandatory && subscribers.is_empty() {
+            return Err(SendRejection::NoSubscribers);
+        }
+        let (full, reached): (Vec<_>, Vec<_>) = subscribers.into_iter().partition(|(client, _)| is_full(*client));
+        if full.iter().any(|(_, policy)| *policy == WhenFull::Reject) {
+            return Err(SendRejection::SubscriberFull);
+        }
+        Ok((reached.into_iter().map(|(client, _)| client).collect(), full.len() as u32))
+    }
+
+    /// Appends or schedules an accepted message.
+    fn store(
+        &mut self,
+        sender: RegistrationId,
+        to: &Target<'_>,
+        options: SendOptions,
+        (message, due): (Message, Due),
+        (reached, full): Route,
+        effects: &mut Effects,
+    ) -> SendOutcome {
+        let wait = due.left((self.time, self.utc)) as u64;
+        let copies = match to {
+            Target::Topic(name) if wait > 0 => vec![DelayedDestination::Topic((*name).to_owned())],
+            Target::Broadcast if wait > 0 => vec![DelayedDestination::Broadcast],
+            _ => reached.iter().copied().map(DelayedDestination::Client).collect(),
+        };
+        for copy in &copies {
+            if let DelayedDestination::Client(client) = *copy {
+                let extra_slots = u64::from(options.receipt && client == sender);
+                self.free_capacity(client, message.content.len(), extra_slots, effects);
             }
         }
-        if is_delayed {
-            let to = match (to, topic) {
-                (Target::Topic(_), Some((id, name))) => DelayedDestination::Topic(id, name),
-                (Target::Broadcast, _) => DelayedDestination::Broadcast,
-                _ => DelayedDestination::Clients(reached),
-            };
-            self.delayed.push(Delayed { due, message, to });
+        if options.receipt {
+            let Message { id, producer, sequence, .. } = message;
+            let (outcome, left) = (DeliveryOutcome::default(), copies.len() as u32);
+            self.tracked.push(Tracked { message: id, sender, producer, sequence, outcome, left });
         }
+        if wait > 0 {
+            self.delayed.extend(copies.into_iter().map(|to| Delayed { due, message: message.clone(), to }));
+            return SendOutcome::Scheduled(restante_proto::Timestamp(self.utc).plus_ms(wait));
+        }
+        self.put_all(&reached, &message, effects);
+        match (to, effects.last()) {
+            (Target::Client(_), Some(Effect::Appended { offset, .. })) => SendOutcome::Accepted(*offset),
+            _ => SendOutcome::Reached { inboxes: reached.len() as u32, full },
+        }
+    }
+
+    /// Cancels the delayed messages of a destination that was deleted, and returns whether it had any.
+    pub fn cancel_delayed(&mut self, to: &DelayedDestination, effects: &mut Effects) -> bool {
+        let cancelled = self.delayed.extract_if(.., |delayed| delayed.to == *to);
+        let cancelled: Vec<Id> = cancelled.map(|delayed| delayed.message.id).collect();
+        self.settle(&cancelled, false, effects);
+        !cancelled.is_empty()
     }
 
     fn put_all(&mut self, reached: &[RegistrationId], message: &Message, effects: &mut Effects) {
@@ -309,38 +341,30 @@ impl Model {
         let mut due: Vec<Delayed> = self.delayed.iter().filter(|delayed| delayed.due.left(now) <= 0).cloned().collect();
         due.sort_by_key(|delayed| (delayed.due.left(now), delayed.message.id));
         for Delayed { message, to, .. } in due {
-            self.delayed.retain(|delayed| delayed.message.id != message.id);
-            let bytes = message.content.len();
-            let (mut reached, is_named) = match to {
-                DelayedDestination::Clients(clients) => (clients, true),
-                DelayedDestination::Topic(id, name) => (self.topic_recipients(id, &name), false),
-                DelayedDestination::Broadcast => (self.broadcast_recipients(), false),
-            };
-            let all = reached.len();
-            if is_named {
-                reached.retain(|client| self.clients.iter().any(|known| known.id == *client));
-            } else {
-                reached.retain(|client| !self.is_full(*client, bytes, 0));
-                for client in &reached {
-                    self.free_capacity(*client, bytes, 0, effects);
-                }
+            self.delayed.retain(|delayed| delayed.message.id != message.id || delayed.to != to);
+            if let DelayedDestination::Client(client) = to {
+                self.put_all(&[client], &message, effects);
+                continue;
             }
-            let id = message.id;
-            let ended = if is_named { (all - reached.len()) as u32 } else { 0 };
-            let mut is_over = false;
-            if let Some(tracked) = self.tracked.iter_mut().find(|t| t.message == id) {
-                tracked.outcome.ended += ended;
-                tracked.left = reached.len() as u32;
-                is_over = tracked.left == 0;
+            let (id, bytes) = (message.id, message.content.len());
+            // The message is accepted, so it exceeds the limit of a subscriber that would reject it.
+            let mut subscribers = self.subscribers(message.topic.as_deref());
+            subscribers.retain(|(client, policy)| *policy == WhenFull::Reject || !self.is_full(*client, bytes, 0));
+            let reached: Vec<_> = subscribers.into_iter().map(|(client, _)| client).collect();
+            for client in &reached {
+                self.free_capacity(*client, bytes, 0, effects);
             }
             self.put_all(&reached, &message, effects);
-            if is_over {
-                self.issue_receipt(id, effects);
+            if let Some(tracked) = self.tracked.iter_mut().find(|t| t.message == id) {
+                tracked.left = reached.len() as u32;
+                if reached.is_empty() {
+                    self.issue_receipt(id, effects);
+                }
             }
         }
     }
 
-    /// Expires pending and retained messages. Runs before an entry's commands.
+    /// Expires pending and retained messages, idempotency keys and request ids. Runs before an entry's commands.
     pub fn expire(&mut self, effects: &mut Effects) {
         let now = (self.time, self.utc);
         let is_due =
@@ -368,6 +392,9 @@ impl Model {
         for client in &mut self.clients {
             client.retained.retain(|(.., until)| until.is_none_or(|until| until > now.0));
         }
+        let window_ms = self.quotas.idempotency_window_ms;
+        self.keys.retain(|key| key.stored.saturating_add(window_ms) > now.0);
+        self.requests.retain(|_, until| *until > now.0);
     }
 
     /// Replaces an inbox's settings.
@@ -397,7 +424,7 @@ impl Model {
     fn issue_receipt(&mut self, message: Id, effects: &mut Effects) {
         let at = self.tracked.iter().position(|t| t.message == message).expect("it is tracked");
         let Tracked { sender, producer, sequence, outcome, .. } = self.tracked.remove(at);
-        if self.clients.iter().all(|client| client.id != sender) {
+        if self.owner(sender).is_none() {
             return;
         }
         match self.producers.iter_mut().find(|s| s.id == producer) {
@@ -428,7 +455,8 @@ impl Model {
         effects: &mut Effects,
     ) {
         let timestamp = self.utc;
-        let client = self.client(sender).expect("a sender");
+        // The anonymous sender has no inbox.
+        let Some(client) = self.client(sender) else { return };
         let from = client.name.clone();
         client.messages.push(Message {
             id: Id(message.0 | 0x8000),

@@ -23,7 +23,7 @@ fn near() -> impl Strategy<Value = i64> {
 }
 
 fn name() -> impl Strategy<Value = usize> {
-    prop_oneof![12 => 0usize..3, 2 => Just(3), 1 => Just(4)]
+    prop_oneof![12 => 0usize..3, 2 => Just(3), 1 => Just(4), 1 => Just(5)]
 }
 
 fn delay() -> impl Strategy<Value = Delay> {
@@ -46,6 +46,7 @@ fn quotas() -> impl Strategy<Value = Quotas> {
             producer_max_in_flight: producer_prefetch,
             clients,
             producer_idle_ms,
+            idempotency_window_ms: 220 - producer_idle_ms,
         },
     )
 }
@@ -55,8 +56,16 @@ fn operation(mix: Mix) -> impl Strategy<Value = Operation> {
         // Most clients confirm slightly behind their last send.
         Operation::Send { producer, ahead, confirmed: confirmed - 1, to, content }
     });
-    let run = (0usize..3, near(), near(), name(), 0usize..5)
-        .prop_map(|(producer, ahead, confirmed, to, run)| Operation::SendBatch { producer, ahead, confirmed, to, run });
+    let run = (0usize..3, near(), near(), name(), 0usize..5, prop::bool::weighted(0.3)).prop_map(
+        |(producer, ahead, confirmed, to, run, publishes)| Operation::SendBatch {
+            producer,
+            ahead,
+            confirmed,
+            to,
+            run,
+            publishes,
+        },
+    );
     let ack = (0usize..4, near(), 0i64..5, prop::collection::vec((-1i64..4, -1i64..3), 0..3)).prop_map(
         |(client, epoch, up_to, mut ranges)| {
             // Make most range lists well-formed.
@@ -110,16 +119,44 @@ fn operation(mix: Mix) -> impl Strategy<Value = Operation> {
         5 => prop_oneof![6 => Just(1usize), 1 => 0usize..4].prop_map(Destination::Topic),
         2 => Just(Destination::Broadcast),
     ];
-    let sharing = prop_oneof![
-        10 => (0usize..5, near(), near(), destination, any::<bool>(), time(), delay(), 0usize..4).prop_map(
-            |(producer, ahead, confirmed, to, receipt, expires, delay, content)| {
-                Operation::SendWithOptions { producer, ahead, confirmed: confirmed - 1, to, receipt, expires, delay, content }
+    let options = (any::<bool>(), time(), delay(), prop::option::weighted(0.1, 0u8..4), prop::bool::weighted(0.1));
+    let with_options = (0usize..5, near(), near(), destination, options, 0usize..4).prop_map(
+        |(producer, ahead, confirmed, to, (receipt, expires, delay, key, mandatory), content)| {
+            let confirmed = confirmed - 1;
+            Operation::SendWithOptions {
+                producer,
+                ahead,
+                confirmed,
+                to,
+                receipt,
+                expires,
+                delay,
+                key,
+                mandatory,
+                content,
             }
-        ),
+        },
+    );
+    // These vary little, so that a key is often repeated with the same message.
+    let keyed = (0usize..3, 0u8..3, 0usize..2).prop_map(|(producer, key, content)| Operation::SendWithOptions {
+        producer,
+        ahead: 0,
+        confirmed: 0,
+        to: Destination::Client(1),
+        receipt: false,
+        expires: 0,
+        delay: Delay::For(0),
+        key: Some(key),
+        mandatory: false,
+        content,
+    });
+    let sharing = prop_oneof![
+        10 => with_options,
+        2 => keyed,
         3 => (0usize..5, -2i64..2).prop_map(|(producer, up_to)| Operation::Collect { producer, up_to }),
         2 => (0u128..2, 0usize..4).prop_map(|(request_id, topic)| Operation::CreateTopic { request_id, topic }),
         1 => (0usize..4).prop_map(|topic| Operation::DeleteTopic { topic }),
-        5 => (0u128..4, name(), near(), 0usize..6, 0usize..5).prop_map(|(request_id, name, ahead, change, what)| {
+        5 => (0u128..4, name(), near(), 0usize..8, 0usize..5).prop_map(|(request_id, name, ahead, change, what)| {
             Operation::UpdateClient { request_id: request_id + 1, name, ahead, change, what }
         }),
     ];
@@ -139,6 +176,7 @@ fn operation(mix: Mix) -> impl Strategy<Value = Operation> {
         2 => (0u128..3, name(), any::<bool>())
             .prop_map(|(request_id, server, drained)| Operation::SetDrained { request_id: request_id + 1, server, drained }),
         2 => quotas().prop_map(Operation::SetQuotas),
+        1 => (0u128..2, 1u64..12).prop_map(|(request_id, max_messages)| Operation::SetInboxQuota { request_id, max_messages }),
         4 => Just(Operation::Tick),
         1 => prop::collection::vec(any::<u8>(), 0..4).prop_map(Operation::Garbage),
     ];

@@ -1,4 +1,7 @@
 //! A naive reference model of the state machine. It uses linear searches and discards as little as possible.
+//!
+//! It covers clients, inboxes, topics without retention, and servers: see [`Model::covers`]. Queues, retained topics and
+//! operations are checked by the tests in `../queues`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +9,7 @@ use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
 use restante_proto::internal::is_reply_name;
 use restante_proto::limits;
-use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings};
+use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings, SendOptions, Target, WhenFull};
 use restante_proto::{
     Epoch, Id, Name, Offset, Origin, ProducerId, Quotas, RegistrationId, RequestId, SendOutcome, SendRejection,
     Sequence,
@@ -31,7 +34,7 @@ pub struct Message {
     pub expires: Option<Due>,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Client {
     pub id: RegistrationId,
     pub name: String,
@@ -55,7 +58,7 @@ pub struct Client {
     pub revision: u64,
     /// The subject, revision and writer of each update. No history is long enough for the state to forget one.
     pub updates: Vec<(String, u64, u64)>,
-    pub filters: BTreeSet<String>,
+    pub filters: BTreeMap<String, WhenFull>,
     pub settings: InboxSettings,
     /// Retained messages, with their offsets and deadlines.
     pub retained: Vec<(u64, Message, Option<u64>)>,
@@ -63,10 +66,21 @@ pub struct Client {
 
 #[derive(Debug, Clone)]
 pub struct Topic {
-    pub id: Id,
     pub name: String,
     pub request_id: RequestId,
-    pub subscribers: BTreeSet<RegistrationId>,
+    pub subscribers: BTreeMap<RegistrationId, WhenFull>,
+}
+
+/// The accepted send that first used an idempotency key.
+#[derive(Debug, Clone)]
+pub struct Key {
+    pub sender: RegistrationId,
+    pub hash: u128,
+    /// The recipients and options.
+    pub header: String,
+    pub content: Vec<u8>,
+    pub outcome: SendOutcome,
+    pub stored: u64,
 }
 
 /// A message with an outstanding delivery receipt.
@@ -81,6 +95,18 @@ pub struct Tracked {
 }
 
 impl Client {
+    pub fn new(id: RegistrationId, name: &str, request_id: RequestId, server: &str, time: u64) -> Self {
+        Self {
+            id,
+            name: name.to_owned(),
+            request_id,
+            server: server.to_owned(),
+            last_seen: time,
+            revision: id.0,
+            ..Self::default()
+        }
+    }
+
     pub fn backlog(&self) -> Vec<(u64, &Message)> {
         (1u64..).zip(&self.messages).filter(|(_, message)| !message.acked).collect()
     }
@@ -177,7 +203,14 @@ pub struct Model {
     pub malformed: u64,
     pub boots: BTreeMap<u64, (u64, u64)>,
     pub clients: Vec<Client>,
+    /// The anonymous sender, once it has opened a producer.
+    pub anonymous: Option<Client>,
     pub producers: Vec<Producer>,
+    pub keys: Vec<Key>,
+    /// The request ids of changes to the inbox quota, and when each is forgotten.
+    pub requests: BTreeMap<RequestId, u64>,
+    /// The messages that were published by `SendBatch`.
+    pub published_in_runs: BTreeSet<Id>,
     pub topics: Vec<Topic>,
     pub tracked: Vec<Tracked>,
     pub delayed: Vec<Delayed>,
@@ -196,6 +229,25 @@ pub struct Model {
 }
 
 impl Model {
+    /// Whether [`Self::command`] takes this command. After one that it does not, the model no longer describes the state.
+    pub fn covers(command: &Command<'_>) -> bool {
+        !matches!(
+            command,
+            Command::Operate { .. }
+                | Command::Consume { .. }
+                | Command::Receive { .. }
+                | Command::Settle { .. }
+                | Command::CloseConsumer { .. }
+                | Command::QueueConsumerLost { .. }
+                | Command::SendWithOptions { to: Target::AckAndSend(_), .. }
+        )
+    }
+
+    /// A client or the anonymous sender.
+    pub fn owner(&self, id: RegistrationId) -> Option<&Client> {
+        self.clients.iter().chain(&self.anonymous).find(|client| client.id == id)
+    }
+
     pub fn batch(&mut self, origin: Origin, sequence: u64) -> BatchOutcome {
         let (boot, last) = self.boots.get(&origin.replica_id).copied().unwrap_or((origin.boot, 0));
         let last = if origin.boot > boot { 0 } else { last };
@@ -243,8 +295,21 @@ impl Model {
                 for (index, size) in (0..).zip(sizes) {
                     let (content, sequence) = (&rest[..*size as usize], Sequence(sequence.0.saturating_add(index)));
                     rest = &rest[content.len()..];
-                    let send = Command::Send { producer: *producer, sequence, confirmed: *confirmed, to };
-                    self.command(origin, Id(id.0 + index), &send, content, effects);
+                    let (id, producer, confirmed) = (Id(id.0 + index), *producer, *confirmed);
+                    let send = match to.clone() {
+                        Target::Client(to) => Command::Send { producer, sequence, confirmed, to },
+                        to => {
+                            self.published_in_runs.insert(id);
+                            Command::SendWithOptions {
+                                producer,
+                                sequence,
+                                confirmed,
+                                to,
+                                options: SendOptions::default(),
+                            }
+                        }
+                    };
+                    self.command(origin, id, &send, content, effects);
                 }
             }
             Command::SendWithOptions { producer, sequence, confirmed, to, options } => {
@@ -413,7 +478,8 @@ impl Model {
         known.used = time;
         known.confirmed = known.confirmed.max(confirmed.0.min(last));
         let (owner, unconfirmed) = (known.owner, last - known.confirmed);
-        let sender = self.client(owner).expect("an open producer has an owner");
+        let sender = self.clients.iter_mut().chain(&mut self.anonymous).find(|client| client.id == owner);
+        let sender = sender.expect("an open producer has an owner");
         sender.last_seen = time;
         let from = sender.name.clone();
         let known = &self.producers[at];
@@ -490,6 +556,21 @@ pub fn expand_runs(effects: Effects) -> Effects {
             expanded.push(effect);
             continue;
         };
+        if let Ok(SendOutcome::Reached { inboxes, .. }) = result {
+            // A publish is reported after its copies.
+            let copies = expanded.split_off(expanded.len() - inboxes as usize);
+            for index in 0..u64::from(count) {
+                expanded.extend(copies.iter().map(|copy| match *copy {
+                    Effect::Appended { registration, offset, count: copied } if copied == count => {
+                        Effect::Appended { registration, offset: Offset(offset.0 + index), count: 1 }
+                    }
+                    _ => panic!("a run was published but not appended: {copy:?}"),
+                }));
+                let (sequence, result) = (Sequence(sequence.0 + index), result.clone());
+                expanded.push(Effect::Sent { origin, producer, sequence, count: 1, result, duplicate });
+            }
+            continue;
+        }
         let appended = effects.next();
         let Some(Effect::Appended { registration, offset: first, .. }) = appended else {
             panic!("a run was sent but not appended: {appended:?}")

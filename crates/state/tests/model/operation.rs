@@ -2,16 +2,15 @@
 //! References to existing objects are resolved against the model when the operation runs.
 
 use restante_proto::command::Command;
-use restante_proto::idempotency::key_request_id;
-use restante_proto::internal::internal_request_id;
+use restante_proto::internal::{ANONYMOUS, internal_request_id};
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
-use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
-use restante_proto::{Epoch, Id, Offset, Quotas, Sequence, Time, Timestamp};
+use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target, WhenFull};
+use restante_proto::{Epoch, Id, InboxQuota, Offset, Quotas, Sequence, Time, Timestamp};
 
 use super::model::Model;
 
 /// Names of clients and servers. The fourth is that of a reply inbox.
-pub const NAMES: [&str; 5] = ["a", "b", "ab", "a.replies-0123456789abcdef", "not\ta name"];
+pub const NAMES: [&str; 6] = ["a", "b", "ab", "a.replies-0123456789abcdef", "not\ta name", ANONYMOUS];
 pub const TOPICS: [&str; 4] = ["x", "x.y", "z.y", "x."];
 const FILTERS: [&str; 5] = ["x.*", ">", "*.y", "x", "x.>.y"];
 const SETTINGS: [InboxSettings; 5] = [
@@ -84,6 +83,8 @@ pub enum Operation {
         to: usize,
         /// An index into `RUNS`.
         run: usize,
+        /// Whether `to` stands for a topic instead of a client.
+        publishes: bool,
     },
     SendWithOptions {
         producer: usize,
@@ -94,6 +95,9 @@ pub enum Operation {
         expires: u64,
         /// A delay, or an instant relative to the current UTC.
         delay: Delay,
+        /// An idempotency key, which replaces the receipt.
+        key: Option<u8>,
+        mandatory: bool,
         content: usize,
     },
     Collect {
@@ -208,6 +212,10 @@ pub enum Operation {
         drained: bool,
     },
     SetQuotas(Quotas),
+    SetInboxQuota {
+        request_id: u128,
+        max_messages: u64,
+    },
     Tick,
     Garbage(Vec<u8>),
 }
@@ -271,15 +279,27 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
             let (sequence, confirmed) = (Sequence(plus(last + 1, ahead)), Sequence(plus(last, confirmed)));
             return Some((Command::Send { producer, sequence, confirmed, to: NAMES[to] }, CONTENTS[content]));
         }
-        Operation::SendBatch { producer, ahead, confirmed, to, run } => {
+        Operation::SendBatch { producer, ahead, confirmed, to, run, publishes } => {
             let producer = pick(&seen_ids.producers, producer);
             let last = last(producer);
             let (sequence, confirmed) = (Sequence(plus(last + 1, ahead)), Sequence(plus(last, confirmed)));
             let (sizes, contents) = RUNS[run % RUNS.len()];
             let sizes = sizes.to_vec();
-            return Some((Command::SendBatch { producer, sequence, confirmed, to: NAMES[to], sizes }, contents));
+            let to = if publishes { Target::Topic(TOPICS[to % TOPICS.len()]) } else { Target::Client(NAMES[to]) };
+            return Some((Command::SendBatch { producer, sequence, confirmed, to, sizes }, contents));
         }
-        Operation::SendWithOptions { producer, ahead, confirmed, ref to, receipt, expires, delay, content } => {
+        Operation::SendWithOptions {
+            producer,
+            ahead,
+            confirmed,
+            ref to,
+            receipt,
+            expires,
+            delay,
+            key,
+            mandatory,
+            content,
+        } => {
             let producer = pick(&seen_ids.producers, producer);
             let last = last(producer);
             let (sequence, confirmed) = (Sequence(plus(last + 1, ahead)), Sequence(plus(last, confirmed)));
@@ -295,7 +315,17 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
             };
             // Some messages with a TTL also have a deadline, which may come before or after it, or have passed.
             let deadline = (expires % 3 == 1).then(|| Time((model.time + 100).saturating_sub(expires)));
-            let options = SendOptions { receipt, ttl_ms: expires, delay_ms, deliver_at, deadline };
+            let (receipt, idempotency_key) = (receipt && key.is_none(), key.map(u128::from));
+            let options = SendOptions {
+                receipt,
+                ttl_ms: expires,
+                delay_ms,
+                deliver_at,
+                deadline,
+                priority: 0,
+                idempotency_key,
+                mandatory,
+            };
             return Some((Command::SendWithOptions { producer, sequence, confirmed, to, options }, CONTENTS[content]));
         }
         Operation::Collect { producer, up_to } => {
@@ -309,10 +339,11 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
         Operation::UpdateClient { request_id, name, ahead, change, what } => {
             let name = NAMES[name];
             let expected = plus(model.named(name).map_or(0, |client| client.revision), ahead);
+            let when_full = if change < 6 { WhenFull::Skip } else { WhenFull::Reject };
             let change = match change {
-                0 => ClientUpdate::Subscribe(TOPICS[what % TOPICS.len()]),
+                0 | 6 => ClientUpdate::Subscribe(TOPICS[what % TOPICS.len()], when_full),
                 1 => ClientUpdate::Unsubscribe(TOPICS[what % TOPICS.len()]),
-                2 => ClientUpdate::SubscribeFilter(FILTERS[what % FILTERS.len()]),
+                2 | 7 => ClientUpdate::SubscribeFilter(FILTERS[what % FILTERS.len()], when_full),
                 3 => ClientUpdate::UnsubscribeFilter(FILTERS[what % FILTERS.len()]),
                 _ => ClientUpdate::SetInbox(SETTINGS[what % SETTINGS.len()]),
             };
@@ -336,9 +367,7 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
             Command::Deregister { request_id: 3, name: NAMES[name], registration }
         }
         Operation::Open { request_id, name } => {
-            // Odd ids stand for idempotency keys, and 2 for another internal producer.
-            let request_id = if request_id % 2 == 1 { key_request_id(request_id) } else { request_id };
-            let request_id = if request_id == 2 { internal_request_id(request_id) } else { request_id };
+            let request_id = if request_id >= 2 { internal_request_id(request_id) } else { request_id };
             Command::OpenProducer { request_id, name: NAMES[name] }
         }
         Operation::Close { producer } => {
@@ -406,6 +435,10 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
             Command::SetDrained { request_id, server: NAMES[server], drained }
         }
         Operation::SetQuotas(quotas) => Command::SetQuotas(quotas),
+        Operation::SetInboxQuota { request_id, max_messages } => {
+            let quota = InboxQuota { max_messages: Some(max_messages), ..model.quotas.inbox() };
+            Command::SetInboxQuota { request_id, quota }
+        }
         Operation::Tick => Command::Tick,
         Operation::Garbage(_) => return None,
     };

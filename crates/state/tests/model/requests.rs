@@ -1,15 +1,15 @@
 //! The model's handling of commands that have a request id.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use restante_proto::command::Command;
-use restante_proto::idempotency::KEY_REQUEST_IDS;
-use restante_proto::internal::{is_internal_request_id, is_reply_name};
+use restante_proto::internal::{ANONYMOUS, is_internal_request_id, is_reply_name};
 use restante_proto::limits::{self, RETAINED_MESSAGES_MAX};
 use restante_proto::sharing::{ClientUpdate, InboxSettings};
 use restante_proto::{Epoch, ErrorCode, Id, Name, NameKind, Offset, Origin, RegistrationId, RequestId};
 use restante_state::{Effect, Response};
 
+use super::fanout::DelayedDestination;
 use super::model::{Client, Effects, Model, Producer, Topic};
 
 impl Model {
@@ -75,31 +75,13 @@ impl Model {
                         return Ok(Response::Registered { registration: known.id });
                     }
                     Some(known) => return Err(ErrorCode::AlreadyRegistered { registration: known.id }),
+                    None if name == ANONYMOUS => return Err(ErrorCode::ReservedName),
                     None if !is_reply_name(name) && self.visible().count() as u64 >= self.quotas.clients => {
                         return Err(ErrorCode::TooManyClients { quota: self.quotas.clients });
                     }
                     None => {}
                 }
-                self.clients.push(Client {
-                    id,
-                    name: name.to_owned(),
-                    request_id,
-                    server: server.to_owned(),
-                    last_seen: time,
-                    epoch: 0,
-                    consumer: None,
-                    present: false,
-                    session_server: None,
-                    stream: None,
-                    messages: Vec::new(),
-                    redelivered: BTreeSet::new(),
-                    possibly_seen: BTreeSet::new(),
-                    revision: id.0,
-                    updates: Vec::new(),
-                    filters: BTreeSet::new(),
-                    settings: InboxSettings::default(),
-                    retained: Vec::new(),
-                });
+                self.clients.push(Client::new(id, name, request_id, server, time));
                 Ok(Response::Registered { registration: id })
             }
             Command::Deregister { name, registration, .. } => {
@@ -124,28 +106,27 @@ impl Model {
                 });
                 let backlog: Vec<Id> = client.backlog().iter().map(|(_, message)| message.id).collect();
                 self.settle(&backlog, false, effects);
+                self.cancel_delayed(&DelayedDestination::Client(ended), effects);
                 Ok(Response::Deregistered)
             }
             Command::OpenProducer { request_id, name } => {
+                let owner = if name == ANONYMOUS {
+                    // It gets the first ordinal that no command can have.
+                    let id = Id(Id::at(id.index(), 1 << 15).0 + self.id_base);
+                    self.anonymous.get_or_insert_with(|| Client::new(id, name, 0, name, time)).id
+                } else {
+                    self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id
+                };
                 let id = Id(id.0 + self.id_base);
-                let owner = self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id;
                 let open: Vec<_> = self.producers.iter().filter(|s| s.owner == owner).collect();
                 if let Some(known) = open.iter().find(|s| s.request_id == request_id) {
                     return Ok(Response::ProducerOpened { producer: known.id, registration: owner });
                 }
                 let is_internal = is_internal_request_id(request_id);
-                let mut count = open.iter().filter(|s| is_internal_request_id(s.request_id) == is_internal).count();
-                let keys: Vec<_> = open.iter().filter(|s| KEY_REQUEST_IDS.contains(&s.request_id)).collect();
-                let quota = (self.quotas.producers_per_client / 2).max(1);
-                if KEY_REQUEST_IDS.contains(&request_id) && keys.len() >= quota as usize {
-                    let window_ms = restante_proto::limits::IDEMPOTENCY_WINDOW_MIN.as_millis() as u64;
-                    let expired = keys.iter().filter(|s| s.used + window_ms <= time);
-                    let oldest = expired.min_by_key(|s| (s.used, s.request_id)).map(|s| s.id);
-                    self.close(oldest.ok_or(ErrorCode::TooManyProducers { quota })?, effects);
-                    count -= 1;
-                }
+                let count = open.iter().filter(|s| is_internal_request_id(s.request_id) == is_internal).count();
                 let floor = if is_internal { limits::PRODUCERS_PER_CLIENT_DEFAULT } else { 0 };
-                let quota = self.quotas.producers_per_client.max(floor);
+                let own_quota = self.quotas.producers_per_client.max(floor);
+                let quota = if name == ANONYMOUS { limits::ANONYMOUS_PRODUCERS_MAX } else { own_quota };
                 if count >= quota as usize {
                     return Err(ErrorCode::TooManyProducers { quota });
                 }
@@ -196,7 +177,9 @@ impl Model {
                 self.settle(&acked, true, effects);
                 Ok(Response::Acked { registration, epoch, up_to })
             }
-            Command::SetInboxQuota { quota, .. } => {
+            Command::SetInboxQuota { request_id, .. } if self.requests.contains_key(&request_id) => Ok(Response::Done),
+            Command::SetInboxQuota { request_id, quota } => {
+                self.requests.insert(request_id, time + limits::REQUEST_WINDOW_MS);
                 self.quotas.inbox_bytes = quota.max_bytes;
                 self.quotas.inbox_messages = quota.max_messages.unwrap_or(u64::MAX);
                 Ok(Response::Done)
@@ -208,23 +191,26 @@ impl Model {
                     Some(known) if known.request_id == request_id => {}
                     Some(_) => return Err(ErrorCode::TopicExists),
                     None => {
-                        let subscribers = BTreeSet::new();
-                        self.topics.push(Topic { id, name: topic.to_owned(), request_id, subscribers });
+                        let subscribers = BTreeMap::new();
+                        self.topics.push(Topic { name: topic.to_owned(), request_id, subscribers });
                     }
                 }
                 Ok(Response::Done)
             }
             Command::DeleteTopic { topic, .. } => {
+                let had_delayed = self.cancel_delayed(&DelayedDestination::Topic(topic.to_owned()), effects);
                 let before = self.topics.len();
                 self.topics.retain(|known| known.name != topic);
-                if self.topics.len() < before { Ok(Response::Done) } else { Err(ErrorCode::NoSuchTopic) }
+                if had_delayed || self.topics.len() < before { Ok(Response::Done) } else { Err(ErrorCode::NoSuchTopic) }
             }
             Command::UpdateClient { name, expected, writer, change, .. } => {
                 let id = self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id;
                 let client = self.clients.iter_mut().find(|client| client.id == id).expect("it is registered");
                 let subject = match change {
-                    ClientUpdate::Subscribe(name) | ClientUpdate::Unsubscribe(name) => format!("topic {name}"),
-                    ClientUpdate::SubscribeFilter(it) | ClientUpdate::UnsubscribeFilter(it) => format!("filter {it}"),
+                    ClientUpdate::Subscribe(name, _) | ClientUpdate::Unsubscribe(name) => format!("topic {name}"),
+                    ClientUpdate::SubscribeFilter(it, _) | ClientUpdate::UnsubscribeFilter(it) => {
+                        format!("filter {it}")
+                    }
                     ClientUpdate::SetInbox(_) => "settings".to_owned(),
                 };
                 let last = client.updates.iter().rfind(|(updated, ..)| *updated == subject);
@@ -235,11 +221,18 @@ impl Model {
                 client.revision += 1;
                 client.updates.push((subject, client.revision, writer));
                 match change {
-                    ClientUpdate::Subscribe(name) => drop(topic_of(&mut self.topics, name)?.subscribers.insert(id)),
+                    ClientUpdate::Subscribe(name, when_full) => {
+                        NameKind::Topic.check(name).map_err(|error| ErrorCode::Malformed(error.to_string()))?;
+                        if self.topics.iter().all(|known| known.name != name) {
+                            let (name, subscribers) = (name.to_owned(), BTreeMap::new());
+                            self.topics.push(Topic { name, request_id: 0, subscribers });
+                        }
+                        topic_of(&mut self.topics, name)?.subscribers.insert(id, when_full);
+                    }
                     ClientUpdate::Unsubscribe(name) => drop(topic_of(&mut self.topics, name)?.subscribers.remove(&id)),
-                    ClientUpdate::SubscribeFilter(filter) => {
+                    ClientUpdate::SubscribeFilter(filter, when_full) => {
                         NameKind::Filter.check(filter).map_err(|error| ErrorCode::Malformed(error.to_string()))?;
-                        client.filters.insert(filter.to_owned());
+                        client.filters.insert(filter.to_owned(), when_full);
                     }
                     ClientUpdate::UnsubscribeFilter(filter) => drop(client.filters.remove(filter)),
                     ClientUpdate::SetInbox(InboxSettings { retain_messages: keep_messages, .. })
@@ -362,7 +355,7 @@ impl Model {
                 self.drained_by.insert(request, request_id);
                 Ok(Response::ServerDrained)
             }
-            _ => unreachable!("commands without a request id are handled elsewhere"),
+            _ => unreachable!("the command has no request id or is not covered"),
         }
     }
 

@@ -204,6 +204,7 @@ impl Run {
             self.model.malformed += 1;
             return (ids, vec![Effect::Skipped { origin, reason: "" }]);
         };
+        assert!(Model::covers(&command));
         self.model.command(origin, id, &command, content, &mut effects);
         for effect in &effects {
             match effect {
@@ -245,7 +246,9 @@ impl Run {
         }
         assert_eq!((totals.topics, totals.tracked), (model.topics.len() as u64, model.tracked.len() as u64));
         assert_eq!(totals.scheduled, model.delayed.len() as u64);
-        assert_eq!((totals.messages, totals.expiring, totals.retained_with_ttl), model.messages());
+        let (messages, expiring, retained_with_ttl) = model.messages();
+        assert!((messages..=model.messages_at_most()).contains(&totals.messages), "{totals:?}");
+        assert_eq!((totals.expiring, totals.retained_with_ttl), (expiring, retained_with_ttl));
         self.compare_clients();
         self.compare_topics();
         self.compare_servers();
@@ -307,7 +310,7 @@ impl Run {
                 continue;
             };
             let (subscribers, more) = self.state.list_subscribers(name, None, 99).expect("the topic exists");
-            assert!(subscribers.iter().map(|member| &member.registration).eq(&known.subscribers) && !more);
+            assert!(subscribers.iter().map(|member| &member.registration).eq(known.subscribers.keys()) && !more);
         }
     }
 
@@ -427,7 +430,7 @@ impl Run {
                 continue;
             };
             let seen = seen.expect("the producer is open");
-            let owner = self.model.clients.iter().find(|client| client.id == producer.owner).expect("its owner");
+            let owner = self.model.owner(producer.owner).expect("its owner");
             assert_eq!((seen.registration, &*seen.name), (owner.id, &*owner.name));
             assert_eq!((seen.last.0, seen.confirmed.0), (producer.sends.len() as u64, producer.confirmed));
             assert_eq!(seen.last_used.0, producer.used);
@@ -470,6 +473,12 @@ fn owned(effect: &Effect<'_>) -> Effect<'static> {
         Effect::Withdrawn { registration, offset, dropped } => Effect::Withdrawn { registration, offset, dropped },
         Effect::DeliveryReceipt { producer, receipt_index: sequence, sequence: number, outcome } => {
             Effect::DeliveryReceipt { producer, receipt_index: sequence, sequence: number, outcome }
+        }
+        Effect::Leased { .. }
+        | Effect::LeasesExpired { .. }
+        | Effect::ConsumerDetached { .. }
+        | Effect::Changed { .. } => {
+            panic!("the history has no queue or retained topic: {effect:?}")
         }
         Effect::Presence(event) => Effect::Presence(event),
         Effect::Skipped { origin, .. } => Effect::Skipped { origin, reason: "" },
