@@ -119,6 +119,7 @@ impl StateMachine {
     }
 
     fn apply_batches(&mut self, entry: &Bytes, batches: &[Batch], effect: EffectSink<'_>) -> io::Result<()> {
+        let mut acked = self.messages.counts.counters.acked;
         self.continue_trims(effect)?;
         self.deliver_due(effect)?;
         self.expire(effect)?;
@@ -135,6 +136,10 @@ impl StateMachine {
             effect(Effect::Batch { origin: header.origin, sequence: header.sequence, outcome: verdict });
             if verdict == BatchOutcome::Applied {
                 self.apply_batch(entry, header.origin, frames, first, header.commands, effect)?;
+            }
+            let before = std::mem::replace(&mut acked, self.messages.counts.counters.acked);
+            if acked > before {
+                *self.acked_through.entry(header.origin).or_default() += acked - before;
             }
             first = first.saturating_add(header.commands);
         }

@@ -60,7 +60,7 @@ mod topics;
 mod validate;
 mod verify;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use answers::QueueConsumerView;
 pub use apply::{ApplyError, RequestError, required_level};
@@ -77,7 +77,7 @@ pub use store::{MemoryStore, RecordStore, RecordVisitor};
 pub use validate::{MalformedCommand, check_command};
 
 pub use restante_proto::batch::BadEntry;
-use restante_proto::{FeatureLevel, IdBase, Quotas, Time, Timestamp};
+use restante_proto::{FeatureLevel, IdBase, Origin, Quotas, Time, Timestamp};
 
 /// The replicated state. See the [crate documentation](crate).
 #[derive(Debug, Default)]
@@ -94,6 +94,8 @@ pub struct StateMachine {
     malformed: u64,
     /// Duplicate sends seen since this instance was created or loaded. A metric; not replicated.
     duplicates: u64,
+    /// See [`Self::acked_through`]. A metric; not replicated.
+    acked_through: BTreeMap<Origin, u64>,
     /// See [`Self::has_failed`].
     failed: bool,
     store: store::SharedStore,

@@ -211,6 +211,12 @@ impl StateMachine {
         self.duplicates
     }
 
+    /// Number of messages that the batches of `origin` have acked since this instance was created or loaded. The rest
+    /// of an ack that takes several entries counts for the first batch of each.
+    pub fn acked_through(&self, origin: Origin) -> u64 {
+        self.acked_through.get(&origin).copied().unwrap_or(0)
+    }
+
     /// Index of the last entry that was applied; 0 before the first.
     pub fn applied(&self) -> u64 {
         self.applied

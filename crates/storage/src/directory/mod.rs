@@ -31,7 +31,7 @@ use restante_runtime as runtime;
 use restante_runtime::Disk;
 
 const MANIFEST: &str = "manifest";
-const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 3 };
+const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 4 };
 const IDENTITY: &str = "identity";
 const IDENTITY_KIND: FileKind = FileKind { magic: *b"RSTIDEN\n", format: 1 };
 /// The top-level entries of a data directory. Any other entry means that the directory is not one.
