@@ -2,17 +2,23 @@
 
 use bytes::Bytes;
 use restante_proto::command::Command;
-use restante_proto::sharing::{Recipients, SendOptions};
+use restante_proto::internal::ANONYMOUS;
+use restante_proto::sharing::{Recipients, SendOptions, Target};
 use restante_proto::{Name, ProducerId, Sequence, limits};
+
+/// The name to send under for a sender that has not registered.
+pub fn anonymous() -> Name {
+    Name::new(ANONYMOUS).expect("the constant is a valid name")
+}
 
 /// A message to send.
 #[derive(Debug, Clone)]
 pub struct OutgoingMessage {
     /// The recipients.
     pub to: Recipients,
-    /// TTL, delay and delivery receipt options.
+    /// TTL, delay, priority, idempotency key and delivery receipt.
     pub options: SendOptions,
-    /// The encoded headers and payload.
+    /// The encoded headers and payload. For an ack-and-send, those of all its results, concatenated.
     pub content: Bytes,
 }
 
@@ -24,31 +30,36 @@ impl OutgoingMessage {
 
     /// Builds the command that sends this message.
     pub(crate) fn command(&self, producer: ProducerId, sequence: Sequence, confirmed: Sequence) -> Command<'_> {
-        match self.plain_recipient() {
-            Some(to) => Command::Send { producer, sequence, confirmed, to },
-            None => {
-                let (to, options) = (self.to.target(), self.options);
-                Command::SendWithOptions { producer, sequence, confirmed, to, options }
-            }
+        match self.to.target() {
+            Target::Client(to) if self.fits_run() => Command::Send { producer, sequence, confirmed, to },
+            to => Command::SendWithOptions { producer, sequence, confirmed, to, options: self.options },
         }
     }
 
-    /// The recipient of a message to one client with default options.
-    fn plain_recipient(&self) -> Option<&Name> {
-        match &self.to {
-            Recipients::Client(to) if self.options == SendOptions::default() => Some(to),
-            _ => None,
-        }
+    /// Whether the message can be part of a run: it has one destination and default options.
+    fn fits_run(&self) -> bool {
+        matches!(self.to, Recipients::Client(_) | Recipients::Queue(_) | Recipients::Topic(_))
+            && self.options == SendOptions::default()
     }
 
     /// Describes the recipients for logs and the flow sampler.
     pub fn describe(&self) -> String {
-        match &self.to {
-            Recipients::Client(name) => name.to_string(),
-            Recipients::Clients(names) => format!("{} clients", names.len()),
-            Recipients::Topic(name) => format!("topic {name}"),
-            Recipients::Broadcast => "all clients".to_owned(),
-        }
+        describe(&self.to.target())
+    }
+}
+
+/// Describes the recipients of a send. A single client is described by its name alone.
+pub(crate) fn describe(to: &Target<'_>) -> String {
+    match to {
+        Target::Client(name) => (*name).to_owned(),
+        Target::Clients(names) => format!("{} clients", names.len()),
+        Target::Topic(name) => format!("topic {name}"),
+        Target::Broadcast => "all clients".to_owned(),
+        Target::Queue(name) => format!("queue {name}"),
+        Target::AckAndSend(operation) => match &operation.results[..] {
+            [result] => describe(&result.to.target()),
+            results => format!("{} destinations", results.len()),
+        },
     }
 }
 
@@ -61,14 +72,14 @@ pub(crate) fn leading_run(
     let mut bytes = 0;
     let run = messages.iter().take(limits::RUN_MESSAGES_MAX).take_while(|message| {
         bytes += message.content.len();
-        bytes <= limits::RUN_BYTES_MAX && message.plain_recipient() == first.plain_recipient()
+        bytes <= limits::RUN_BYTES_MAX && message.fits_run() && message.to == first.to
     });
-    let sizes: Vec<u32> = first.plain_recipient().map_or(Vec::new(), |_| run.map(|m| m.content.len() as u32).collect());
-    Some(match first.plain_recipient() {
-        Some(to) if sizes.len() > 1 => {
-            (&messages[..sizes.len()], Command::SendBatch { producer, sequence, confirmed, to, sizes })
+    let sizes: Vec<u32> = run.map(|message| message.content.len() as u32).collect();
+    Some(match sizes.len() {
+        0 | 1 => (&messages[..1], first.command(producer, sequence, confirmed)),
+        count => {
+            (&messages[..count], Command::SendBatch { producer, sequence, confirmed, to: first.to.target(), sizes })
         }
-        _ => (&messages[..1], first.command(producer, sequence, confirmed)),
     })
 }
 

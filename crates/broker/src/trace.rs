@@ -7,7 +7,7 @@ use std::fmt;
 
 use restante_proto::batch::Batch;
 use restante_proto::command::Command;
-use restante_proto::{ProducerId, RegistrationId, Sequence, frame};
+use restante_proto::{Id, ProducerId, Sequence, frame};
 use restante_state::{PendingRun, check_command};
 
 use crate::message::first_send;
@@ -28,7 +28,8 @@ fn is_enabled() -> bool {
 
 /// The sends that `command` consists of, if any.
 fn sends_of(command: &Command<'_>) -> impl Iterator<Item = SendId> {
-    let count = u64::from(command.id_count());
+    // An ack-and-send is one send, however many ids it takes.
+    let count = if let Command::SendBatch { sizes, .. } = command { sizes.len() as u64 } else { 1 };
     first_send(command).into_iter().flat_map(move |(producer, first)| {
         (0..count).map(move |index| SendId(producer, Sequence(first.0.saturating_add(index))))
     })
@@ -57,13 +58,13 @@ pub(crate) fn proposed(batches: &[Batch]) {
     }
 }
 
-/// Logs messages delivered to a consumer.
-pub(crate) fn delivered(registration: RegistrationId, runs: &[PendingRun]) {
+/// Logs messages delivered to a consumer. `to` is the id of the inbox or of the queue consumer.
+pub(crate) fn delivered(to: Id, runs: &[PendingRun]) {
     if !is_enabled() {
         return;
     }
     for delivery in runs.iter().flat_map(|run| run.deliveries.iter()) {
         let (send, offset) = (SendId(delivery.producer, delivery.sequence), delivery.offset);
-        tracing::debug!(%send, %registration, %offset, from = %delivery.from, "delivered to the consumer");
+        tracing::debug!(%send, %to, %offset, from = %delivery.from, "delivered to the consumer");
     }
 }

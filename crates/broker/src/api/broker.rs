@@ -21,6 +21,9 @@ use crate::pool::{FairPool, Holder};
 /// immediately.
 const EXTRA_CONNECTIONS: usize = 2 * limits::SERVERS_MAX;
 
+/// Maximum number of native reads of retained topics in progress. One that waits for a message takes about 2 KiB.
+const READS_MAX: usize = 32_768;
+
 /// A cheaply cloneable handle to a running server.
 ///
 /// Each connection has [its own](crate::ConnectionPermit::broker), so that the shared pools know whom they serve.
@@ -44,6 +47,8 @@ pub(crate) struct Shared {
     pub http_connections: AtomicUsize,
     /// One slot per SSE or WebSocket connection.
     pub push_slots: FairPool,
+    /// One slot per native read of a retained topic that is in progress.
+    pub read_slots: FairPool,
     /// Memory for HTTP request bodies, in bytes.
     pub request_pool: FairPool,
     /// Memory for messages in HTTP responses, in bytes.
@@ -72,6 +77,7 @@ impl Broker {
             extra_slots: FairPool::new(EXTRA_CONNECTIONS),
             http_connections: AtomicUsize::new(0),
             push_slots: FairPool::new(limits::HTTP_PUSH_CONNECTIONS_MAX),
+            read_slots: FairPool::new(READS_MAX),
             request_pool: FairPool::new(pools.request_bytes),
             response_pool: FairPool::new(pools.response_bytes),
             frame_pool: FairPool::new(pools.frame_bytes),

@@ -2,7 +2,7 @@
 
 use restante_proto::client::ClientInfo;
 use restante_proto::command::Command;
-use restante_proto::internal::is_reply_name;
+use restante_proto::internal::{ANONYMOUS, is_reply_name};
 use restante_proto::peer::LeaderRequest;
 use restante_proto::{ErrorCode, Name, RegistrationId, ServerAddress};
 use restante_state::RegistrationView;
@@ -192,7 +192,11 @@ impl Session {
     }
 }
 
-/// Rejects the name of a reply inbox, because a client with that name would be invisible.
+/// Rejects the names of internal objects, because a client with such a name would be invisible.
 fn check_not_reserved(name: &Name) -> Result<(), RequestError> {
-    if is_reply_name(name) { Err(RequestError::Rejected(ErrorCode::ReservedName)) } else { Ok(()) }
+    if is_reply_name(name) || &**name == ANONYMOUS {
+        Err(RequestError::Rejected(ErrorCode::ReservedName))
+    } else {
+        Ok(())
+    }
 }

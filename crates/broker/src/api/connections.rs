@@ -132,6 +132,16 @@ impl Broker {
         self.0.extra_slots.used() <= limits::METRICS_CONNECTIONS_RESERVED
     }
 
+    /// Reserves a slot for a native read of a retained topic, which may wait for a message. Returns `None` unless one is
+    /// free or another address holds more than its share.
+    pub fn try_start_read(&self) -> Option<PoolPermit> {
+        let permit = self.0.read_slots.try_acquire_slot(self.holder());
+        if permit.is_none() {
+            self.metrics().hit(Limit::TopicReads);
+        }
+        permit
+    }
+
     /// Reserves a slot for an SSE or WebSocket connection, if one is free or another address holds more than its share.
     pub fn try_open_push_connection(&self) -> Option<PushPermit> {
         let permit = self.0.push_slots.try_acquire_slot(self.holder());

@@ -18,8 +18,6 @@ pub enum RequestError {
     TargetDown(Name),
     /// The ack names an offset beyond the end of the inbox, which is given here.
     AckBeyondEnd(Offset),
-    /// The sender has too many recent idempotency keys. The request had no effect.
-    TooManyKeys,
     /// The request timed out under backpressure and had no effect.
     Busy,
     /// The request may or may not have taken effect, and still might.

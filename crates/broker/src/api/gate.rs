@@ -8,8 +8,9 @@ use bytes::Bytes;
 use restante_proto::client::{Reply, SendFailure};
 use restante_proto::command::Command;
 use restante_proto::internal::is_internal_request_id;
+use restante_proto::operation;
 use restante_proto::sharing::Target;
-use restante_proto::{ErrorCode, Id, ProducerId, RequestId, Sequence};
+use restante_proto::{ErrorCode, Id, ProducerId, RequestId, Sequence, frame};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_state::Response;
@@ -19,14 +20,14 @@ use crate::api::error::RequestError;
 use crate::api::pipeline::{Overtake, SubmitError};
 use crate::api::session::Session;
 use crate::api::validate::{decode_command, validate_arguments, validate_resource};
-use crate::message::{OutgoingMessage, first_send};
+use crate::message::{OutgoingMessage, describe, first_send};
 use crate::metrics::limits::Limit;
 use crate::metrics::sampler::Sender;
 use crate::registry::SessionId;
 use crate::registry::batcher::is_replay_unsafe;
 use crate::registry::cancel::CancelOnDrop;
 use crate::registry::commands::EncodedCommand;
-use crate::registry::reserve::is_consumer_command;
+use crate::registry::reserve::may_overtake;
 use crate::trace;
 
 /// Authorizes and validates an operation.
@@ -49,13 +50,16 @@ fn check_encoded<'a>(encoded: &'a [u8], this_server: &str) -> Result<Command<'a>
     match command {
         // Reject an attach that names another server: our disconnect notice would not match it, so the consumer would
         // stay online.
-        Command::Attach { server, .. } if server != this_server => Err(ErrorCode::Malformed(format!(
-            "a consumer must attach to the server it is connected to, which is {this_server}, not {server}"
-        ))),
-        // Only the `Session` methods may build these, because they check the state first.
-        Command::AssignServer { .. } | Command::AttachSessionless { .. } | Command::AckSessionless { .. } => {
-            Err(not_for_clients())
+        Command::Attach { server, .. } | Command::Consume { server, .. } if server != this_server => {
+            Err(ErrorCode::Malformed(format!(
+                "a consumer must attach to the server it is connected to, which is {this_server}, not {server}"
+            )))
         }
+        // Only the `Session` methods may build these, because they check the state first.
+        Command::AssignServer { .. }
+        | Command::AttachSessionless { .. }
+        | Command::AckSessionless { .. }
+        | Command::Receive { .. } => Err(not_for_clients()),
         Command::OpenProducer { request_id, .. } if is_internal_request_id(request_id) => Err(not_for_clients()),
         command => Ok(command),
     }
@@ -65,15 +69,16 @@ fn not_for_clients() -> ErrorCode {
     ErrorCode::Malformed("clients may not send this command".to_owned())
 }
 
-/// Extracts the producer and first recipient of a send, for the flow sampler.
-fn flow_sample<'a>(command: &Command<'a>) -> Option<(ProducerId, &'a str)> {
+/// Extracts the producer and the first or only destination of a send, for the flow sampler.
+fn flow_sample(command: &Command<'_>) -> Option<(ProducerId, String)> {
     match command {
-        Command::Send { producer, to, .. }
-        | Command::SendBatch { producer, to, .. }
-        | Command::SendWithOptions { producer, to: Target::Client(to) | Target::Topic(to), .. } => {
-            Some((*producer, to))
+        Command::Send { producer, to, .. } => Some((*producer, (*to).to_owned())),
+        Command::SendWithOptions { producer, to: Target::Clients(names), .. } => {
+            Some((*producer, (*names.first()?).to_owned()))
         }
-        Command::SendWithOptions { producer, to: Target::Clients(names), .. } => Some((*producer, names.first()?)),
+        Command::SendBatch { producer, to, .. } | Command::SendWithOptions { producer, to, .. } => {
+            Some((*producer, describe(to)))
+        }
         _ => None,
     }
 }
@@ -84,10 +89,22 @@ fn is_retry_safe(command: &Command<'_>) -> bool {
     !matches!(command, Command::Deregister { registration: None, .. } | Command::DeleteTopic { .. })
 }
 
+/// Whether a rejection of a repeated command shows that its first copy had no effect either.
+fn is_first_result(command: &Command<'_>, code: &ErrorCode) -> bool {
+    match command {
+        Command::Operate { operation, .. } => !matches!(operation, operation::Operation::CommitCursor { .. }),
+        _ => matches!(code, ErrorCode::AlreadyRegistered { .. }),
+    }
+}
+
 impl Session {
     /// Runs [`check`], and rejects a command above the cluster's feature level, which would halt the state machine.
     fn check_command(&self, command: &Command<'_>, content: &[u8]) -> Result<(), ErrorCode> {
         check(Operation::Command(command, content))?;
+        // The state machine would skip a malformed command without an answer. A plain send has nothing more to check.
+        if !matches!(command, Command::Send { .. }) {
+            decode_command(&[&frame::encode(command)[..], content].concat())?;
+        }
         self.node.replica.check_feature_level(command.feature_level())
     }
 
@@ -136,7 +153,7 @@ impl Session {
             }
             match answered {
                 // The first attempt may have succeeded, with the rejection caused by later changes.
-                Ok(Ok(Response::Rejected(code))) if retried && !matches!(code, ErrorCode::AlreadyRegistered { .. }) => {
+                Ok(Ok(Response::Rejected(code))) if retried && !is_first_result(command, &code) => {
                     return Err(RequestError::Unknown);
                 }
                 Ok(Ok(Response::Rejected(code))) => return Err(RequestError::Rejected(code)),
@@ -158,17 +175,30 @@ impl Session {
     /// Checks and admits the messages of one command. Only sends are rejected on a full disk, because consuming and
     /// acking free space.
     pub(crate) async fn admit_sends(&self, messages: &[OutgoingMessage]) -> Result<(), RequestError> {
+        let is_disk_full = self.node.replica.is_disk_full();
+        let mut is_rejected = false;
         for message in messages {
             // The producer and sequence number are assigned after admission, and the check does not use them.
             let command = message.command(Id(0), Sequence(0), Sequence(0));
             self.check_command(&command, &message.content).map_err(RequestError::Rejected)?;
+            is_rejected |= is_disk_full && !self.is_admitted_on_full_disk(&command);
         }
-        if self.node.replica.is_disk_full() {
+        if is_rejected {
             runtime::probe(Probe::DiskFullRejectedHttpSend);
             self.metrics().hit(Limit::Disk);
             return Err(RequestError::Unavailable(ErrorCode::DiskFull));
         }
         self.wait_for_capacity().await
+    }
+
+    /// Whether a send may use the disk's reserve. A worker that forwards its results atomically has no other way to
+    /// ack, so rejecting it would keep the backlog that fills the disk. Results can be larger than what they free, so
+    /// they stop while the WAL still has half a segment for plain acks.
+    fn is_admitted_on_full_disk(&self, send: &Command<'_>) -> bool {
+        let Command::SendWithOptions { to: Target::AckAndSend(operation), .. } = send else { return false };
+        let replica = &self.node.replica;
+        operation.results.is_empty()
+            || (replica.wal.has_space_for(replica.settings.segment_bytes / 2) && !replica.store.is_waiting_for_space())
     }
 
     /// Checks a run of encoded commands from the pipeline `id`, and batches them in order as capacity allows.
@@ -234,12 +264,17 @@ impl Session {
     pub(crate) fn admit_early(&self, id: SessionId, encoded: &[u8]) -> Overtake {
         let registry = &self.node.registry;
         match self.check_encoded(encoded) {
-            Ok(command) if is_consumer_command(&command) => {
+            Ok(command) if may_overtake(&command) => {
                 let submitted = registry.is_keeping_up(id) && registry.submit_to_reserve(id, &(command, encoded));
                 if submitted { Overtake::Submitted } else { Overtake::Blocks }
             }
-            // These change which inbox a later consumer command refers to.
-            Ok(Command::Register { .. } | Command::Deregister { .. }) | Err(_) => Overtake::Blocks,
+            // These change which inbox or queue a later command refers to.
+            Ok(
+                Command::Register { .. }
+                | Command::Deregister { .. }
+                | Command::Operate { operation: operation::Operation::CreateQueue { .. }, .. },
+            )
+            | Err(_) => Overtake::Blocks,
             Ok(_) => Overtake::Waits,
         }
     }
@@ -257,7 +292,10 @@ impl Session {
     /// limit. Returns how many it took, which is at least one.
     fn batch_commands(&self, id: SessionId, commands: &[EncodedCommand<'_>]) -> Result<usize, SubmitError> {
         let (replica, metrics) = (&self.node.replica, self.metrics());
-        let disk_full = replica.is_disk_full();
+        // Decided before the registry is locked. Empty unless the disk is full.
+        let on_full_disk = if replica.is_disk_full() { commands } else { &[] };
+        let is_admitted: Vec<_> =
+            on_full_disk.iter().map(|(command, _)| self.is_admitted_on_full_disk(command)).collect();
         let mut registry = self.node.registry.lock();
         if registry.session(id).is_none_or(|outbox| outbox.ending) {
             return Err(SubmitError::Closed);
@@ -266,7 +304,9 @@ impl Session {
         let (mut taken, mut replies, mut routed) = (0, 0, None);
         for entry @ (command, encoded) in commands {
             taken += 1;
-            if disk_full && let Some((producer, sequence)) = first_send(command) {
+            if is_admitted.get(taken - 1) == Some(&false)
+                && let Some((producer, sequence)) = first_send(command)
+            {
                 runtime::probe(Probe::DiskFullRejectedSend);
                 metrics.hit(Limit::Disk);
                 // A run fails as a whole, so only its first sequence is reported.
@@ -280,7 +320,7 @@ impl Session {
                 && metrics.sampler.is_watched()
                 && let Some((producer, to)) = flow_sample(command)
             {
-                metrics.sampler.record(Sender::Producer(producer), to, encoded.len() / command.id_count() as usize);
+                metrics.sampler.record(Sender::Producer(producer), &to, encoded.len() / command.id_count() as usize);
             }
             registry.submit(id, entry, &mut routed);
             replies += command.id_count() as usize;
@@ -316,7 +356,7 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use restante_proto::{Epoch, FeatureLevel, command, frame, limits};
+    use restante_proto::{Epoch, FeatureLevel, command, limits};
 
     use super::*;
 
@@ -351,7 +391,8 @@ mod tests {
         let is_valid = |contents: &[&[u8]]| {
             let sizes = contents.iter().map(|content| content.len() as u32).collect();
             let (producer, sequence, confirmed) = (Id(1), Sequence(1), Sequence(0));
-            let header = frame::encode(&Command::SendBatch { producer, sequence, confirmed, to: "bob", sizes });
+            let header =
+                frame::encode(&Command::SendBatch { producer, sequence, confirmed, to: Target::Client("bob"), sizes });
             check_encoded(&[&header[..], &contents.concat()].concat(), "a").is_ok()
         };
         let with_headers = command::encode_content(&vec![("a".to_owned(), "b".to_owned())], b"x");

@@ -15,6 +15,7 @@ use restante_state::{ConsumerKind, PendingRun, Response, StateMachine};
 use crate::api::access::Resource;
 use crate::api::error::RequestError;
 use crate::api::session::Session;
+use crate::api::watch::Watch;
 use crate::delivery::contents::{count_messages, split_messages, truncate_messages};
 use crate::delivery::expiry::withhold_expired;
 use crate::delivery::failure::{MessageList, READ_RETRY_DELAY, ReadFailure};
@@ -73,18 +74,6 @@ pub struct InboxPage {
 /// A page without its messages, the runs to fill it with, and the offset up to which they must be marked as redelivered.
 type UnloadedPage = (InboxPage, Vec<PendingRun>, Offset);
 
-/// Unregisters an inbox or delivery receipt watcher on drop.
-pub(crate) struct Watch<'a> {
-    pub session: &'a Session,
-    pub registration: RegistrationId,
-}
-
-impl Drop for Watch<'_> {
-    fn drop(&mut self) {
-        self.session.node.registry.lock().sessionless.unwatch(self.registration);
-    }
-}
-
 impl Session {
     /// Reads a page of a client's inbox. The read is linearizable.
     pub async fn peek(&self, name: &Name, options: PeekOptions) -> Result<InboxPage, RequestError> {
@@ -106,13 +95,15 @@ impl Session {
             (None, None) => return Err(RequestError::Rejected(ErrorCode::NotRegistered)),
         };
         let wake = self.node.registry.lock().sessionless.watch(registration);
-        let _watch = Watch { session: self, registration };
+        let _watch = Watch { session: self, id: registration };
         loop {
             // Register for the notification before checking, so that no wakeup is lost.
             let changed = wake.notified();
             let mut changed = std::pin::pin!(changed);
             changed.as_mut().enable();
-            let Some(page) = self.query(|state| self.read_page(state, registration, options)).await? else { continue };
+            let Some(page) = self.read_state(|state| self.read_page(state, registration, options)).await? else {
+                continue;
+            };
             let (page, mut pending, seen_up_to) = page?;
             let now = self.node.replica.clock.recent_time().max(self.state().time());
             // An empty page would hide the live messages behind an expired one, so wait for its removal.
@@ -130,9 +121,8 @@ impl Session {
             }
             let permit = self.reserve_response(&mut pending).await?;
             trace::delivered(registration, &pending);
-            let Some(mut messages) = self.load_messages(MessageList::Backlog(registration), pending).await? else {
-                continue;
-            };
+            let Some(loaded) = self.load_runs(MessageList::Backlog(registration), pending).await? else { continue };
+            let mut messages = split_messages(loaded);
             for (delivery, _) in messages.iter_mut().take_while(|(delivery, _)| delivery.offset <= seen_up_to) {
                 delivery.redelivered = true;
             }
@@ -144,7 +134,10 @@ impl Session {
     }
 
     /// Runs a query that may read the checkpoint. Returns `None` if it should be retried.
-    async fn query<T>(&self, query: impl FnOnce(&StateMachine) -> io::Result<T>) -> Result<Option<T>, RequestError> {
+    pub(super) async fn read_state<T>(
+        &self,
+        query: impl FnOnce(&StateMachine) -> io::Result<T>,
+    ) -> Result<Option<T>, RequestError> {
         let result = {
             let state = self.state();
             query(&state).map_err(|error| ReadFailure::record_query(&self.node.replica.store, &state, &error))
@@ -154,14 +147,14 @@ impl Session {
 
     /// Loads the messages of `runs`, which came from `list`. Returns `None` if the query should be repeated, such as
     /// after some of them were removed.
-    async fn load_messages(
+    pub(super) async fn load_runs(
         &self,
         list: MessageList<'_>,
         runs: Vec<PendingRun>,
-    ) -> Result<Option<Vec<(Delivery, Bytes)>>, RequestError> {
+    ) -> Result<Option<Vec<PendingRun>>, RequestError> {
         let store = &self.node.replica.store;
         let loaded = match self.node.dispatcher.loader.load(runs).await {
-            Ok(Ok(runs)) => Ok(Some(split_messages(runs))),
+            Ok(Ok(runs)) => Ok(Some(runs)),
             Ok(Err(missing)) => ReadFailure::check_removed(store, &self.state(), list, missing).map(|()| None),
             Err(error) => Err(ReadFailure::record(store, &error)),
         };
@@ -195,6 +188,22 @@ impl Session {
             (count, bytes) = (count + 1, total);
         }
         truncate_messages(pending, count);
+        self.reserve_messages(pending).await
+    }
+
+    /// The number of messages and the bytes of content that fit this connection's share of the response pool, for a
+    /// response that cannot be shortened afterwards.
+    pub(super) fn response_limits(&self) -> (usize, usize) {
+        let half = (limits::HTTP_SMALL_BYTES + self.broker.0.response_pool.share()) / 2;
+        let messages = (half / limits::DELIVERY_BYTES_MAX).clamp(1, limits::HTTP_INBOX_MESSAGES_MAX);
+        (messages, half.min(self.node.replica.settings.batch_limits.response_bytes))
+    }
+
+    /// Reserves memory for messages from the response pool.
+    pub(super) async fn reserve_messages(&self, runs: &[PendingRun]) -> Result<Permit, RequestError> {
+        let pool = &self.broker.0.response_pool;
+        let contents: u64 = runs.iter().map(|run| run.deliveries.content_bytes()).sum();
+        let bytes = contents as usize + count_messages(runs) * limits::DELIVERY_BYTES_MAX;
         // A pipeline reserves memory for its replies before it runs the query.
         if self.is_pipelined || bytes <= limits::HTTP_SMALL_BYTES {
             return Ok(None);
@@ -336,7 +345,6 @@ impl Session {
         let request_id = new_request_id();
         let covered: Vec<_> = std::iter::once((Offset(0), up_to)).chain(ranges.iter().copied()).collect();
         let command = Command::AckSessionless { request_id, name, registration, epoch, up_to, ranges };
-        let before = self.state().consumer(registration);
         let Response::Acked { up_to: mut floor, .. } = self.propose(request_id, &command).await? else {
             return Err(RequestError::Unknown);
         };
@@ -347,9 +355,6 @@ impl Session {
                 .map_err(RequestError::after_partial_success)?;
             // The floor in the response predates the entries that completed the ack.
             floor = self.state().consumer(registration).map_or(floor, |consumer| consumer.acked);
-        }
-        if let Some(before) = before {
-            self.metrics().acked.inc_by(floor.0.saturating_sub(before.acked.0));
         }
         Ok(floor)
     }
@@ -371,7 +376,7 @@ impl Session {
         };
         loop {
             let applied = self.node.registry.applied.notified();
-            match self.query(is_complete).await? {
+            match self.read_state(is_complete).await? {
                 Some(true) => return Ok(()),
                 Some(false) => applied.await,
                 None => {}
@@ -396,14 +401,16 @@ impl Session {
         let max = limit.min(limits::HTTP_INBOX_MESSAGES_MAX);
         let bytes = self.node.replica.settings.batch_limits.response_bytes;
         loop {
-            let Some(retained) = self.query(|state| state.retained(name, from, max, bytes)).await? else { continue };
+            let Some(retained) = self.read_state(|state| state.retained(name, from, max, bytes)).await? else {
+                continue;
+            };
             let (registration, mut retained, more) =
                 retained.ok_or(RequestError::Rejected(ErrorCode::NotRegistered))?;
             let count = count_messages(&retained);
             let permit = self.reserve_response(&mut retained).await?;
             let more = more || count_messages(&retained) < count;
-            if let Some(found) = self.load_messages(MessageList::Retained(name, registration), retained).await? {
-                return Ok((registration, found, more, permit));
+            if let Some(found) = self.load_runs(MessageList::Retained(name, registration), retained).await? {
+                return Ok((registration, split_messages(found), more, permit));
             }
             if self.is_expired() {
                 return Err(RequestError::Busy);

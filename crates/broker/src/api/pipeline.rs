@@ -154,7 +154,7 @@ impl Pipeline {
             || !node.registry.has_capacity()
     }
 
-    /// Submits a consumer's attach, ack or detach at once, ahead of earlier commands that wait under backpressure.
+    /// Submits a command of a consumer, or one that frees resources, at once, ahead of earlier commands that wait under backpressure.
     /// Offer commands in their order, and none after one that [`Overtake::Blocks`].
     pub fn overtake(&self, command: &[u8]) -> Overtake {
         self.session.admit_early(self.id, command)
@@ -165,6 +165,15 @@ impl Pipeline {
         let node = &self.session.node;
         let share = node.replica.settings.batch_limits.read_ahead_bytes / node.registry.sessions().max(1);
         share.min(limits::READ_AHEAD_BYTES_MAX)
+    }
+
+    /// Records that the client has closed or reset the connection. Its process has probably died, so its queue
+    /// consumers get only a short grace period once the pipeline is dropped.
+    pub fn closed_by_client(&self) {
+        if let Some(outbox) = self.session.node.registry.lock().session(self.id) {
+            // A client that was redirected closes the connection in order to find another server.
+            outbox.closed_by_client = !outbox.ending;
+        }
     }
 
     /// Forwards lingering acks without further delay.
@@ -231,10 +240,6 @@ impl Replier {
 
     /// Reserves memory for a large reply. Without it, many clients could request one and never read it.
     pub async fn reserve(&self) -> Permit {
-        let pool = self.registry.lock().outbox_pool.clone();
-        let permit = pool.acquire(&self.holder, limits::CONTENT_BYTES_MAX).await;
-        // Until the reply is queued, the permit waits for the cluster.
-        permit.pin();
-        Some(permit)
+        Some(self.registry.reserve_reply(&self.holder).await)
     }
 }

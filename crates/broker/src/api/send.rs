@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
-use restante_proto::idempotency::{key_request_id, keys_max};
-use restante_proto::internal::internal_request_id;
+use restante_proto::internal::{ANONYMOUS, internal_request_id};
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{
     ErrorCode, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence, Timestamp, limits,
@@ -13,12 +12,11 @@ use restante_proto::{
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_state::{ProducerView, Response};
-use xxhash_rust::xxh3::xxh3_128;
 
 use crate::api::access::Resource;
 use crate::api::error::RequestError;
-use crate::api::inbox::Watch;
 use crate::api::session::Session;
+use crate::api::watch::Watch;
 use crate::message::{OutgoingMessage, leading_run};
 use crate::metrics::limits::Limit;
 use crate::metrics::sampler::Sender;
@@ -29,21 +27,39 @@ use crate::trace::SendId;
 /// Where an accepted message was stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Placement {
-    /// At this offset in the recipient's inbox.
+    /// At this offset in the inbox or queue.
     At(Offset),
-    /// In several inboxes.
+    /// In several inboxes and queues. For an ack-and-send, these are the sums over its results.
     In {
-        /// Inboxes that received the message.
+        /// Inboxes and queues that received the message.
         inboxes: u32,
-        /// Recipients that were skipped because their inboxes are full.
+        /// Recipients that were skipped because they are full.
         full: u32,
     },
     /// Delayed until this instant.
     Delayed(Timestamp),
+    /// Like [`Self::In`], and also in the log of a retained topic.
+    Retained {
+        /// The message's offset in the topic.
+        offset: Offset,
+        /// Inboxes and queues that received the message.
+        inboxes: u32,
+        /// Subscribers that were skipped because they are full.
+        full: u32,
+    },
+}
+
+/// An accepted send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Sent {
+    /// Where the message was stored.
+    pub placement: Placement,
+    /// Whether the send repeated an idempotency key or a sequence number, so that `placement` is that of the first copy.
+    pub duplicate: bool,
 }
 
 /// The outcome of each send in a batch.
-pub type Outcomes = Vec<Result<Placement, RequestError>>;
+pub type Outcomes = Vec<Result<Sent, RequestError>>;
 
 impl Placement {
     /// Returns the offset of a message sent to a single inbox.
@@ -51,20 +67,22 @@ impl Placement {
         match self {
             Self::At(offset) => Ok(offset),
             // Unreachable for an undelayed send to one client.
-            Self::In { .. } | Self::Delayed(_) => Err(RequestError::Unknown),
+            Self::In { .. } | Self::Delayed(_) | Self::Retained { .. } => Err(RequestError::Unknown),
         }
     }
 }
 
 /// Converts the state machine's result for a send.
-pub(crate) fn placement_of(result: SendResult) -> Result<Placement, RequestError> {
-    match result {
-        Ok(SendOutcome::Accepted(offset)) => Ok(Placement::At(offset)),
-        Ok(SendOutcome::Reached { inboxes, full }) => Ok(Placement::In { inboxes, full }),
-        Ok(SendOutcome::Scheduled(time)) => Ok(Placement::Delayed(time)),
-        Ok(SendOutcome::Rejected(code)) => Err(RequestError::Send(code)),
-        Err(failure) => Err(RequestError::Producer(failure)),
-    }
+fn sent_of(result: SendResult) -> Result<Sent, RequestError> {
+    let (outcome, duplicate) = result.map_err(RequestError::Producer)?;
+    let placement = match outcome {
+        SendOutcome::Accepted(offset) => Placement::At(offset),
+        SendOutcome::Reached { inboxes, full } => Placement::In { inboxes, full },
+        SendOutcome::Scheduled(time) => Placement::Delayed(time),
+        SendOutcome::Retained { offset, inboxes, full } => Placement::Retained { offset, inboxes, full },
+        SendOutcome::Rejected(rejection) => return Err(RequestError::Send(rejection)),
+    };
+    Ok(Sent { placement, duplicate })
 }
 
 /// A producer that lives for one request. Dropping it closes the producer, even one that only opens afterwards.
@@ -111,8 +129,9 @@ impl Drop for TempProducer<'_> {
 pub type ReceiptEntry = (u64, Sequence, DeliveryOutcome);
 
 impl Session {
-    /// Sends a message on the pooled producer that this server keeps for `sender`.
-    pub async fn send_pooled(&self, sender: &Name, message: &OutgoingMessage) -> Result<Placement, RequestError> {
+    /// Sends a message on the pooled producer that this server keeps for `sender`, which may be
+    /// [`anonymous`](crate::anonymous). With an idempotency key, a retry through any server returns the first outcome.
+    pub async fn send_pooled(&self, sender: &Name, message: &OutgoingMessage) -> Result<Sent, RequestError> {
         let max_in_flight = u64::from(self.state().quotas().producer_max_in_flight);
         let max_in_flight = max_in_flight.min(limits::HTTP_PRODUCER_IN_FLIGHT_MAX);
         if self.metrics().sampler.is_watched() {
@@ -142,7 +161,7 @@ impl Session {
                 PooledSend::Sent(send, pending) => match self.with_deadline(pending).await {
                     Ok(Ok(result @ Ok(_))) => {
                         tracing::debug!(%send, from = %sender, to = %message.describe(), outcome = ?result, "send completed");
-                        return placement_of(result);
+                        return sent_of(result);
                     }
                     // The send was definitely not stored, so retry it on a new producer.
                     Ok(Ok(Err(
@@ -184,7 +203,7 @@ impl Session {
     }
 
     /// Treats an internal producer as closed. Its id appears in the messages that it sent, and a caller that used or
-    /// closed it would disturb the server's sequence numbers or end an idempotency key's window.
+    /// closed it would disturb the server's sequence numbers.
     fn check_not_internal(&self, producer: ProducerId) -> Result<(), RequestError> {
         match self.state().producer(producer) {
             Some(known) if known.is_internal => Err(RequestError::Producer(SendFailure::ProducerClosed)),
@@ -197,7 +216,7 @@ impl Session {
         &self,
         (producer, sequence, confirmed): (ProducerId, Sequence, Sequence),
         message: &OutgoingMessage,
-    ) -> Result<Placement, RequestError> {
+    ) -> Result<Sent, RequestError> {
         self.check_not_internal(producer)?;
         self.send_on((producer, sequence, confirmed), message).await
     }
@@ -206,7 +225,7 @@ impl Session {
         &self,
         (producer, sequence, confirmed): (ProducerId, Sequence, Sequence),
         message: &OutgoingMessage,
-    ) -> Result<Placement, RequestError> {
+    ) -> Result<Sent, RequestError> {
         self.admit_sends(std::slice::from_ref(message)).await?;
         if self.metrics().sampler.is_watched() {
             self.metrics().sampler.record(Sender::Producer(producer), &message.describe(), message.content.len());
@@ -222,7 +241,7 @@ impl Session {
             Ok(Ok(result)) => {
                 let send = SendId(producer, sequence);
                 tracing::debug!(%send, to = %message.describe(), outcome = ?result, "send completed");
-                placement_of(result)
+                sent_of(result)
             }
             Ok(Err(_)) | Err(_) => Err(RequestError::Unknown),
         }
@@ -234,7 +253,11 @@ impl Session {
         &self,
         sender: &Name,
         message: &OutgoingMessage,
-    ) -> Result<(ProducerId, Placement), RequestError> {
+    ) -> Result<(ProducerId, Sent), RequestError> {
+        if &**sender == ANONYMOUS {
+            let reason = "the anonymous sender has no inbox for a delivery receipt; send as a registered client";
+            return Err(RequestError::Rejected(ErrorCode::InvalidSetting(reason.to_owned())));
+        }
         let mut temp = TempProducer::new(self);
         let producer = temp.open(sender).await?;
         let placed = self.send_on((producer, Sequence(1), Sequence(0)), message).await?;
@@ -248,25 +271,16 @@ impl Session {
         known.ok_or(RequestError::Producer(SendFailure::ProducerClosed))
     }
 
-    /// Maximum messages per batch. With an idempotency key every outcome must stay within the producer's
-    /// `max_in_flight`.
+    /// Maximum messages per batch. Every outcome must stay within the producer's `max_in_flight`.
     pub fn batch_max(&self) -> usize {
         limits::HTTP_BATCH_MAX.min(self.state().quotas().producer_max_in_flight as usize)
     }
 
-    /// Sends messages in order on one producer and returns each outcome. With a `key`, a retry returns the same
-    /// outcomes.
-    pub async fn send_batch(
-        &self,
-        sender: &Name,
-        key: Option<&str>,
-        sends: &[OutgoingMessage],
-    ) -> Result<Outcomes, RequestError> {
+    /// Sends messages in order on one temporary producer and returns each outcome. A retry is deduplicated only for the
+    /// messages that have an idempotency key.
+    pub async fn send_batch(&self, sender: &Name, sends: &[OutgoingMessage]) -> Result<Outcomes, RequestError> {
         let mut temp = TempProducer::new(self);
-        let producer = match key {
-            Some(key) => self.producer_for_key(sender, key).await?,
-            None => temp.open(sender).await?,
-        };
+        let producer = temp.open(sender).await?;
         let mut outcomes = Vec::with_capacity(sends.len());
         // One log entry has a fan-out limit. A send that exceeds it is resent, together with all sends after it.
         while outcomes.len() < sends.len() {
@@ -293,10 +307,10 @@ impl Session {
                         break;
                     }
                     // A temporary producer closes early only when the sender is deregistered.
-                    Ok(Ok(Err(SendFailure::ProducerClosed))) if key.is_none() => {
+                    Ok(Ok(Err(SendFailure::ProducerClosed))) => {
                         Err(RequestError::Rejected(ErrorCode::RegistrationEnded))
                     }
-                    Ok(Ok(result)) => placement_of(result),
+                    Ok(Ok(result)) => sent_of(result),
                     Ok(Err(_)) | Err(_) => Err(RequestError::Unknown),
                 });
             }
@@ -307,20 +321,6 @@ impl Session {
             }
         }
         Ok(outcomes)
-    }
-
-    /// Opens the producer for an idempotency key. Its request id is a hash of sender and key, so all servers open the
-    /// same producer. Each sends the message as sequence 1, and only the first copy is stored.
-    async fn producer_for_key(&self, sender: &Name, key: &str) -> Result<ProducerId, RequestError> {
-        let request_id = key_request_id(xxh3_128(format!("key {sender} {key}").as_bytes()));
-        let keys_max = keys_max(self.state().quotas().producers_per_client);
-        match self.open_producer(sender, request_id).await {
-            Err(RequestError::Rejected(ErrorCode::TooManyProducers { quota })) if quota == keys_max => {
-                self.metrics().hit(Limit::Keys);
-                Err(RequestError::TooManyKeys)
-            }
-            opened => opened.map(|(producer, ..)| producer),
-        }
     }
 
     /// Whether a poll for the delivery receipts after `collected` can stay out of the log: there is none to discard or
@@ -350,7 +350,7 @@ impl Session {
             self.propose_and_forget(&Command::CollectReceipts { producer, up_to: collected });
         }
         let wake = self.node.registry.lock().sessionless.watch(producer);
-        let _watch = Watch { session: self, registration: producer };
+        let _watch = Watch { session: self, id: producer };
         loop {
             // Register for the notification before checking, so that no wakeup is lost.
             let changed = wake.notified();

@@ -85,6 +85,20 @@ impl Session {
         self.broker.connect()
     }
 
+    /// Like [`Self::renew`], for a step after a long poll. It keeps this session's node and position, and cannot fail.
+    pub(crate) fn with_new_deadline(&self) -> Self {
+        if !self.is_pipelined {
+            self.node.registry.lock().sessionless.requests += 1;
+        }
+        let (broker, node) = (self.broker.clone(), self.node.clone());
+        Self { broker, node, deadline: runtime::now() + REQUEST_TIMEOUT, ..*self }
+    }
+
+    /// Whether a long poll must be answered now, because `deadline` has passed or the server is not serving clients.
+    pub(crate) fn must_answer(&self, deadline: Instant) -> bool {
+        runtime::now() >= deadline || self.node.registry.lock().unavailable.is_some()
+    }
+
     /// Locks the local copy of the replicated state, which may be stale without a read barrier.
     pub(crate) fn state(&self) -> MutexGuard<'_, StateMachine> {
         self.node.replica.store.state_machine.lock()

@@ -1,11 +1,15 @@
 //! Stateless checks on what clients submit. A command in the log cannot be taken back, so they run first.
 
 use restante_proto::command::Command;
-use restante_proto::sharing::ClientUpdate;
+use restante_proto::operation::Operation;
+use restante_proto::sharing::{ClientUpdate, Target};
 use restante_proto::{ErrorCode, NameKind, command, frame, limits};
 use restante_state::check_command;
 
 use crate::api::access::Resource;
+
+/// Maximum number of settings in one operation. That is several times as many as there are.
+const SETTINGS_MAX: usize = 64;
 
 /// Decodes a command, applying the state machine's own format check. Returns it with its content.
 pub(crate) fn decode_command(encoded: &[u8]) -> Result<(Command<'_>, &[u8]), ErrorCode> {
@@ -15,9 +19,13 @@ pub(crate) fn decode_command(encoded: &[u8]) -> Result<(Command<'_>, &[u8]), Err
 /// Checks the names that identify a resource.
 pub(crate) fn validate_resource(resource: Resource<'_>) -> Result<(), ErrorCode> {
     match resource {
-        Resource::Client(name) | Resource::Topic(name) => validate_name(name),
+        Resource::Client(name) | Resource::Topic(name) | Resource::Queue(name) => validate_name(name),
         Resource::Clients(names) => names.iter().copied().try_for_each(validate_name),
+        // The names in these were checked when they were decoded.
+        Resource::Redrive(..) | Resource::Subscription(..) | Resource::AckAndSend(_) => Ok(()),
         Resource::AllClients
+        | Resource::AllQueues
+        | Resource::Consumer(_)
         | Resource::Registration(_)
         | Resource::Producer(_)
         | Resource::AllTopics
@@ -28,19 +36,37 @@ pub(crate) fn validate_resource(resource: Resource<'_>) -> Result<(), ErrorCode>
 /// Checks the arguments of a command other than its resource.
 pub(crate) fn validate_arguments(command: &Command<'_>, content: &[u8]) -> Result<(), ErrorCode> {
     match command {
-        Command::Send { .. } | Command::SendWithOptions { .. } => validate_content(content),
-        Command::SendBatch { sizes, .. } => validate_run(sizes, content),
-        Command::Register { server, .. } | Command::Attach { server, .. } | Command::AssignServer { server, .. } => {
-            validate(NameKind::Server, server)
+        Command::SendWithOptions { to: Target::AckAndSend(operation), .. } => {
+            validate_run(operation.results.iter().map(|result| result.content_bytes), content)
         }
+        Command::Send { .. } | Command::SendWithOptions { .. } => validate_content(content),
+        Command::SendBatch { sizes, .. } => validate_run(sizes.iter().copied(), content),
+        Command::Register { server, .. }
+        | Command::Attach { server, .. }
+        | Command::AssignServer { server, .. }
+        | Command::Consume { server, .. } => validate(NameKind::Server, server),
         Command::UpdateClient { change, .. } => match change {
-            ClientUpdate::Subscribe(topic) | ClientUpdate::Unsubscribe(topic) => validate_name(topic),
-            ClientUpdate::SubscribeFilter(filter) | ClientUpdate::UnsubscribeFilter(filter) => {
+            ClientUpdate::Subscribe(topic, _) | ClientUpdate::Unsubscribe(topic) => validate_name(topic),
+            ClientUpdate::SubscribeFilter(filter, _) | ClientUpdate::UnsubscribeFilter(filter) => {
                 validate(NameKind::Filter, filter)
             }
             ClientUpdate::SetInbox(_) => Ok(()),
         },
+        Command::Operate { operation, .. } => match operation {
+            Operation::CreateQueue { settings, .. } | Operation::UpdateQueue { settings, .. } => {
+                validate_settings(settings.len())
+            }
+            Operation::UpdateInboxRetry { settings, .. } => validate_settings(settings.len()),
+            _ => Ok(()),
+        },
         _ => Ok(()),
+    }
+}
+
+fn validate_settings(count: usize) -> Result<(), ErrorCode> {
+    match count {
+        0..=SETTINGS_MAX => Ok(()),
+        _ => Err(ErrorCode::Malformed(format!("the operation has {count} settings, but the limit is {SETTINGS_MAX}"))),
     }
 }
 
@@ -52,9 +78,9 @@ fn validate(kind: NameKind, name: &str) -> Result<(), ErrorCode> {
     kind.check(name).map_err(|error| ErrorCode::Malformed(error.to_string()))
 }
 
-fn validate_run(sizes: &[u32], mut contents: &[u8]) -> Result<(), ErrorCode> {
-    sizes.iter().try_for_each(|size| {
-        let content = contents.split_off(..*size as usize);
+fn validate_run(mut sizes: impl Iterator<Item = u32>, mut contents: &[u8]) -> Result<(), ErrorCode> {
+    sizes.try_for_each(|size| {
+        let content = contents.split_off(..size as usize);
         validate_content(content.ok_or_else(|| ErrorCode::Malformed("the run is shorter than its sizes".to_owned()))?)
     })
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use restante_proto::client::Delivery;
-use restante_proto::{MessageId, Offset};
+use restante_proto::client::{Delivery, DeliveryRun};
+use restante_proto::{MessageId, Offset, Tag};
 use restante_runtime as runtime;
 use restante_state::{Content, PendingRun, content_key};
 use restante_storage::Checkpoint;
@@ -25,6 +25,8 @@ pub(crate) struct MissingRun {
     pub run: MessageId,
     /// The offset of the first message that was wanted from it.
     pub offset: Offset,
+    /// That message's tag, if it is leased.
+    pub tag: Tag,
 }
 
 /// Reads the contents that are no longer in their log entries.
@@ -65,12 +67,14 @@ impl ContentLoader {
         let loader = self.clone();
         runtime::blocking(move || {
             // Among consecutive offsets only the first and the last run can be partial, which bounds what one read
-            // holds beyond the wanted bytes.
-            for group in runs.chunk_by_mut(|a, b| a.deliveries.last_offset().0 + 1 == b.deliveries.first.offset.0) {
+            // holds beyond the wanted bytes. That does not hold for moved messages, which are read singly.
+            for group in runs.chunk_by_mut(|a, b| {
+                a.deliveries.last_offset().0 + 1 == b.deliveries.first.offset.0 && b.deliveries.first.history.is_none()
+            }) {
                 loader.read(group)?;
             }
             let missing = runs.iter().find_map(|pending| {
-                Some(MissingRun { run: stored(pending)?.0, offset: pending.deliveries.first.offset })
+                Some(MissingRun { run: stored(pending)?.0, offset: pending.deliveries.first.offset, tag: pending.tag })
             });
             Ok(missing.map_or(Ok(runs), Err))
         })
@@ -142,10 +146,11 @@ pub(crate) fn stored(pending: &PendingRun) -> Option<(MessageId, Range<usize>)> 
     }
 }
 
-/// Whether `range` completes a run of several messages. Such a run has one recipient, whereas a single message may be
-/// in other inboxes too.
+/// Whether `range` completes a run of several messages that has one recipient. A single message or a publish may be in
+/// other logs too.
 fn is_last_use(pending: &PendingRun, range: &Range<usize>, value: &[u8]) -> bool {
-    range.end == value.len() && (range.start > 0 || pending.deliveries.count() > 1)
+    let is_shared = pending.deliveries.first.topic.is_some() || (range.start == 0 && pending.deliveries.count() == 1);
+    range.end == value.len() && !is_shared
 }
 
 /// Number of messages in `runs`.
@@ -171,19 +176,28 @@ pub(crate) fn truncate_messages(runs: &mut Vec<PendingRun>, mut count: usize) {
 /// Splits loaded runs into their messages.
 pub(crate) fn split_messages(runs: Vec<PendingRun>) -> Vec<(Delivery, Bytes)> {
     let mut messages = Vec::with_capacity(count_messages(&runs));
-    for PendingRun { deliveries, content, .. } in runs {
-        let Content::Memory(mut contents) = content else { continue };
-        for delivery in deliveries.iter() {
-            let content = contents.split_to(delivery.content_bytes as usize);
-            messages.push((delivery, content));
-        }
+    for (run, contents) in runs.into_iter().filter_map(into_contents) {
+        messages.extend(split_run(&run, contents));
     }
     messages
 }
 
+/// The metadata and the contents of a run, if it is loaded.
+pub(crate) fn into_contents(run: PendingRun) -> Option<(DeliveryRun, Bytes)> {
+    let Content::Memory(contents) = run.content else { return None };
+    Some((run.deliveries, contents))
+}
+
+/// Splits a run into its messages.
+pub(crate) fn split_run(run: &DeliveryRun, mut contents: Bytes) -> impl Iterator<Item = (Delivery, Bytes)> {
+    run.iter().map(move |delivery| {
+        let content = contents.split_to(delivery.content_bytes as usize);
+        (delivery, content)
+    })
+}
+
 #[cfg(test)]
 mod tests {
-    use restante_proto::client::DeliveryRun;
     use restante_proto::records::Change;
     use restante_proto::{Id, Name, Sequence, Timestamp};
     use restante_storage::testing::{FaultDisk, TestRuntime};
@@ -206,6 +220,8 @@ mod tests {
             topic: None,
             receipt: None,
             ttl_ms: None,
+            priority: 0,
+            history: None,
         };
         PendingRun {
             deliveries: DeliveryRun { first, rest: vec![1; indexes.len() - 1] },
@@ -213,6 +229,7 @@ mod tests {
             wants_receipt: false,
             visible_since: Timestamp(0),
             expires_at: None,
+            tag: Tag(0),
         }
     }
 
@@ -238,7 +255,7 @@ mod tests {
         assert_eq!(load(&loader, runs).await.unwrap(), b"567");
         assert_eq!(load(&loader, vec![part(8..10)]).await.unwrap(), b"89");
         let missing = loader.load(vec![part(8..10)]).await.unwrap().unwrap_err();
-        assert_eq!(missing, MissingRun { run: RUN, offset: Offset(9) });
+        assert_eq!(missing, MissingRun { run: RUN, offset: Offset(9), tag: Tag(0) });
     }
 
     #[tokio::test]

@@ -3,13 +3,15 @@
 use std::io;
 use std::time::Duration;
 
-use restante_proto::{Name, Offset, RegistrationId};
+use restante_proto::query::Query;
+use restante_proto::queue::LeaseStatus;
+use restante_proto::{ConsumerId, Name, RegistrationId, limits};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
-use restante_state::{StateMachine, content_key};
+use restante_state::{RequestError, StateMachine, content_key};
 use restante_storage::StorageError;
 
-use crate::delivery::contents::MissingRun;
+use crate::delivery::contents::{MissingRun, stored};
 use crate::raft::StateStore;
 
 /// Delay before retrying after [`ReadFailure::Transient`].
@@ -22,16 +24,28 @@ pub(crate) enum MessageList<'a> {
     Backlog(RegistrationId),
     /// The retained messages of the client with this name and registration.
     Retained(&'a Name, RegistrationId),
+    /// The messages that are leased to a queue consumer.
+    Leases(ConsumerId),
+    /// The messages that belong to the answer to a query.
+    Answer(&'a Query),
 }
 
 impl MessageList<'_> {
-    fn contains(self, state: &StateMachine, offset: Offset) -> io::Result<bool> {
+    fn contains(self, state: &StateMachine, MissingRun { run, offset, tag }: MissingRun) -> io::Result<bool> {
         let runs = match self {
             Self::Backlog(registration) => state.backlog(registration, offset, 1, 0)?,
             Self::Retained(name, registration) => match state.retained(name, offset, 1, 0)? {
                 Some((current, runs, _)) if current == registration => runs,
                 _ => Vec::new(),
             },
+            Self::Leases(consumer) => return Ok(state.lease_status(consumer, tag) == LeaseStatus::Leased),
+            Self::Answer(query) => {
+                return match state.answer(query, state.time(), limits::QUERY_BYTES_MAX) {
+                    Ok((_, runs)) => Ok(runs.iter().filter_map(stored).any(|(listed, _)| listed == run)),
+                    Err(RequestError::Rejected(_)) => Ok(false),
+                    Err(RequestError::Read(error)) => Err(error),
+                };
+            }
         };
         Ok(runs.first().is_some_and(|run| run.deliveries.first.offset == offset))
     }
@@ -67,16 +81,16 @@ impl ReadFailure {
         store: &StateStore,
         state: &StateMachine,
         list: MessageList<'_>,
-        MissingRun { run, offset }: MissingRun,
+        missing: MissingRun,
     ) -> Result<(), Self> {
-        if !list.contains(state, offset).map_err(|error| Self::record_query(store, state, &error))? {
+        if !list.contains(state, missing).map_err(|error| Self::record_query(store, state, &error))? {
             return Ok(());
         }
         // The checkpoint is ahead of the state while a snapshot is being installed.
         if store.is_writing() {
             return Err(Self::Transient);
         }
-        let damage = StorageError::damaged(&content_key(run), "the contents of a stored message are missing");
+        let damage = StorageError::damaged(&content_key(missing.run), "the contents of a stored message are missing");
         Err(Self::record(store, &damage.into()))
     }
 }
@@ -85,9 +99,9 @@ impl ReadFailure {
 mod tests {
     use std::sync::Arc;
 
-    use restante_proto::Id;
     use restante_proto::command::Command;
     use restante_proto::records::Change;
+    use restante_proto::{Id, Offset};
     use restante_storage::testing::FaultDisk;
 
     use super::*;

@@ -3,17 +3,18 @@
 use std::sync::Arc;
 
 use futures::StreamExt;
-use restante_proto::{Epoch, RegistrationId};
+use restante_proto::Id;
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_state::PendingRun;
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::delivery::contents::{ContentLoader, count_messages};
-use crate::delivery::expiry::withhold_expired;
+use crate::delivery::expiry::{set_ttls, withhold_expired};
 use crate::delivery::failure::{MessageList, READ_RETRY_DELAY, ReadFailure};
-use crate::delivery::pull::{Fetch, Need, queue_frame};
+use crate::delivery::pull::{Fetch, Need, position, queue_frame};
 use crate::metrics::DeliveryStats;
+use crate::registry::consumers::Attachment;
 use crate::registry::outbox::Permit;
 use crate::registry::{SessionId, SessionRegistry};
 use crate::replica::Replica;
@@ -47,10 +48,10 @@ struct Fetcher {
 
 impl Fetcher {
     /// Completes one fetch and marks its consumer as ready.
-    async fn complete(&self, Fetch { registration, session, epoch, need }: Fetch) {
+    async fn complete(&self, Fetch { key, session, attachment, need }: Fetch) {
         let obtained = match need {
             Need::Contents(runs, reserved) => {
-                self.deliver((registration, session, epoch), runs, reserved).await.map(|()| None)
+                self.deliver((key, session, attachment), runs, reserved).await.map(|()| None)
             }
             Need::Index(failure) => Err(failure),
             Need::Capacity(holder, bytes) => {
@@ -64,10 +65,10 @@ impl Fetcher {
         let mut registry = self.registry.lock();
         // After a permanent failure the consumer stays paused until it is redirected.
         if !matches!(obtained, Err(ReadFailure::Permanent))
-            && let Some(consumer) = registry.consumer_on(registration, session, epoch)
+            && let Some(consumer) = registry.consumer_on(key, session, attachment)
         {
             (consumer.fetching, consumer.reserved) = (false, obtained.ok().flatten());
-            registry.mark_ready(registration);
+            registry.mark_ready(key);
         }
         if let Some(outbox) = registry.session(session) {
             outbox.fetches -= 1;
@@ -79,11 +80,12 @@ impl Fetcher {
     /// Loads `runs` and queues them for the consumer. If that is not possible, rewinds the consumer to the first.
     async fn deliver(
         &self,
-        (registration, session, epoch): (RegistrationId, SessionId, Epoch),
+        (key, session, attachment): (Id, SessionId, Attachment),
         runs: Vec<PendingRun>,
         reserved: Permit,
     ) -> Result<(), ReadFailure> {
         let (Some(first), Some(last)) = (runs.first(), runs.last()) else { return Ok(()) };
+        let start = position(attachment, first);
         let (first, last, count) =
             (first.deliveries.first.offset, last.deliveries.last_offset(), count_messages(&runs));
         let Replica { store, clock, metrics, .. } = &*self.replica;
@@ -93,16 +95,24 @@ impl Fetcher {
         runtime::probe(Probe::PayloadsLoaded);
 
         let state = store.state_machine.lock();
+        let list = match attachment {
+            Attachment::Inbox(_) => MessageList::Backlog(key),
+            Attachment::Queue(_) => MessageList::Leases(key),
+        };
         let deliverable = loaded.and_then(|loaded| {
             let mut runs = match loaded {
                 Ok(runs) => runs,
                 Err(missing) => {
-                    ReadFailure::check_removed(store, &state, MessageList::Backlog(registration), missing)?;
+                    ReadFailure::check_removed(store, &state, list, missing)?;
                     runtime::probe(Probe::LoadedPayloadObsolete);
                     return Ok(None);
                 }
             };
-            let pending = state.unacked(registration, first, last);
+            if let Attachment::Queue(_) = attachment {
+                set_ttls(&mut runs, clock.recent_time());
+                return Ok(Some(runs));
+            }
+            let pending = state.unacked(key, first, last);
             let pending = pending.map_err(|error| ReadFailure::record_query(store, &state, &error))?;
             // A message that expired or was dropped meanwhile must not be delivered after its withdrawal notice.
             if pending != count as u64 || withhold_expired(&mut runs, clock.recent_time()) {
@@ -112,13 +122,15 @@ impl Fetcher {
             Ok(Some(runs))
         });
         let mut registry = self.registry.lock();
-        let Some(consumer) = registry.consumer_on(registration, session, epoch) else { return Ok(()) };
+        let Some(consumer) = registry.consumer_on(key, session, attachment) else { return Ok(()) };
+        // Nor must a lease be delivered after the notice of its expiry.
+        let deliverable = deliverable.map(|runs| runs.filter(|_| !consumer.has_lost_lease));
         let Ok(Some(runs)) = deliverable else {
-            consumer.next = first;
+            consumer.next = start;
             return deliverable.map(drop);
         };
         let mut stats = DeliveryStats::default();
-        queue_frame(&mut registry, registration, runs, reserved, &mut stats);
+        queue_frame(&state, &mut registry, key, runs, reserved, &mut stats);
         metrics.record_deliveries(&mut stats, clock.recent_utc());
         Ok(())
     }

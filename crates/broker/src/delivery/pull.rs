@@ -3,15 +3,15 @@
 use std::io;
 
 use restante_proto::client::Reply;
-use restante_proto::{Epoch, Offset, RegistrationId, Time};
-use restante_state::{Content, PendingRun, StateMachine};
+use restante_proto::{Id, Offset, Tag, Time};
+use restante_state::{PendingRun, StateMachine};
 
-use crate::delivery::contents::{count_messages, stored};
-use crate::delivery::expiry::withhold_expired;
+use crate::delivery::contents::{count_messages, into_contents, stored};
+use crate::delivery::expiry::{set_ttls, withhold_expired};
 use crate::delivery::failure::ReadFailure;
 use crate::metrics::DeliveryStats;
 use crate::pool::Holder;
-use crate::registry::consumers::LocalConsumer;
+use crate::registry::consumers::{Attachment, LocalConsumer};
 use crate::registry::outbox::Permit;
 use crate::registry::{RegistryState, SessionId};
 use crate::trace;
@@ -22,9 +22,9 @@ const FETCHES_PER_SESSION: usize = 4;
 
 /// Something that must be obtained before a consumer can receive more.
 pub(crate) struct Fetch {
-    pub registration: RegistrationId,
+    pub key: Id,
     pub session: SessionId,
-    pub epoch: Epoch,
+    pub attachment: Attachment,
     pub need: Need,
 }
 
@@ -67,8 +67,8 @@ enum Step {
 /// Fills a session's outbox from its ready consumers. Consumers that do not get their turn stay ready.
 pub(crate) fn pull(source: &Source<'_>, registry: &mut RegistryState, id: SessionId) -> Pulled {
     let mut pulled = Pulled::default();
-    while let Some(registration) = registry.next_ready(id) {
-        while let Some(step) = next_frame(source, registry, registration, &mut pulled.stats) {
+    while let Some(key) = registry.next_ready(id) {
+        while let Some(step) = next_frame(source, registry, key, &mut pulled.stats) {
             match step {
                 Step::Queued => {}
                 Step::Fetch(fetch) => {
@@ -79,7 +79,7 @@ pub(crate) fn pull(source: &Source<'_>, registry: &mut RegistryState, id: Sessio
                 }
                 Step::OutboxFull => {
                     pulled.stats.record_stall();
-                    registry.requeue(registration);
+                    registry.requeue(key);
                     return pulled;
                 }
             }
@@ -88,30 +88,49 @@ pub(crate) fn pull(source: &Source<'_>, registry: &mut RegistryState, id: Sessio
     pulled
 }
 
+/// How many messages a consumer may receive at most from `consumer.next` on. Also notes whether its prefetch
+/// limit is reached.
+fn credit(state: &StateMachine, key: Id, consumer: &mut LocalConsumer) -> io::Result<u64> {
+    match consumer.attachment {
+        Attachment::Inbox(epoch) => {
+            let Some(inbox) = state.consumer(key).filter(|inbox| inbox.epoch == epoch) else { return Ok(0) };
+            let next = consumer.next.max(inbox.acked.0 + 1);
+            let credit = u64::from(inbox.prefetch).saturating_sub(state.unacked(key, Offset(1), Offset(next - 1))?);
+            consumer.full = credit == 0;
+            Ok(if next > inbox.end.0 { 0 } else { credit })
+        }
+        // The state has applied the prefetch limit when it granted the leases.
+        Attachment::Queue(_) => {
+            Ok(state.queue_consumer(key).map_or(0, |view| (view.last_tag.0 + 1).saturating_sub(consumer.next)))
+        }
+    }
+}
+
+/// The offset or tag of the first message of `run`.
+pub(crate) fn position(attachment: Attachment, run: &PendingRun) -> u64 {
+    match attachment {
+        Attachment::Inbox(_) => run.deliveries.first.offset.0,
+        Attachment::Queue(_) => run.tag.0,
+    }
+}
+
 /// Tries to queue one frame of deliveries. Returns `None` if the consumer can receive nothing now.
-fn next_frame(
-    source: &Source<'_>,
-    registry: &mut RegistryState,
-    registration: RegistrationId,
-    stats: &mut DeliveryStats,
-) -> Option<Step> {
+fn next_frame(source: &Source<'_>, registry: &mut RegistryState, key: Id, stats: &mut DeliveryStats) -> Option<Step> {
     let (state, sizes) = (source.state, registry.session_limits());
-    let consumer = registry.consumers.get_mut(&registration).filter(|consumer| !consumer.fetching)?;
-    let (session, epoch, permit) = (consumer.session, consumer.epoch, consumer.reserved.take());
+    let consumer = registry.consumers.get_mut(&key).filter(|consumer| !consumer.fetching)?;
+    let (session, attachment, next) = (consumer.session, consumer.attachment, consumer.next);
+    let permit = consumer.reserved.take();
     let fetch = |registry: &mut RegistryState, need| {
-        registry.consumers.get_mut(&registration)?.fetching = true;
-        Some(Step::Fetch(Fetch { registration, session, epoch, need }))
+        let consumer = registry.consumers.get_mut(&key)?;
+        (consumer.fetching, consumer.has_lost_lease) = (true, false);
+        Some(Step::Fetch(Fetch { key, session, attachment, need }))
     };
-    let cursor = state.consumer(registration).filter(|cursor| cursor.epoch == epoch)?;
-    let next = consumer.next.max(Offset(cursor.acked.0 + 1));
-    let unacked = match state.unacked(registration, Offset(1), Offset(next.0 - 1)) {
-        Ok(unacked) => unacked,
+    let max_messages = match credit(state, key, consumer) {
+        Ok(credit) => sizes.frame_messages.min(credit as usize),
         Err(error) => return fetch(registry, Need::Index((source.record_error)(&error))),
     };
-    let credit = u64::from(cursor.prefetch).saturating_sub(unacked) as usize;
-    consumer.full = credit == 0;
     let outbox = registry.session(session)?;
-    if credit == 0 || outbox.ending || next > cursor.end {
+    if max_messages == 0 || outbox.ending {
         return None;
     }
     // Skip this check when holding a permit, or the consumer would have to wait for a new one.
@@ -119,11 +138,20 @@ fn next_frame(
         return Some(Step::OutboxFull);
     }
 
-    let mut runs = match state.backlog(registration, next, credit.min(sizes.frame_messages), sizes.frame_bytes) {
+    let selected = match attachment {
+        Attachment::Inbox(_) => state.backlog(key, Offset(next), max_messages, sizes.frame_bytes),
+        Attachment::Queue(_) => state.leased(key, Tag(next), max_messages, sizes.frame_bytes),
+    };
+    let mut runs = match selected {
         Ok(runs) => runs,
         Err(error) => return fetch(registry, Need::Index((source.record_error)(&error))),
     };
-    withhold_expired(&mut runs, source.now.max(state.time()));
+    let now = source.now.max(state.time());
+    match attachment {
+        Attachment::Inbox(_) => drop(withhold_expired(&mut runs, now)),
+        // Only the end of its lease removes a message, so the client must get an expired one in order to release it.
+        Attachment::Queue(_) => set_ttls(&mut runs, now),
+    }
     // Only a frame with a single message can exceed the frame size.
     let bytes = runs.first()?.deliveries.first.content_bytes as usize;
     let holder = (bytes > sizes.frame_bytes).then(|| outbox.holder.clone());
@@ -139,37 +167,44 @@ fn next_frame(
     let in_memory = runs.iter_mut().map(source.try_load).take_while(|is_loaded| *is_loaded).count();
     let on_disk = runs.iter().take_while(|run| stored(run).is_some()).count();
     runs.truncate(in_memory.max(on_disk));
-    let consumer = registry.consumers.get_mut(&registration)?;
-    consumer.next = Offset(runs.last()?.deliveries.last_offset().0 + 1);
+    let (consumer, last) = (registry.consumers.get_mut(&key)?, runs.last()?);
+    consumer.next = position(attachment, last) + last.deliveries.count() as u64;
     for run in runs.iter().filter(|run| run.wants_receipt) {
         consumer.note_receipt_requested(run.deliveries.first.offset);
     }
     if in_memory == 0 {
         return fetch(registry, Need::Contents(runs, reserved));
     }
-    queue_frame(registry, registration, runs, reserved, stats);
+    queue_frame(state, registry, key, runs, reserved, stats);
     Some(Step::Queued)
 }
 
-/// Queues `runs`, whose contents must be in memory, as one event for the consumer of an inbox.
+/// Queues `runs`, whose contents must be in memory, as one event for a consumer.
 pub(crate) fn queue_frame(
+    state: &StateMachine,
     registry: &mut RegistryState,
-    registration: RegistrationId,
+    key: Id,
     runs: Vec<PendingRun>,
     reserved: Permit,
     stats: &mut DeliveryStats,
 ) {
-    let Some(&LocalConsumer { session, epoch, .. }) = registry.consumers.get(&registration) else { return };
+    let Some(&LocalConsumer { session, attachment, .. }) = registry.consumers.get(&key) else { return };
     stats.record(count_messages(&runs), runs.last().map(|run| run.visible_since));
-    trace::delivered(registration, &runs);
-    let (mut deliveries, mut contents) = (Vec::with_capacity(runs.len()), Vec::with_capacity(runs.len()));
-    for run in runs {
-        let Content::Memory(bytes) = run.content else { break };
-        deliveries.push(run.deliveries);
-        contents.push(bytes);
-    }
+    trace::delivered(key, &runs);
+    let (reply, contents) = match attachment {
+        Attachment::Inbox(epoch) => {
+            let (deliveries, contents) = runs.into_iter().map_while(into_contents).unzip();
+            (Reply::Deliver { registration: key, epoch, deliveries }, contents)
+        }
+        Attachment::Queue(_) => {
+            let tagged = runs.into_iter().map_while(|run| Some((run.tag, into_contents(run)?)));
+            let (deliveries, contents) = tagged.map(|(tag, (run, contents))| ((tag, run), contents)).unzip();
+            let lease_ms = state.queue_consumer(key).map_or(0, |view| view.lease_ms);
+            (Reply::Leased { consumer: key, lease_ms, deliveries }, contents)
+        }
+    };
     if let Some(outbox) = registry.session(session) {
-        outbox.push(Reply::Deliver { registration, epoch, deliveries }, contents);
+        outbox.push(reply, contents);
         outbox.permits.extend(reserved);
     }
 }
@@ -179,7 +214,7 @@ mod tests {
     use bytes::BytesMut;
     use restante_proto::batch::{Batch, BatchHeader, encode_entry};
     use restante_proto::command::Command;
-    use restante_proto::{ClusterId, Id, Name, Origin, Sequence, limits};
+    use restante_proto::{ClusterId, Epoch, Name, Origin, Sequence, limits};
 
     use super::*;
     use crate::config::batch_limits::BatchLimits;

@@ -1,18 +1,15 @@
 //! Derives message counters from the effects of applied entries.
 //!
-//! Every server applies every entry, but counts only the sends it received and the acks of its own sessions. Summing
-//! over servers gives the cluster's totals. A sessionless ack is counted by the request that makes it.
+//! Every server applies every entry, but counts only the sends and the acks that it received. Summing over servers
+//! gives the cluster's totals.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
-use rustc_hash::FxHashMap;
-
 use super::Metrics;
 use super::limits::Limit;
-use restante_proto::client::{PresenceChange, SendFailure};
-use restante_proto::{ErrorCode, Offset, Origin, RegistrationId, SendOutcome, SendRejection};
-use restante_state::{Effect, Response};
+use restante_proto::client::SendFailure;
+use restante_proto::{ErrorCode, Origin, SendOutcome, SendRejection};
+use restante_state::{Effect, Response, StateMachine};
 
 /// Per-entry counts, flushed to [`Metrics`] after each entry. Only the apply task writes them, so they need no atomic
 /// read-modify-write.
@@ -23,18 +20,8 @@ pub struct Counters {
     accepted: AtomicU64,
     duplicates: AtomicU64,
     rejected: AtomicU64,
+    /// [`StateMachine::acked_through`] after the previous entry.
     acked: AtomicU64,
-    /// How much the most recent ack added to `acked`.
-    last_acked: AtomicU64,
-    /// The consumers attached through this server.
-    consumers: Mutex<FxHashMap<RegistrationId, AckProgress>>,
-}
-
-#[derive(Debug)]
-struct AckProgress {
-    ack_floor: Offset,
-    /// Expired and dropped messages above `ack_floor`. The floor will pass them, but they were not acked.
-    withdrawn: u64,
 }
 
 impl Counters {
@@ -46,8 +33,6 @@ impl Counters {
             duplicates: AtomicU64::new(0),
             rejected: AtomicU64::new(0),
             acked: AtomicU64::new(0),
-            last_acked: AtomicU64::new(0),
-            consumers: Mutex::default(),
         }
     }
 
@@ -58,36 +43,8 @@ impl Counters {
                 add(&self.duplicates, (*count).into())
             }
             Effect::Sent { origin, count, result, .. } if *origin == self.origin => self.sent(metrics, *count, result),
-            // The preceding `Effect::Acked` was sessionless, so take it back.
-            Effect::Responded { response: Response::Acked { .. }, .. } => {
-                let acked = self.acked.load(Ordering::Relaxed).saturating_sub(self.last_acked.load(Ordering::Relaxed));
-                self.acked.store(acked, Ordering::Relaxed);
-            }
-            Effect::Responded { origin, response: answer, .. } if *origin == self.origin => {
-                self.answered(metrics, answer)
-            }
-            Effect::Acked { registration, up_to, .. } => {
-                let acked = self.consumers.lock().get_mut(registration).map_or(0, |known| {
-                    let passed = up_to.0.saturating_sub(known.ack_floor.0);
-                    let withdrawn = known.withdrawn.min(passed);
-                    *known =
-                        AckProgress { ack_floor: known.ack_floor.max(*up_to), withdrawn: known.withdrawn - withdrawn };
-                    passed - withdrawn
-                });
-                add(&self.acked, acked);
-                self.last_acked.store(acked, Ordering::Relaxed);
-            }
-            Effect::Withdrawn { registration, .. } => {
-                if let Some(known) = self.consumers.lock().get_mut(registration) {
-                    known.withdrawn += 1;
-                }
-            }
-            Effect::Fenced { registration, .. } | Effect::ConsumerLost { registration, .. } => {
-                self.consumers.lock().remove(registration);
-            }
-            // The consumer detached. Later acks belong to another consumer and are counted by its server.
-            Effect::Presence(event) if event.change == PresenceChange::Offline => {
-                self.consumers.lock().remove(&event.client.registration);
+            Effect::Responded { origin, response: Response::Rejected(reason), .. } if *origin == self.origin => {
+                limit_of(reason).into_iter().for_each(|limit| metrics.hit(limit))
             }
             _ => {}
         }
@@ -95,7 +52,12 @@ impl Counters {
 
     fn sent(&self, metrics: &Metrics, count: u32, result: &Result<SendOutcome, SendFailure>) {
         match result {
-            Ok(SendOutcome::Accepted(_) | SendOutcome::Reached { .. } | SendOutcome::Scheduled(_)) => {
+            Ok(
+                SendOutcome::Accepted(_)
+                | SendOutcome::Reached { .. }
+                | SendOutcome::Scheduled(_)
+                | SendOutcome::Retained { .. },
+            ) => {
                 add(&self.accepted, count.into());
             }
             Ok(SendOutcome::Rejected(reason)) => {
@@ -105,7 +67,15 @@ impl Counters {
                     SendRejection::Recipients(unreached) if unreached.full > 0 => metrics.hit(Limit::Inbox),
                     SendRejection::TooManyScheduled { .. } => metrics.hit(Limit::Delayed),
                     SendRejection::TooManyInboxes { .. } => metrics.hit(Limit::Fanout),
-                    SendRejection::NoSuchClient | SendRejection::NoSuchTopic | SendRejection::Recipients(_) => {}
+                    SendRejection::QueueFull => metrics.hit(Limit::Queue),
+                    SendRejection::SubscriberFull => metrics.hit(Limit::Subscriber),
+                    SendRejection::TooManyKeys { .. } => metrics.hit(Limit::Keys),
+                    SendRejection::NoSuchClient
+                    | SendRejection::NoSuchQueue
+                    | SendRejection::NoSubscribers
+                    | SendRejection::Recipients(_)
+                    | SendRejection::KeyReused
+                    | SendRejection::DeliveryEnded(_) => {}
                 }
             }
             Err(failure) => {
@@ -119,27 +89,14 @@ impl Counters {
         }
     }
 
-    fn answered(&self, metrics: &Metrics, answer: &Response) {
-        match answer {
-            Response::Attached { registration, acked, .. } => {
-                self.consumers.lock().insert(*registration, AckProgress { ack_floor: *acked, withdrawn: 0 });
-            }
-            Response::Rejected(reason) => {
-                if let Some(limit) = limit_of(reason) {
-                    metrics.hit(limit);
-                }
-            }
-            _ => {}
-        }
-    }
-
     /// Flushes the counts of the applied entry to `metrics`.
-    pub fn applied(&self, metrics: &Metrics) {
+    pub fn applied(&self, metrics: &Metrics, state: &StateMachine) {
+        let acked = state.acked_through(self.origin);
+        metrics.acked.inc_by(acked.saturating_sub(self.acked.swap(acked, Ordering::Relaxed)));
         for (counted, counter) in [
             (&self.accepted, &metrics.accepted),
             (&self.duplicates, &metrics.duplicates),
             (&self.rejected, &metrics.rejected),
-            (&self.acked, &metrics.acked),
         ] {
             let new = counted.load(Ordering::Relaxed);
             if new > 0 {
@@ -149,9 +106,9 @@ impl Counters {
         }
     }
 
-    /// Forgets the local consumers after a snapshot replaced the state.
-    pub fn installed(&self) {
-        self.consumers.lock().clear();
+    /// Continues from a state that has replaced the previous one.
+    pub fn installed(&self, state: &StateMachine) {
+        self.acked.store(state.acked_through(self.origin), Ordering::Relaxed);
     }
 }
 
@@ -166,6 +123,9 @@ fn limit_of(reason: &ErrorCode) -> Option<Limit> {
         ErrorCode::TooManyTopics { .. } => Limit::Topics,
         ErrorCode::TooManySubscriptions { .. } => Limit::Subscriptions,
         ErrorCode::TooManyConnections { .. } => Limit::Connections,
+        ErrorCode::TooManyQueues { .. } => Limit::Queues,
+        ErrorCode::TooManyConsumers { .. } => Limit::Consumers,
+        ErrorCode::TooManyCursors { .. } => Limit::Cursors,
         ErrorCode::DiskFull => Limit::Disk,
         ErrorCode::TopicFull { .. } => Limit::Fanout,
         _ => return None,
@@ -180,9 +140,8 @@ fn add(counter: &AtomicU64, by: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use restante_proto::client::{ClientInfo, PresenceEvent};
     use restante_proto::sharing::Unreached;
-    use restante_proto::{Epoch, Id, Name, Sequence, Time};
+    use restante_proto::{Id, Offset, Sequence};
 
     const LOCAL: Origin = Origin { replica_id: 1, boot: 1 };
 
@@ -211,71 +170,11 @@ mod tests {
         ] {
             counters.effect(&metrics, &effect);
         }
-        counters.applied(&metrics);
-        counters.applied(&metrics);
+        counters.applied(&metrics, &StateMachine::new());
+        counters.applied(&metrics, &StateMachine::new());
         assert_eq!((metrics.accepted.get(), metrics.duplicates.get(), metrics.rejected.get()), (2, 2, 2));
         assert_eq!(metrics.limits.hits(Limit::Inbox), 1);
         assert_eq!(metrics.limits.hits(Limit::ProducerMaxInFlight), 1);
-    }
-
-    #[test]
-    fn acks_are_counted_once_on_the_consumers_server() {
-        let (counters, metrics) = (Counters::new(LOCAL), Metrics::default());
-        let acked = |registration, up_to| Effect::Acked {
-            registration: Id(registration),
-            epoch: Epoch(1),
-            up_to: Offset(up_to),
-        };
-        let answer = Response::Attached { registration: Id(5), epoch: Epoch(1), acked: Offset(10) };
-        counters.effect(&metrics, &Effect::Responded { origin: LOCAL, request_id: 1, response: answer });
-        counters.effect(&metrics, &acked(5, 12));
-        counters.effect(&metrics, &acked(5, 12));
-        counters.effect(&metrics, &acked(6, 100));
-        counters.effect(&metrics, &Effect::Fenced { registration: Id(5), epoch: Epoch(1), by: None });
-        counters.effect(&metrics, &acked(5, 20));
-        counters.applied(&metrics);
-        assert_eq!(metrics.acked.get(), 2);
-    }
-
-    #[test]
-    fn withdrawn_messages_and_sessionless_acks_are_not_counted() {
-        let (counters, metrics) = (Counters::new(LOCAL), Metrics::default());
-        let (registration, epoch) = (Id(5), Epoch(1));
-        let responded = |response| Effect::Responded { origin: LOCAL, request_id: 1, response };
-        for effect in [
-            responded(Response::Attached { registration, epoch, acked: Offset(0) }),
-            Effect::Withdrawn { registration, offset: Offset(1), dropped: false },
-            Effect::Acked { registration, epoch, up_to: Offset(3) },
-            Effect::Acked { registration, epoch, up_to: Offset(9) },
-            responded(Response::Acked { registration, epoch, up_to: Offset(9) }),
-        ] {
-            counters.effect(&metrics, &effect);
-        }
-        counters.applied(&metrics);
-        assert_eq!(metrics.acked.get(), 2);
-    }
-
-    #[test]
-    fn acks_after_detach_are_not_counted() {
-        let (counters, metrics) = (Counters::new(LOCAL), Metrics::default());
-        let answer = Response::Attached { registration: Id(5), epoch: Epoch(1), acked: Offset(0) };
-        counters.effect(&metrics, &Effect::Responded { origin: LOCAL, request_id: 1, response: answer });
-        let name = Name::new("a").unwrap();
-        let client = ClientInfo {
-            server: name.clone(),
-            name,
-            registration: Id(5),
-            online: false,
-            last_seen: Time(0),
-            backlog: 3,
-            backlog_bytes: 0,
-            producers: 0,
-        };
-        let gone = PresenceEvent { index: 2, change: PresenceChange::Offline, client };
-        counters.effect(&metrics, &Effect::Presence(Box::new(gone)));
-        counters.effect(&metrics, &Effect::Acked { registration: Id(5), epoch: Epoch(1), up_to: Offset(3) });
-        counters.applied(&metrics);
-        assert_eq!(metrics.acked.get(), 0);
     }
 
     #[test]
@@ -291,7 +190,13 @@ mod tests {
             (answered(ErrorCode::TooManyTopics { limit: 1 }), Some(Limit::Topics)),
             (answered(ErrorCode::TooManySubscriptions { limit: 1 }), Some(Limit::Subscriptions)),
             (answered(ErrorCode::TopicFull { limit: 1 }), Some(Limit::Fanout)),
+            (answered(ErrorCode::TooManyQueues { limit: 1 }), Some(Limit::Queues)),
+            (answered(ErrorCode::TooManyConsumers { limit: 1 }), Some(Limit::Consumers)),
+            (answered(ErrorCode::TooManyCursors { limit: 1 }), Some(Limit::Cursors)),
             (answered(ErrorCode::NotRegistered), None),
+            (rejected(SendRejection::QueueFull), Some(Limit::Queue)),
+            (rejected(SendRejection::SubscriberFull), Some(Limit::Subscriber)),
+            (rejected(SendRejection::TooManyKeys { limit: 1 }), Some(Limit::Keys)),
             (rejected(SendRejection::InboxFull), Some(Limit::Inbox)),
             (rejected(SendRejection::NoCapacityForReceipt), Some(Limit::Inbox)),
             (rejected(SendRejection::Recipients(full)), Some(Limit::Inbox)),

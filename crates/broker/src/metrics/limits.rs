@@ -45,17 +45,29 @@ pub enum Limit {
     Topics,
     /// Topic and filter subscriptions per client. A hit rejects a subscription.
     Subscriptions,
-    /// Delayed messages per sender. A hit rejects a send.
+    /// Delayed publishes and broadcasts per sender. A hit rejects a send.
     Delayed,
     /// Memory for the changes since the last checkpoint. A hit delays the next entry.
     Unflushed,
     /// A connection's share of a pool that other clients need. A hit closes the connection.
     FairShare,
+    /// Messages or bytes in a queue. A hit rejects a send.
+    Queue,
+    /// Queues. A hit rejects a new queue.
+    Queues,
+    /// Queue consumers. A hit rejects a new consumer or a receive.
+    Consumers,
+    /// Named cursors. A hit rejects a new cursor.
+    Cursors,
+    /// Messages or bytes of a subscriber that rejects publishes when it is full. A hit rejects a publish.
+    Subscriber,
+    /// Native reads of retained topics in progress, per connection or in total. A hit rejects a read.
+    TopicReads,
 }
 
 impl Limit {
     /// Every limit, in declaration order.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 29] = [
         Self::Connections,
         Self::Pending,
         Self::Outbox,
@@ -79,6 +91,12 @@ impl Limit {
         Self::Delayed,
         Self::Unflushed,
         Self::FairShare,
+        Self::Queue,
+        Self::Queues,
+        Self::Consumers,
+        Self::Cursors,
+        Self::Subscriber,
+        Self::TopicReads,
     ];
 
     /// Returns the value of the `limit` label.
@@ -107,6 +125,12 @@ impl Limit {
             Self::Delayed => "delayed",
             Self::Unflushed => "unflushed_bytes",
             Self::FairShare => "fair_share",
+            Self::Queue => "queue",
+            Self::Queues => "queues",
+            Self::Consumers => "queue_consumers",
+            Self::Cursors => "cursors",
+            Self::Subscriber => "subscriber",
+            Self::TopicReads => "topic_reads",
         }
     }
 }

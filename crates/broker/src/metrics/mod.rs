@@ -40,7 +40,7 @@ pub struct Metrics {
     pub rejected: Counter,
     /// Messages delivered to local consumers, including redeliveries.
     pub delivered: Counter,
-    /// Messages acked by local consumers.
+    /// Messages acked through this server.
     pub acked: Counter,
     /// Seconds from a batch's first command until this server applies the batch.
     pub publish_ack_latency: Histogram,

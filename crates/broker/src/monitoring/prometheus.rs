@@ -2,6 +2,7 @@
 
 use prometheus_client::registry::Unit;
 use restante_proto::client::Status;
+use restante_proto::query::{Answer, Counters, Query, QueueInfo};
 
 use crate::metrics::Metrics;
 use crate::metrics::limits::Limit;
@@ -13,6 +14,9 @@ use crate::replica::Replica;
 pub(crate) fn render_page(metrics: &Metrics, replica: Option<&Replica>, status: &Status, usage: &Usage) -> String {
     let mut page = MetricsPage::default();
     put_messages(&mut page, metrics, replica);
+    if let Some(replica) = replica {
+        put_queues(&mut page, replica);
+    }
     put_server(&mut page, status, usage);
     put_network(&mut page, metrics, status, usage);
     page.text()
@@ -39,7 +43,7 @@ fn put_messages(page: &mut MetricsPage, metrics: &Metrics, replica: Option<&Repl
         "Messages delivered to consumers on this server, including redeliveries.",
         metrics.delivered.get(),
     );
-    page.counter("messages_acked", "Messages acked by consumers attached to this server.", metrics.acked.get());
+    page.counter("messages_acked", "Messages acked through this server.", metrics.acked.get());
     let help = "Time from starting a command batch on this server to applying it, which is the latency of a \
              publish ack.";
     page.histogram("publish_ack_latency", help, &metrics.publish_ack_latency);
@@ -54,6 +58,42 @@ fn put_messages(page: &mut MetricsPage, metrics: &Metrics, replica: Option<&Repl
     page.counter("elections_won", "Elections won by this server.", metrics.elections_won.get());
     let hits = Limit::ALL.map(|limit| (vec![("limit", limit.name().to_owned())], metrics.limits.hits(limit)));
     page.counters("limit_hits", "Number of times each limit was reached.", None, hits);
+}
+
+/// Adds the cluster's message counters, and the series of as many queues as one query lists.
+fn put_queues(page: &mut MetricsPage, replica: &Replica) {
+    let now = replica.estimated_time();
+    // A server that cannot read its checkpoint reports that in its disk condition.
+    let answer = |query| replica.store.state_machine.lock().answer(&query, now, 0).map(|(answer, _)| answer);
+    let endings = |counters: Counters| counters.endings().map(|(reason, count)| (("reason", reason.to_owned()), count));
+    if let Ok(Answer::Totals { counters, idempotency_keys, .. }) = answer(Query::Totals) {
+        page.counter("cluster_messages_received", "Messages that came into inboxes and queues.", counters.received);
+        let ended = endings(counters).map(|(reason, count)| (vec![reason], count));
+        page.counters("cluster_messages_ended", "Messages that have left inboxes and queues, by reason.", None, ended);
+        page.gauge("idempotency_keys", "Stored idempotency keys.", None, idempotency_keys);
+    }
+    let Ok(Answer::Queues(queues)) = answer(Query::Queues { after: None, limit: u32::MAX }) else { return };
+    let queues = || queues.items.iter().map(|QueueInfo { name, stats, .. }| (("queue", name.to_string()), stats));
+    let held = queues().flat_map(|(queue, stats)| {
+        let states = [
+            ("ready", stats.ready),
+            ("in_flight", stats.in_flight),
+            ("blocked", stats.blocked),
+            ("retrying", stats.retrying),
+            ("delayed", stats.delayed),
+        ];
+        states.map(|(state, count)| (vec![queue.clone(), ("state", state.to_owned())], count))
+    });
+    page.gauges("queue_messages", "Messages in a queue, by state.", None, held);
+    let ages = queues().map(|(queue, stats)| (vec![queue], stats.oldest_age_ms.unwrap_or(0) as f64 / 1000.0));
+    page.float_gauges("queue_oldest_age", "How long a queue has held its oldest message.", Some(Unit::Seconds), ages);
+    let consumers = queues().map(|(queue, stats)| (vec![queue], stats.consumers.into()));
+    page.gauges("queue_consumers", "Connected consumers of a queue.", None, consumers);
+    let received = queues().map(|(queue, stats)| (vec![queue], stats.counters.received));
+    page.counters("queue_messages_received", "Messages that came into a queue.", None, received);
+    let ended = queues()
+        .flat_map(|(queue, stats)| endings(stats.counters).map(|(reason, count)| (vec![queue.clone(), reason], count)));
+    page.counters("queue_messages_ended", "Messages that have left a queue, by reason.", None, ended);
 }
 
 fn put_network(page: &mut MetricsPage, metrics: &Metrics, status: &Status, usage: &Usage) {
@@ -139,10 +179,18 @@ fn put_server(page: &mut MetricsPage, status: &Status, usage: &Usage) {
     page.float_gauges("clock_skew", help, Some(Unit::Seconds), skews);
     page.gauge("clients", "Registered clients.", None, usage.totals.clients);
     page.gauge("producers", "Open producers.", None, usage.totals.producers);
-    page.gauge("backlog_messages", "Unacked messages in all inboxes.", None, usage.totals.backlog);
+    page.gauge("queues", "Queues.", None, usage.totals.queues);
+    page.gauge(
+        "consumers",
+        "Queue consumers, including receives that hold leases.",
+        None,
+        usage.totals.queue_consumers,
+    );
+    page.gauge("cursors", "Named cursors of retained topics.", None, usage.totals.cursors);
+    page.gauge("backlog_messages", "Unacked messages in all inboxes and queues.", None, usage.totals.backlog);
     page.gauge(
         "backlog_size",
-        "Size of the unacked messages in all inboxes.",
+        "Size of the unacked messages in all inboxes and queues.",
         Some(Unit::Bytes),
         usage.totals.backlog_bytes,
     );

@@ -1,11 +1,11 @@
 //! Resource accounting for leak checks: every count must return to zero once all clients have left.
 
+use restante_proto::Id;
 use restante_proto::client::ClientInfo;
-use restante_proto::command::Command;
-use restante_proto::{Epoch, RegistrationId};
 use restante_runtime::event::Resources;
 use restante_state::StateMachine;
 
+use crate::registry::consumers::Attachment;
 use crate::registry::{RegistryState, SessionRegistry};
 
 impl SessionRegistry {
@@ -18,7 +18,10 @@ impl SessionRegistry {
         let counts = [
             ("routes", registry.producers.len()),
             ("closed_producers", registry.closed.len()),
-            ("waiters", registry.waiters.len() + registry.sessionless.abandoned.len()),
+            (
+                "waiters",
+                registry.waiters.len() + registry.sessionless.abandoned.len() + registry.pending_consumes.len(),
+            ),
             ("consumers", registry.consumers.len() + registry.streams.len()),
             ("sends", registry.sessionless.pending_sends()),
             ("watched", registry.sessionless.watched()),
@@ -44,15 +47,19 @@ impl SessionRegistry {
 
     /// Reports as lost those of `attached` that have no connection here, and returns whether there were any. `last` works
     /// as in [`Self::propose_unless_pending`].
-    pub fn detach_stale_consumers(&self, last: &mut u64, attached: &[(RegistrationId, Epoch)]) -> bool {
+    pub fn detach_stale_consumers(&self, last: &mut u64, attached: &[(Id, Attachment)]) -> bool {
         let mut registry = self.lock();
         if !registry.batcher.is_applied(*last) {
             return false;
         }
-        let (mut found, server) = (false, &registry.server_name.clone());
-        for &(registration, epoch) in attached {
-            if !registry.is_connected(registration) {
-                *last = registry.batcher.push(&Command::ConsumerLost { registration, epoch, server });
+        let mut found = false;
+        for &(key, attachment) in attached {
+            let is_connected = match attachment {
+                Attachment::Inbox(_) => registry.is_connected(key),
+                Attachment::Queue(_) => registry.session_of(key, attachment).is_some(),
+            };
+            if !is_connected {
+                *last = registry.report_lost(key, attachment, false);
                 found = true;
             }
         }
@@ -66,6 +73,7 @@ impl SessionRegistry {
 
 impl RegistryState {
     /// Counts clients that are online in the state, at this server or an unknown one, but have no connection here.
+    /// Queue consumers at this server count as well.
     fn stale_consumers(&self, state: &StateMachine) -> usize {
         let (mut clients, _) = state.list_clients(None, usize::MAX);
         clients.extend(state.list_reply_inboxes(None, usize::MAX).0);
@@ -73,6 +81,8 @@ impl RegistryState {
             let is_elsewhere = client.server != self.server_name && state.server(&client.server).is_some();
             client.online && !is_elsewhere && !self.is_connected(client.registration)
         };
+        let queue_consumers = state.queue_consumers_at(&self.server_name, None);
         clients.iter().filter(is_stale).count()
+            + queue_consumers.filter(|(id, _)| !self.consumers.contains_key(id)).count()
     }
 }

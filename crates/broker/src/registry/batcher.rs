@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader};
 use restante_proto::command::Command;
+use restante_proto::operation::Operation;
 use restante_proto::{Origin, RequestId, command, frame, limits};
 use restante_runtime::Instant;
 use restante_state::BatchOutcome;
@@ -315,7 +316,11 @@ impl Batcher {
 /// Whether a delayed copy of `command` could do harm: recreate something that was deleted since, delete a newer object
 /// of the same name, displace a consumer or replica, or undo a later administrative change. The state machine
 /// recognises delayed copies of most other commands by their sequence, epoch or registration.
+/// An operation is recognised only if it was retried under its request id, and a late receive leases messages to nobody.
 pub(crate) fn is_replay_unsafe(command: &Command<'_>) -> bool {
+    if let Command::Operate { operation, .. } = command {
+        return !matches!(operation, Operation::CommitCursor { .. });
+    }
     matches!(
         command,
         Command::Register { .. }
@@ -323,6 +328,7 @@ pub(crate) fn is_replay_unsafe(command: &Command<'_>) -> bool {
             | Command::DeleteTopic { .. }
             | Command::Attach { .. }
             | Command::AttachSessionless { .. }
+            | Command::Receive { .. }
             | Command::Join { .. }
             | Command::AddServer { .. }
             | Command::RemoveServer { .. }
@@ -452,7 +458,13 @@ mod tests {
         let (producer, sequence) = (restante_proto::Id(7), restante_proto::Sequence(1));
         for count in [2, 3, 1, 9, 2] {
             let sizes = vec![1; count];
-            let send = Command::SendBatch { producer, sequence, confirmed: sequence, to: "bob", sizes };
+            let send = Command::SendBatch {
+                producer,
+                sequence,
+                confirmed: sequence,
+                to: restante_proto::sharing::Target::Client("bob"),
+                sizes,
+            };
             batches.push_contents(&send, vec![&[0][..]; count]);
         }
         let ids: Vec<_> = std::iter::from_fn(|| batches.next(now())).map(|batch| batch.header.commands).collect();

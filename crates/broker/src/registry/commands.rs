@@ -116,6 +116,10 @@ impl RegistryState {
             }
             // Stop delivering immediately, before the detach is applied.
             Command::Detach { registration, epoch, .. } => self.forget_consumer(registration, epoch),
+            Command::Consume { request_id, connection, .. } => {
+                self.batcher.push_encoded(command, encoded);
+                return self.route_consume(request_id, connection, id);
+            }
             // Most acks are not urgent and can linger.
             Command::Ack { registration, up_to, ref ranges, .. } => {
                 let consumer = self.consumers.get_mut(&registration);

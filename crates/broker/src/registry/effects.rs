@@ -2,10 +2,10 @@
 
 use restante_proto::client::{OutcomeRun, PresenceChange, Reply, SendFailure};
 use restante_proto::command::Command;
-use restante_proto::{ErrorCode, Offset, ProducerId, RequestId, SendOutcome, Sequence};
+use restante_proto::{ErrorCode, ProducerId, RequestId, SendOutcome, Sequence};
 use restante_state::{BatchOutcome, Effect, Response, StateMachine};
 
-use crate::registry::consumers::LocalConsumer;
+use crate::registry::consumers::{Attachment, LocalConsumer};
 use crate::registry::outbox::OUTBOX_PAUSE_BYTES;
 use crate::registry::{RegistryState, Route, SessionId, SessionRegistry, Waiter};
 
@@ -24,10 +24,11 @@ impl RegistryState {
                     self.on_batch_applied(*index, outcome);
                 }
             }
-            Effect::Sent { origin, producer, sequence, count, result, .. } => {
+            Effect::Sent { origin, producer, sequence, count, result, duplicate } => {
                 let ours = *origin == self.batcher.origin;
                 if ours {
-                    self.on_sessionless_sent(*producer, *sequence, *count, result);
+                    let result = result.clone().map(|outcome| (outcome, *duplicate));
+                    self.on_sessionless_sent(*producer, *sequence, *count, &result);
                 }
                 // An outcome holds for every copy of a send, but a failure only for the copy that failed. Ignore
                 // failures of copies from other servers: ours is still to come.
@@ -40,7 +41,7 @@ impl RegistryState {
             Effect::Responded { origin, request_id, response: answer } => {
                 // Answer only this server's copy. An attach takes effect here only once the copy that names this server
                 // is applied.
-                if *origin == self.batcher.origin {
+                if *origin == self.batcher.origin && !self.on_consume_answered(*request_id, answer) {
                     self.on_answered(*request_id, answer);
                 }
             }
@@ -51,10 +52,7 @@ impl RegistryState {
             Effect::Acked { registration, epoch, up_to } => {
                 // A sessionless consumer may be waiting for prefetch credit.
                 self.sessionless.wake(*registration);
-                if let Some(consumer) = self.consumers.get(registration)
-                    && consumer.epoch == *epoch
-                {
-                    let id = consumer.session;
+                if let Some(id) = self.session_of(*registration, Attachment::Inbox(*epoch)) {
                     self.mark_ready(*registration);
                     let (registration, epoch, up_to) = (*registration, *epoch, *up_to);
                     self.reply(id, Reply::Acked { registration, epoch, up_to });
@@ -62,10 +60,7 @@ impl RegistryState {
             }
             Effect::Fenced { registration, epoch, by } => {
                 self.sessionless.wake(*registration);
-                if let Some(consumer) = self.consumers.get(registration)
-                    && consumer.epoch == *epoch
-                {
-                    let id = consumer.session;
+                if let Some(id) = self.session_of(*registration, Attachment::Inbox(*epoch)) {
                     self.remove_consumer(*registration);
                     self.reply(id, Reply::Fenced { registration: *registration, epoch: *epoch, by: *by });
                 }
@@ -77,8 +72,10 @@ impl RegistryState {
             }
             Effect::Withdrawn { registration, offset, .. } => {
                 // Withdrawing a delivered message frees prefetch credit.
-                if let Some(LocalConsumer { session: id, epoch, next, .. }) = self.consumers.get(registration) {
-                    let (id, epoch, was_delivered) = (*id, *epoch, offset < next);
+                if let Some(LocalConsumer { session: id, attachment: Attachment::Inbox(epoch), next, .. }) =
+                    self.consumers.get(registration)
+                {
+                    let (id, epoch, was_delivered) = (*id, *epoch, offset.0 < *next);
                     self.mark_ready(*registration);
                     if was_delivered {
                         let (registration, offset) = (*registration, *offset);
@@ -98,6 +95,14 @@ impl RegistryState {
                     self.reply(id, Reply::DeliveryReceipt { producer, receipt_index: index, sequence, outcome });
                 }
             }
+            Effect::Leased { consumer, .. } => self.mark_ready(*consumer),
+            Effect::LeasesExpired { consumer, tags } => self.on_leases_expired(*consumer, *tags),
+            Effect::ConsumerDetached { consumer, connection, server } => {
+                if *server == self.server_name {
+                    self.on_consumer_detached(*consumer, *connection);
+                }
+            }
+            Effect::Changed { id } => self.sessionless.wake(*id),
             Effect::Presence(event) => {
                 self.journal.record(event);
                 if event.change == PresenceChange::Offline {
@@ -125,6 +130,7 @@ impl RegistryState {
         if *outcome == BatchOutcome::Applied {
             self.applying = sequence;
             self.forget_closed(sequence);
+            self.forget_consumes(sequence.saturating_sub(1));
         }
     }
 
@@ -174,10 +180,9 @@ impl RegistryState {
             // The session closed while its attach was in flight, so report the consumer as lost. Skip that if it has
             // reattached here. If it reattached elsewhere, the state machine ignores the report.
             if let Response::Attached { registration, epoch, .. } = answer
-                && self.consumers.get(registration).is_none_or(|consumer| consumer.epoch != *epoch)
+                && self.session_of(*registration, Attachment::Inbox(*epoch)).is_none()
             {
-                let (registration, epoch, server_name) = (*registration, *epoch, self.server_name.clone());
-                self.batcher.push(&Command::ConsumerLost { registration, epoch, server: &server_name });
+                self.report_lost(*registration, Attachment::Inbox(*epoch), false);
             }
             return;
         }
@@ -193,20 +198,17 @@ impl RegistryState {
                 if self.is_held_by_newer_session(*registration, *epoch, id) {
                     return;
                 }
-                let next = Offset(acked.0 + 1);
-                self.remove_consumer(*registration);
-                self.consumers.insert(*registration, LocalConsumer::new(id, *epoch, next));
-                if let Some(session) = self.sessions.get_mut(&id) {
-                    session.registrations.insert(*registration);
-                }
-                self.mark_ready(*registration);
+                self.add_consumer(*registration, LocalConsumer::new(id, Attachment::Inbox(*epoch), acked.0 + 1));
                 Reply::Attached { request_id, registration: *registration, epoch: *epoch, acked: *acked }
             }
             Response::Detached => Reply::Detached { request_id },
             Response::Clock(time) => Reply::Clock { request_id, time: *time },
             Response::Done => Reply::Done { request_id },
-            // Only servers propose the commands that have these answers.
-            Response::Joined { .. }
+            Response::Operated(outcome) => Reply::Operated { request_id, outcome: *outcome },
+            Response::Settled { lease_ms, statuses } => return self.on_settled(id, request_id, *lease_ms, statuses),
+            // Only servers propose the commands that have these answers. Those to `Consume` do not get here.
+            Response::Consuming { .. }
+            | Response::Joined { .. }
             | Response::ServerAdded
             | Response::ServerRemoved
             | Response::ServerDrained
@@ -231,6 +233,8 @@ impl RegistryState {
             self.batcher.push(&Command::OpenProducer { request_id: *request_id, name: sender });
         }
         self.consumers.clear();
+        self.forget_consumes(applied);
+        self.report_all_queue_consumers(state);
         self.report_all_streams();
 
         self.redirect_sessions(&ErrorCode::NoLeader);

@@ -1,7 +1,7 @@
 //! The session registry: takes commands from this server's sessions and routes the results back to them.
 //!
 //! Commands from all sessions go into one [`Batcher`]. The effects of applied entries are routed by producer for sends,
-//! by request id for other commands, and by registration for consumers. Routing only queues typed events and wakes
+//! by request id for other commands, and by inbox or consumer id for deliveries. Routing only queues typed events and wakes
 //! sessions; it encodes nothing and reads no messages.
 //!
 //! One mutex guards the registry, because a command must be batched and its route recorded in one step. It is never
@@ -17,19 +17,21 @@ pub(crate) mod effects;
 pub(crate) mod outbox;
 pub(crate) mod presence;
 pub(crate) mod producer_pool;
+pub(crate) mod queue_consumers;
 pub(crate) mod reserve;
 pub(crate) mod routes;
 pub(crate) mod send_window;
 pub(crate) mod sessionless;
 pub(crate) mod streams;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use restante_proto::client::Reply;
-use restante_proto::command::Command;
-use restante_proto::{ClusterId, Epoch, ErrorCode, Name, Origin, ProducerId, RegistrationId, RequestId, ServerAddress};
+use restante_proto::{
+    ClusterId, Epoch, ErrorCode, Id, Name, Origin, ProducerId, RegistrationId, RequestId, ServerAddress,
+};
 use restante_state::Response;
 use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, oneshot};
@@ -40,6 +42,7 @@ use crate::registry::batcher::Batcher;
 use crate::registry::consumers::LocalConsumer;
 use crate::registry::outbox::Outbox;
 use crate::registry::presence::PresenceJournal;
+use crate::registry::queue_consumers::PendingConsume;
 use crate::registry::send_window::SendWindow;
 use crate::registry::sessionless::SessionlessWaiters;
 
@@ -63,7 +66,7 @@ pub(crate) struct SessionRegistry {
     pub presence: Notify,
     /// Notified when the server stops serving clients.
     pub stopped_serving: Notify,
-    /// Notified after each applied entry that leaves an ack or deregistration unfinished.
+    /// Notified after each applied entry that leaves an ack, purge, deletion or trim unfinished.
     pub trim_unfinished: Notify,
 }
 
@@ -80,8 +83,10 @@ pub(crate) struct RegistryState {
     /// Closed producers whose routes are kept because sends may still be in flight.
     closed: BTreeSet<ProducerId>,
     waiters: FxHashMap<RequestId, Waiter>,
-    /// Consumers attached through this server's sessions.
-    pub consumers: FxHashMap<RegistrationId, LocalConsumer>,
+    /// Consumers attached through this server's sessions, by the id of the inbox or of the queue consumer.
+    pub consumers: FxHashMap<Id, LocalConsumer>,
+    /// The `Consume` commands that are not yet answered, in batch order.
+    pending_consumes: VecDeque<PendingConsume>,
     /// Number of open WebSockets and event streams of each sessionless consumer.
     streams: BTreeMap<(RegistrationId, Epoch), usize>,
     /// Waiters that belong to sessionless requests.
@@ -137,6 +142,7 @@ impl SessionRegistry {
             closed: BTreeSet::new(),
             waiters: FxHashMap::default(),
             consumers: FxHashMap::default(),
+            pending_consumes: VecDeque::new(),
             streams: BTreeMap::new(),
             sessionless: SessionlessWaiters::new(batch_limits.pooled_producers),
             journal: PresenceJournal::default(),
@@ -194,15 +200,15 @@ impl SessionRegistry {
                 registry.closed.remove(&producer);
             }
         }
-        for registration in session.registrations {
-            if let Some(consumer) = registry.consumers.get(&registration)
-                && consumer.session == id
-            {
-                let epoch = consumer.epoch;
-                registry.consumers.remove(&registration);
-                let server_name = registry.server_name.clone();
-                registry.batcher.push(&Command::ConsumerLost { registration, epoch, server: &server_name });
+        for key in session.consumers {
+            if let Some(consumer) = registry.consumers.get(&key).filter(|consumer| consumer.session == id) {
+                let attachment = consumer.attachment;
+                registry.consumers.remove(&key);
+                registry.report_lost(key, attachment, session.closed_by_client);
             }
+        }
+        for pending in registry.pending_consumes.iter_mut().filter(|pending| pending.session == id) {
+            pending.closed_by_client = session.closed_by_client;
         }
         drop(registry);
         self.forward.notify_one();

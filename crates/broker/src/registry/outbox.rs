@@ -4,13 +4,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::client::{OutcomeRun, Reply};
-use restante_proto::{ProducerId, RegistrationId, Sequence, limits};
+use restante_proto::client::{DeliveryRun, OutcomeRun, Reply};
+use restante_proto::query::Answer;
+use restante_proto::{Id, ProducerId, Sequence, limits};
 use tokio::sync::Notify;
 
 use crate::pool::{Holder, PoolPermit};
 use crate::registry::send_window::SessionPending;
-use crate::registry::{RegistryState, SessionId};
+use crate::registry::{RegistryState, SessionId, SessionRegistry};
 
 /// Reads from a session pause when its outbox holds this many bytes. The limit is lower when there are many sessions.
 pub(crate) const OUTBOX_PAUSE_BYTES: usize = 4 << 20;
@@ -38,9 +39,24 @@ impl SessionEvent {
         fn rows<T>(rows: &[T]) -> usize {
             size_of_val(rows) + rows.len() * ROW_HEAP_BYTES
         }
+        fn run_bytes(run: &DeliveryRun) -> usize {
+            size_of_val(run) + size_of_val(&run.rest[..]) + run.first.history.as_ref().map_or(0, |past| past.bytes())
+        }
         let listed = match &self.reply {
-            Reply::Deliver { deliveries, .. } => {
-                deliveries.iter().map(|run| size_of_val(run) + size_of_val(&run.rest[..])).sum()
+            Reply::Deliver { deliveries, .. } => deliveries.iter().map(run_bytes).sum(),
+            Reply::Leased { deliveries, .. } => deliveries.iter().map(|(_, run)| run_bytes(run)).sum(),
+            Reply::Settled { statuses, .. } => size_of_val(&statuses[..]),
+            Reply::Answer { answer, messages, .. } => {
+                let listed = match &**answer {
+                    Answer::Queues(page) => rows(&page.items),
+                    Answer::Consumers(page) => rows(&page.items),
+                    Answer::Peek { states, .. } => rows(&states.items),
+                    Answer::Subscriptions(page) => rows(&page.items),
+                    Answer::Cursors(page) => rows(&page.items),
+                    Answer::Scheduled { items, .. } => rows(items),
+                    _ => 0,
+                };
+                size_of::<Answer>() + listed + messages.iter().map(run_bytes).sum::<usize>()
             }
             Reply::Retained { messages, .. } | Reply::Peeked { messages, .. } => size_of_val(&messages[..]),
             Reply::PublishAcks { outcomes, .. } => size_of_val(&outcomes[..]),
@@ -73,16 +89,18 @@ pub(crate) struct Outbox {
     pub fetches: usize,
     /// Producers whose publish acks are routed here. One connection may send for many clients.
     pub producers: BTreeSet<ProducerId>,
-    /// Inboxes consumed through this session.
-    pub registrations: BTreeSet<RegistrationId>,
+    /// The keys of this session's consumers.
+    pub consumers: BTreeSet<Id>,
     /// Consumers that may have messages to pull, served round-robin.
-    pub ready: VecDeque<RegistrationId>,
+    pub ready: VecDeque<Id>,
     /// Whether reads are paused until the events are written.
     pub reads_paused: bool,
     /// Permits for the large events.
     pub permits: Vec<PoolPermit>,
     /// Whether the session ends once the events are written.
     pub ending: bool,
+    /// Whether the client has closed or reset the connection of its own accord.
+    pub closed_by_client: bool,
 }
 
 /// Everything that was in an outbox.
@@ -135,6 +153,17 @@ impl Outbox {
     pub fn reserved_bytes(&self) -> usize {
         let bytes: usize = self.permits.iter().map(PoolPermit::units).sum();
         bytes.min(limits::CONTENT_BYTES_MAX)
+    }
+}
+
+impl SessionRegistry {
+    /// Reserves memory for a large reply. The permit is pinned, because until the reply is queued it waits for the
+    /// cluster.
+    pub async fn reserve_reply(&self, holder: &Holder) -> PoolPermit {
+        let pool = self.lock().outbox_pool.clone();
+        let permit = pool.acquire(holder, limits::CONTENT_BYTES_MAX).await;
+        permit.pin();
+        permit
     }
 }
 

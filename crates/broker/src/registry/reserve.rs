@@ -5,15 +5,29 @@
 //! is used up, they wait like any other command.
 
 use restante_proto::command::Command;
+use restante_proto::operation::Operation;
 use restante_proto::{ProducerId, limits};
 
 use crate::registry::commands::EncodedCommand;
 use crate::registry::{RegistryState, SessionId, SessionRegistry};
 
-/// Whether a command belongs to a native consumer, whose progress does not depend on its connection's sends.
-pub(crate) fn is_consumer_command(command: &Command<'_>) -> bool {
+/// Whether a command may overtake the sends of its connection: it belongs to a consumer, whose progress does not depend
+/// on them, or it removes messages. An ack-and-send may not, because it has a place in its producer's sequence.
+pub(crate) fn may_overtake(command: &Command<'_>) -> bool {
     match command {
         Command::Attach { .. } | Command::Ack { .. } | Command::Detach { .. } => true,
+        Command::Consume { .. } | Command::Settle { .. } | Command::CloseConsumer { .. } => true,
+        Command::Operate { operation, .. } => matches!(
+            operation,
+            Operation::NackInbox { .. }
+                | Operation::OpenCursor { .. }
+                | Operation::CommitCursor { .. }
+                | Operation::DeleteCursor { .. }
+                | Operation::Purge(_)
+                | Operation::DeleteQueue { .. }
+                | Operation::DeleteMessage { .. }
+                | Operation::CancelScheduled { .. }
+        ),
         // A consumer flushes ack ranges by closing a producer that does not exist.
         Command::CloseProducer { producer, .. } => *producer == ProducerId::default(),
         _ => false,
@@ -22,11 +36,12 @@ pub(crate) fn is_consumer_command(command: &Command<'_>) -> bool {
 
 /// Whether a command releases resources, or lets a consumer do so.
 fn is_releasing(command: &Command<'_>) -> bool {
-    is_consumer_command(command)
+    may_overtake(command)
         || matches!(
             command,
             Command::AttachSessionless { .. }
                 | Command::AckSessionless { .. }
+                | Command::Receive { .. }
                 | Command::Confirm { .. }
                 | Command::CollectReceipts { .. }
                 | Command::CloseProducer { .. }

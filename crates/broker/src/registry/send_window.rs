@@ -177,7 +177,13 @@ mod tests {
         let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 64 << 20, 1, BatchLimits::default());
         let (id, _) = registry.open_session(ClusterId(1)).unwrap();
         let (producer, sequence, confirmed) = (Id(1), Sequence(2), Sequence(0));
-        let run = Command::SendBatch { producer, sequence, confirmed, to: "bob", sizes: vec![1; MESSAGES] };
+        let run = Command::SendBatch {
+            producer,
+            sequence,
+            confirmed,
+            to: restante_proto::sharing::Target::Client("bob"),
+            sizes: vec![1; MESSAGES],
+        };
         let encoded = [&frame::encode(&run)[..], &[0; MESSAGES]].concat();
         // Their bytes fit the smallest window.
         let commands = vec![(run, &encoded[..]); 400];

@@ -1,11 +1,11 @@
-//! Waiters of sessionless requests: for the outcome of a send, or for a change to an inbox.
+//! Waiters of sessionless requests: for the outcome of a send, or for a change to a log.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::command::Command;
-use restante_proto::{ErrorCode, Name, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence};
+use restante_proto::{ErrorCode, Id, Name, ProducerId, RequestId, SendOutcome, Sequence};
 use restante_state::{Response, StateMachine};
 use tokio::sync::{Notify, oneshot};
 
@@ -14,8 +14,8 @@ use crate::registry::producer_pool::{ProducerPool, Reservation};
 use crate::registry::{RegistryState, SessionRegistry, Waiter};
 use crate::trace::SendId;
 
-/// The state machine's result for one send.
-pub(crate) type SendResult = Result<SendOutcome, SendFailure>;
+/// The state machine's result for one send, with whether it was a duplicate.
+pub(crate) type SendResult = Result<(SendOutcome, bool), SendFailure>;
 
 /// The batch that holds a send, and the caller waiting for its result.
 type SendWaiter = (u64, oneshot::Sender<SendResult>);
@@ -26,9 +26,11 @@ pub(crate) struct SessionlessWaiters {
     /// Waiters by producer and sequence, in submission order. A batch is applied once and its effects follow command
     /// order, so each result matches the first waiter.
     sends: BTreeMap<(ProducerId, Sequence), VecDeque<SendWaiter>>,
-    /// Watchers of an inbox by registration id, and of delivery receipts by producer id. The two id spaces do not
-    /// overlap.
-    inboxes: BTreeMap<RegistrationId, Watched>,
+    /// Watchers of an inbox, a queue or a topic's log by its id, and of delivery receipts by producer id. No two of
+    /// these have the same id.
+    watched: BTreeMap<Id, Watched>,
+    /// How many messages the receives in progress have asked for, by queue id.
+    pub receiving: BTreeMap<Id, u64>,
     /// Producers for senders that do not manage their own.
     pub producers: ProducerPool,
     /// Producers to close as soon as they open, by the request id that opens them: the sender and the request id for
@@ -48,7 +50,8 @@ impl SessionlessWaiters {
     pub fn new(producers: usize) -> Self {
         Self {
             sends: BTreeMap::new(),
-            inboxes: BTreeMap::new(),
+            watched: BTreeMap::new(),
+            receiving: BTreeMap::new(),
             producers: ProducerPool::new(producers),
             abandoned: BTreeMap::new(),
             requests: 0,
@@ -86,7 +89,7 @@ impl SessionlessWaiters {
         let sequences = (producer, first)..(producer, Sequence(first.0.saturating_add(outcomes.count.into())));
         if self.sends.range(sequences).next().is_some() {
             for (sequence, outcome) in (first.0..).zip(outcomes.iter()) {
-                self.sent(batch, producer, Sequence(sequence), &Ok(outcome));
+                self.sent(batch, producer, Sequence(sequence), &Ok((outcome, false)));
             }
         }
     }
@@ -98,25 +101,25 @@ impl SessionlessWaiters {
         given_up.iter().for_each(|key| drop(self.sends.remove(key)));
     }
 
-    /// Returns a notifier for changes to an inbox, or for a producer's delivery receipts. Pair with [`Self::unwatch`].
-    pub fn watch(&mut self, registration: RegistrationId) -> Arc<Notify> {
-        let watched = self.inboxes.entry(registration).or_default();
+    /// Returns a notifier for changes to a log, or for a producer's delivery receipts. Pair with [`Self::unwatch`].
+    pub fn watch(&mut self, id: Id) -> Arc<Notify> {
+        let watched = self.watched.entry(id).or_default();
         watched.watchers += 1;
         watched.wake.clone()
     }
 
-    pub fn unwatch(&mut self, registration: RegistrationId) {
-        if let Some(watched) = self.inboxes.get_mut(&registration) {
+    pub fn unwatch(&mut self, id: Id) {
+        if let Some(watched) = self.watched.get_mut(&id) {
             watched.watchers -= 1;
             if watched.watchers == 0 {
-                self.inboxes.remove(&registration);
+                self.watched.remove(&id);
             }
         }
     }
 
-    /// Wakes the watchers of an inbox or producer.
-    pub fn wake(&self, registration: RegistrationId) {
-        if let Some(watched) = self.inboxes.get(&registration) {
+    /// Wakes the watchers of a log or producer.
+    pub fn wake(&self, id: Id) {
+        if let Some(watched) = self.watched.get(&id) {
             watched.wake.notify_waiters();
         }
     }
@@ -126,12 +129,12 @@ impl SessionlessWaiters {
     }
 
     pub fn watched(&self) -> usize {
-        self.inboxes.len()
+        self.watched.len() + self.receiving.len()
     }
 
     /// Wakes all watchers.
     pub fn wake_all(&self) {
-        self.inboxes.values().for_each(|watched| watched.wake.notify_waiters());
+        self.watched.values().for_each(|watched| watched.wake.notify_waiters());
     }
 
     /// Handles a snapshot that covers batches up to `applied`. Outcomes on pooled producers can be looked up in the
@@ -143,7 +146,7 @@ impl SessionlessWaiters {
                 if let Some(outcome) = state.outcome(producer, sequence) {
                     self.producers.answered(producer, sequence);
                     for (_, tx) in self.sends.remove(&(producer, sequence)).into_iter().flatten() {
-                        let _ = tx.send(Ok(outcome));
+                        let _ = tx.send(Ok((outcome, false)));
                     }
                 }
             }
@@ -267,7 +270,7 @@ impl RegistryState {
         result: &SendResult,
     ) {
         // Pooled producers send no runs.
-        if let (Ok(first), 2..) = (result, count) {
+        if let (Ok((first, _)), 2..) = (result, count) {
             return self.sessionless.run_sent(self.applying, producer, sequence, OutcomeRun { first: *first, count });
         }
         self.sessionless.sent(self.applying, producer, sequence, result);
@@ -287,14 +290,14 @@ impl RegistryState {
 mod tests {
     use bytes::BytesMut;
     use restante_proto::batch::{Batch, BatchHeader, encode_entry};
-    use restante_proto::{Id, Offset, Origin, Time};
+    use restante_proto::{Offset, Origin, Time};
 
     use super::*;
 
     const AT: (ProducerId, Sequence) = (Id(1), Sequence(1));
 
     fn accepted(offset: u64) -> SendResult {
-        Ok(SendOutcome::Accepted(Offset(offset)))
+        Ok((SendOutcome::Accepted(Offset(offset)), false))
     }
 
     #[test]
@@ -362,8 +365,8 @@ mod tests {
         let wakes = [sessionless.watch(Id(1)), sessionless.watch(Id(1))];
         assert!(Arc::ptr_eq(&wakes[0], &wakes[1]));
         sessionless.unwatch(Id(1));
-        assert_eq!(sessionless.inboxes.len(), 1);
+        assert_eq!(sessionless.watched.len(), 1);
         sessionless.unwatch(Id(1));
-        assert!(sessionless.inboxes.is_empty());
+        assert!(sessionless.watched.is_empty());
     }
 }

@@ -42,7 +42,7 @@ impl crate::raft::ApplyListener for EffectRouter {
 
     fn applied(&self, state: &StateMachine, id: LogId) {
         self.clock.record_applied(state.stamp(), id.leader_id.term);
-        self.counters.applied(&self.metrics);
+        self.counters.applied(&self.metrics, state);
         let mut registry = self.registry.lock();
 
         registry.wake();
@@ -69,7 +69,7 @@ impl crate::raft::ApplyListener for EffectRouter {
 
     fn installed(&self, state: &StateMachine, last: Option<LogId>) {
         self.clock.record_applied(state.stamp(), last.map_or(0, |id| id.leader_id.term));
-        self.counters.installed();
+        self.counters.installed(state);
         let mut registry = self.registry.lock();
         let applied = state.last_sequence(registry.batcher.origin);
         registry.on_snapshot_installed(applied, state);

@@ -1,4 +1,4 @@
-//! Completes the acks and deregistrations that remove more messages than one entry may.
+//! Completes the acks, purges, deletions and trims that remove more messages than one entry may.
 
 use std::sync::Arc;
 

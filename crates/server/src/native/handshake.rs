@@ -33,11 +33,19 @@ pub(crate) async fn serve_client(broker: &Broker, mut reader: FrameReader, mut w
         Err(error_code @ ErrorCode::WrongCluster { .. }) => return reject(&mut writer, error_code).await,
         Err(reason) => return serve_status_only(broker, reader, writer, reason).await,
     };
-    tokio::select! {
+    let ended = tokio::select! {
         biased;
         ended = write_events(&pipeline, writer) => ended,
-        ended = read_frames(broker, &pipeline, reader) => ended,
+        ended = read_frames(broker, &pipeline, reader) => ended.inspect(|()| pipeline.closed_by_client()),
+    };
+    if ended.as_ref().is_err_and(is_closed_by_peer) {
+        pipeline.closed_by_client();
     }
+    ended
+}
+
+fn is_closed_by_peer(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe | io::ErrorKind::UnexpectedEof)
 }
 
 async fn reject(writer: &mut FrameWriter, error_code: ErrorCode) -> io::Result<()> {

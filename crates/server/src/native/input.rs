@@ -1,6 +1,6 @@
 //! A connection's received frames, and reading ahead of those that wait under backpressure.
 //!
-//! Consumers and producers share a connection. If reading simply paused while a send waits, an ack or detach would wait
+//! Consumers and producers share a connection. If reading simply paused while a send waits, an ack or a purge would wait
 //! for every send before it, although it is what frees resources.
 
 use std::collections::VecDeque;

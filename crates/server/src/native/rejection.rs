@@ -8,7 +8,7 @@ use restante_proto::{ErrorCode, RequestId};
 pub(crate) fn rejection(request_id: RequestId, error: RequestError) -> Reply {
     let error_code = match error {
         RequestError::Rejected(code) | RequestError::Unavailable(code) => code,
-        RequestError::Busy | RequestError::TooManyKeys => ErrorCode::Busy,
+        RequestError::Busy => ErrorCode::Busy,
         // The client retries after `NoLeader` with the same request id, which is safe whatever the outcome was.
         RequestError::Unknown => ErrorCode::NoLeader,
         // Native requests never send, ack or reassign: those are commands.

@@ -5,20 +5,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use restante_broker::{AdminRequest, Broker, PeekOptions, Pipeline, PresenceChanges, Replier, RequestError, Session};
+use restante_broker::metrics::limits::Limit;
+use restante_broker::{
+    AdminRequest, Broker, PeekOptions, Pipeline, PresenceChanges, QueryResult, Replier, RequestError, Session,
+};
 use restante_proto::RequestId;
 use restante_proto::client::{Reply, Request};
+use restante_proto::query::Query;
 use restante_runtime as runtime;
 use tokio::sync::Semaphore;
 
 use crate::native::backup::{BackupRequest, BackupWorker};
 use crate::native::rejection::rejection;
+use crate::task::AbortOnDrop;
 
 /// How long a request waits for memory for its reply. The client's later frames, including acks, are not read
 /// meanwhile.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum concurrent presence polls per session.
 const POLLS_PER_SESSION: usize = 16;
+/// Maximum concurrent reads of retained topics per session.
+const READS_PER_SESSION: usize = 1024;
 
 /// Handles the requests of one connection.
 pub(crate) struct RequestHandler<'a> {
@@ -27,6 +34,8 @@ pub(crate) struct RequestHandler<'a> {
     replier: Replier,
     /// One permit per presence poll.
     poll_slots: Arc<Semaphore>,
+    /// The reads of retained topics, which end with the connection.
+    reads: Vec<AbortOnDrop<()>>,
     /// Started by the first backup request.
     backups: Option<BackupWorker>,
 }
@@ -38,12 +47,13 @@ impl<'a> RequestHandler<'a> {
             pipeline,
             replier: pipeline.replier(),
             poll_slots: Arc::new(Semaphore::new(POLLS_PER_SESSION)),
+            reads: Vec::new(),
             backups: None,
         }
     }
 
-    /// Answers a request. Presence polls and backups continue in the background, so that they do not block the client's
-    /// other requests.
+    /// Answers a request. Presence polls, reads of retained topics and backups continue in the background, so that they
+    /// do not block the client's other requests.
     pub async fn handle(&mut self, request: Request) {
         let max_rows = self.broker.settings().batch_limits.response_rows;
         let rows = |limit: u32| max_rows.min(limit as usize);
@@ -120,6 +130,13 @@ impl<'a> RequestHandler<'a> {
             Request::Presence { request_id, since, wait_ms } => {
                 self.poll_presence(request_id, since, Duration::from_millis(wait_ms.into()))
             }
+            Request::Query { request_id, query: query @ Query::Read { .. }, wait_ms } => {
+                self.start_read(request_id, query, Duration::from_millis(wait_ms.into()))
+            }
+            Request::Query { request_id, query, .. } => {
+                let result = self.pipeline.session().query(&query, Duration::ZERO).await;
+                send_answer(&self.replier, request_id, result);
+            }
             Request::Backup { request_id } => {
                 let start = BackupRequest::Start(self.pipeline.session());
                 self.submit_backup(request_id, start);
@@ -165,9 +182,36 @@ impl<'a> RequestHandler<'a> {
         }));
     }
 
+    fn start_read(&mut self, request_id: RequestId, query: Query, wait: Duration) {
+        self.reads.retain(|read| !read.0.is_finished());
+        if self.reads.len() >= READS_PER_SESSION {
+            self.broker.metrics().hit(Limit::TopicReads);
+            return self.replier.send(rejection(request_id, RequestError::Busy));
+        }
+        let Some(slot) = self.broker.try_start_read() else {
+            return self.replier.send(rejection(request_id, RequestError::Busy));
+        };
+        let (session, replier) = (self.pipeline.session(), self.replier.clone());
+        self.reads.push(AbortOnDrop(runtime::spawn(async move {
+            let result = session.query(&query, wait).await;
+            drop(slot);
+            send_answer(&replier, request_id, result);
+        })));
+    }
+
     fn submit_backup(&mut self, request_id: RequestId, request: BackupRequest) {
         let idle_timeout = self.broker.settings().backup_idle_timeout;
         let worker = self.backups.get_or_insert_with(|| BackupWorker::spawn(self.replier.clone(), idle_timeout));
         worker.submit(request_id, request);
+    }
+}
+
+fn send_answer(replier: &Replier, request_id: RequestId, result: Result<QueryResult, RequestError>) {
+    match result {
+        Ok(QueryResult { answer, runs, permit }) => {
+            let (messages, contents) = runs.into_iter().unzip();
+            replier.send_with(Reply::Answer { request_id, answer: Box::new(answer), messages }, contents, permit);
+        }
+        Err(error) => replier.send(rejection(request_id, error)),
     }
 }

@@ -1,0 +1,178 @@
+//! Operations and queries on queues, retained topics, cursors and scheduled messages.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use restante_proto::client::{Delivery, DeliveryRun};
+use restante_proto::command::Command;
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::query::{Answer, Query};
+use restante_proto::retention::Start;
+use restante_proto::{RequestId, Time, limits};
+use restante_runtime as runtime;
+use restante_runtime::Instant;
+use restante_state::{PendingRun, Response, StateMachine};
+
+use crate::api::access::query_resource;
+use crate::api::error::RequestError;
+use crate::api::queues::truncate_error;
+use crate::api::session::Session;
+use crate::delivery::contents::{into_contents, split_run};
+use crate::delivery::expiry::set_ttls;
+use crate::delivery::failure::MessageList;
+use crate::metrics::limits::Limit;
+use crate::random::new_request_id;
+use crate::registry::outbox::Permit;
+
+/// The result of [`Session::query`].
+#[derive(Debug)]
+pub struct QueryResult {
+    /// The answer.
+    pub answer: Answer,
+    /// The messages that belong to the answer, in order: each run with its contents, concatenated.
+    pub runs: Vec<(DeliveryRun, Bytes)>,
+    /// Hold this while the messages are in memory, in any encoding.
+    pub permit: Permit,
+}
+
+impl QueryResult {
+    /// Takes [`Self::runs`] and splits them into messages with their contents.
+    pub fn take_messages(&mut self) -> Vec<(Delivery, Bytes)> {
+        let runs = std::mem::take(&mut self.runs);
+        runs.iter().flat_map(|(run, contents)| split_run(run, contents.clone())).collect()
+    }
+}
+
+type Answered = Result<(Answer, Vec<PendingRun>), RequestError>;
+
+/// Answers a query, with a rejection in the inner result and a failure to read the checkpoint in the outer one.
+fn answer_from(state: &StateMachine, query: &Query, now: Time, max_bytes: usize) -> io::Result<Answered> {
+    match state.answer(query, now, max_bytes) {
+        Ok(answered) => Ok(Ok(answered)),
+        Err(restante_state::RequestError::Rejected(code)) => Ok(Err(RequestError::Rejected(code))),
+        Err(restante_state::RequestError::Read(error)) => Err(error),
+    }
+}
+
+/// Copies a query with its number of messages capped at `max`.
+fn with_message_limit(query: &Query, max: usize) -> Query {
+    let mut query = query.clone();
+    if let Query::Peek { limit, .. } | Query::Read { limit, .. } | Query::Scheduled { limit, .. } = &mut query {
+        *limit = max.min(*limit as usize) as u32;
+    }
+    query
+}
+
+/// If `answer` is that of a read with nothing to report, makes `query` continue from it and returns `true`.
+fn skip_empty_page(query: &mut Query, answer: &Answer, has_messages: bool) -> bool {
+    match (query, answer) {
+        (Query::Read { start, .. }, Answer::Read { next, missed: 0, .. }) if !has_messages => {
+            *start = Start::Bookmark(*next);
+            true
+        }
+        _ => false,
+    }
+}
+
+impl Session {
+    /// Applies an operation under a new request id.
+    pub async fn operate(&self, operation: Operation) -> Result<Outcome, RequestError> {
+        self.operate_with_id(new_request_id(), operation).await
+    }
+
+    /// Applies an operation. For [`limits::REQUEST_WINDOW_MS`], a call with the same request id on any server returns
+    /// the first result and does nothing, whatever its operation.
+    pub async fn operate_with_id(
+        &self,
+        request_id: RequestId,
+        mut operation: Operation,
+    ) -> Result<Outcome, RequestError> {
+        if let Operation::NackInbox { nack, .. } = &mut operation {
+            truncate_error(nack);
+        }
+        match self.propose(request_id, &Command::Operate { request_id, operation }).await? {
+            Response::Operated(outcome) => Ok(outcome),
+            _ => Err(RequestError::Unknown),
+        }
+    }
+
+    /// Answers a query. The read is linearizable, and a page may have fewer messages than its limit.
+    ///
+    /// A [`Query::Read`] leaves out expired messages. At the end of its topic it waits for a message, up to `wait` and
+    /// at most [`limits::READ_WAIT_MAX`]. Other queries ignore `wait`.
+    pub async fn query(&self, query: &Query, wait: Duration) -> Result<QueryResult, RequestError> {
+        let deadline = runtime::now() + wait.min(limits::READ_WAIT_MAX);
+        self.read_barrier(query_resource(query)).await?;
+        let mut query = query.clone();
+        loop {
+            if matches!(query, Query::Read { .. }) && !self.must_answer(deadline) {
+                self.wait_for_message(&mut query, deadline).await?;
+            }
+            let result = self.with_new_deadline().answer(&query).await?;
+            let is_at_end = matches!(result.answer, Answer::Read { next, end, .. } if next.after >= end);
+            // The messages that ended the wait may have expired, and so may a whole page before the end.
+            if !skip_empty_page(&mut query, &result.answer, !result.runs.is_empty())
+                || (is_at_end && self.must_answer(deadline))
+            {
+                return Ok(result);
+            }
+            drop(result);
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Waits until the read `query` has something to report or must be answered. No memory is reserved meanwhile. The
+    /// start becomes a bookmark, because the end of the topic moves.
+    async fn wait_for_message(&self, query: &mut Query, deadline: Instant) -> Result<(), RequestError> {
+        while !self.must_answer(deadline) {
+            let change = {
+                let state = self.state();
+                // A failure to read is handled when the query is repeated.
+                let Ok(answered) = answer_from(&state, &with_message_limit(query, 1), Time(0), 0) else { break };
+                let (answer, runs) = answered?;
+                match answer {
+                    Answer::Read { next, .. } if skip_empty_page(query, &answer, !runs.is_empty()) => {
+                        self.next_change(next.log)
+                    }
+                    _ => break,
+                }
+            };
+            change.wait(deadline).await;
+        }
+        Ok(())
+    }
+
+    /// Answers a query from the local state, and loads its messages.
+    async fn answer(&self, query: &Query) -> Result<QueryResult, RequestError> {
+        let (replica, registry) = (&self.node.replica, &self.node.registry);
+        let (mut reply_permit, (max_messages, mut max_bytes)) = (None, self.response_limits());
+        let mut limited = with_message_limit(query, max_messages);
+        if self.is_pipelined {
+            let reserved = self.with_deadline(registry.reserve_reply(self.broker.holder())).await;
+            reply_permit = Some(reserved.map_err(|_| {
+                self.metrics().hit(Limit::Outbox);
+                RequestError::Busy
+            })?);
+            (limited, max_bytes) = (query.clone(), replica.settings.batch_limits.response_bytes);
+        }
+        let max_bytes = max_bytes.min(limits::QUERY_BYTES_MAX);
+        while !self.is_expired() {
+            // Ages are for display, but only a lower bound on the time may decide that a message has expired.
+            let (now, estimate) = (replica.clock.recent_time(), replica.estimated_time());
+            let answered = self.read_state(|state| answer_from(state, &limited, now.max(estimate), max_bytes)).await?;
+            let Some((answer, mut runs)) = answered.transpose()? else { continue };
+            set_ttls(&mut runs, now);
+            let is_read = matches!(answer, Answer::Read { .. });
+            runs.retain(|run| !is_read || run.deliveries.first.ttl_ms != Some(0));
+            let permit = self.reserve_messages(&runs).await?;
+            let Some(runs) = self.load_runs(MessageList::Answer(&limited), runs).await? else { continue };
+            let runs: Vec<_> = runs.into_iter().filter_map(into_contents).collect();
+            if is_read {
+                self.metrics().delivered.inc_by(runs.iter().map(|(run, _)| run.count() as u64).sum());
+            }
+            return Ok(QueryResult { answer, runs, permit: permit.or(reply_permit) });
+        }
+        Err(RequestError::Busy)
+    }
+}
