@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use restante_proto::client::SendFailure;
 use restante_proto::limits;
+use restante_proto::queue::LeaseStatus;
 use restante_proto::{BadName, ClusterId, Epoch, ErrorCode, Name, SendRejection};
 
 /// Why a request failed.
@@ -19,6 +20,26 @@ pub enum Error {
     /// A message has both a delay and a delivery instant. Nothing was sent.
     #[error("the message has both a delay and a delivery instant; set only one")]
     DelayAndDeliverAt,
+    /// A message's options are out of range or exclude each other. Nothing was sent.
+    #[error("invalid message options: {0}")]
+    InvalidOptions(&'static str),
+    /// An ack-and-send has too many results. Nothing was sent.
+    #[error("an ack-and-send may have at most {max} results, not {count}", max = limits::RESULTS_MAX)]
+    TooManyResults {
+        /// The number of results given.
+        count: usize,
+    },
+    /// A message got no publish ack. The [`SendError`] says whether it may have been stored.
+    #[error(transparent)]
+    Send(#[from] SendError),
+    /// An ack, nack, extension or ack-and-send changed nothing, because its delivery had already ended. The status is
+    /// usually [`LeaseStatus::Expired`], and the message may then be with another consumer.
+    #[error(transparent)]
+    LeaseEnded(LeaseStatus),
+    /// A delivery has ended, and the cluster no longer knows whether by this ack, nack or ack-and-send. If not, the
+    /// message is delivered again.
+    #[error("the outcome is unknown: the delivery has ended, and the cluster no longer knows how")]
+    Forgotten,
     /// No server accepted the connection within the timeout.
     #[error("cannot reach any of {servers} within {timeout:?}: is the cluster running? (last error: {cause})")]
     Unreachable {
@@ -104,7 +125,7 @@ pub enum Error {
     /// A message exceeds a size limit. Nothing was sent.
     #[error("message {part} too large: {bytes} bytes, and the limit is {max}")]
     TooLarge {
-        /// `payload` or `headers`.
+        /// `payload`, `headers`, or the `results` of an ack-and-send.
         part: &'static str,
         /// The size in bytes.
         bytes: usize,

@@ -5,6 +5,8 @@
 //!   [`Producer::send_batch`] sends many with one call.
 //! * [`Consumer`] is a stream of an inbox's messages, each acked with [`Delivery::ack`].
 //!   [`Consumer::next_batch`] takes many with one call and one ack.
+//! * [`Queue`] is a work queue. Each of its [`QueueConsumer`]s is a stream of leased [`Job`]s, and
+//!   [`Job::ack_and_send`] makes a job's results appear exactly once.
 //! * [`Requester`] implements request/reply with a deadline.
 //! * [`Presence`] reports clients registering, connecting and leaving.
 //! * [`Admin`] changes cluster membership, reads the status and downloads backups.
@@ -30,18 +32,25 @@ pub use restante_proto::client::{
     ClientInfo, DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, SendFailure, ServerInfo, Status, StatusDetail,
     Subscriber, TopicInfo,
 };
-pub use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Recipients};
-pub use restante_proto::{ErrorCode, InboxQuota, Name, Offset, RegistrationId, SendRejection, Sequence, ServerAddress};
+pub use restante_proto::operation::{Operation, Outcome};
+pub use restante_proto::query::{Answer, Query};
+pub use restante_proto::queue::{DeadLetter, History, LeaseStatus, Nack};
+pub use restante_proto::sharing::{
+    Address, Delivered, DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Recipients,
+};
+pub use restante_proto::{
+    ConsumerId, ErrorCode, InboxQuota, Name, Offset, RegistrationId, SendRejection, Sequence, ServerAddress, Tag,
+};
 pub use restante_runtime::WatchReceiver;
 
 pub use self::api::{
-    Admin, Backup, BackupError, BatchAckFuture, BatchError, CORRELATION_ID, Client, Consumer, Cursor, DEADLINE_MS,
-    InboxPage, Presence, PresenceChange, Producer, PublishAckFuture, REPLY_TO, ReceiptFuture, RequestError, Requester,
-    TrackedSend,
+    AckAndSendError, AckAndSendFuture, AckFuture, Admin, Backup, BackupError, BatchAckFuture, BatchError,
+    CORRELATION_ID, Client, Consumer, Cursor, DEADLINE_MS, InboxPage, Job, Outgoing, Presence, PresenceChange,
+    Producer, PublishAckFuture, Queue, QueueConsumer, REPLY_TO, ReceiptFuture, RequestError, Requester, TrackedSend,
 };
 pub use self::error::{AbortReason, Error, ReceiptError, SendError};
 pub use self::message::{Delivery, DeliveryBatch, Message, PublishAck, Registration};
-pub use self::settings::ClientSettings;
+pub use self::settings::{ClientSettings, ConsumeOptions};
 
 /// Compiles the example in the README.
 #[cfg(doctest)]

@@ -8,12 +8,14 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 
 use crate::error::Error;
-use restante_proto::command::{Headers, encode_content};
+use restante_proto::command::{Headers, MESSAGE_KEY, encode_content};
+use restante_proto::idempotency::key_hash;
 use restante_proto::limits;
+use restante_proto::queue::{DeadLetter, History};
 use restante_proto::sharing::{DeliveryReceipt, SendOptions};
 use restante_proto::{MessageId, Name, Offset, ProducerId, RegistrationId, Sequence, Time};
 
-/// A message to send: a payload with optional headers, TTL and delay.
+/// A message to send: a payload with optional headers, key, priority, TTL and delay.
 ///
 /// ```
 /// use restante_client::Message;
@@ -46,6 +48,42 @@ impl Message {
     pub(super) fn replace_header(mut self, name: &str, value: impl Into<String>) -> Self {
         self.headers.retain(|(known, _)| known != name);
         self.header(name, value)
+    }
+
+    /// Sets the key, which travels in the `message-key` header. A queue leases the messages of one key one at a time
+    /// and in order, and a retained topic can keep only the last message of each key.
+    #[must_use]
+    pub fn key(self, key: impl Into<String>) -> Self {
+        self.replace_header(MESSAGE_KEY, key)
+    }
+
+    /// Sets the priority, from 0 (the default) to 3. A queue leases higher priorities first, but never reorders a key.
+    /// Inboxes and retained topics keep their order.
+    ///
+    /// Sending a message with a higher priority fails with [`Error::InvalidOptions`].
+    #[must_use]
+    pub fn priority(mut self, priority: u8) -> Self {
+        self.options.priority = priority;
+        self
+    }
+
+    /// Sets an idempotency key, which deduplicates across producers, processes and protocols.
+    ///
+    /// Within the cluster's idempotency window (24 hours by default), sending the same message with the same key as the
+    /// same sender stores nothing, and returns the first outcome. A different message is rejected with
+    /// [`KeyReused`](crate::SendRejection::KeyReused). All anonymous producers are one sender.
+    #[must_use]
+    pub fn idempotency_key(mut self, key: impl AsRef<[u8]>) -> Self {
+        self.options.idempotency_key = Some(key_hash(key.as_ref()));
+        self
+    }
+
+    /// Makes a publish fail with [`NoSubscribers`](crate::SendRejection::NoSubscribers) if it matches no subscription
+    /// and the topic is not retained.
+    #[must_use]
+    pub fn mandatory(mut self) -> Self {
+        self.options.mandatory = true;
+        self
     }
 
     /// Sets the time to live, counted in milliseconds from when the message is stored. An expired message is not
@@ -83,7 +121,7 @@ impl Message {
         self
     }
 
-    /// The TTL, delay, delivery instant and deadline.
+    /// Everything but the headers and the payload.
     pub(super) fn options(&self) -> SendOptions {
         self.options
     }
@@ -103,18 +141,26 @@ impl Message {
         1 + self.headers.iter().map(|(name, value)| name.len() + value.len() + 8).sum::<usize>() + self.payload.len()
     }
 
+    /// The size of the encoded headers and the payload, in bytes.
+    pub(super) fn content_bytes(&self) -> usize {
+        self.payload.len() + if self.headers.is_empty() { 1 } else { encode_content(&self.headers, &[]).len() }
+    }
+
     /// Checks the options and the size limits.
     ///
     /// # Errors
-    /// [`Error::DelayAndDeliverAt`] or [`Error::TooLarge`].
+    /// [`Error::DelayAndDeliverAt`], [`Error::InvalidOptions`] or [`Error::TooLarge`].
     pub(super) fn check(&self) -> Result<(), Error> {
         if self.options.delay_ms > 0 && self.options.deliver_at.is_some() {
             return Err(Error::DelayAndDeliverAt);
         }
+        if self.options.priority > limits::PRIORITY_MAX {
+            return Err(Error::InvalidOptions("the priority must be between 0 and 3"));
+        }
         if self.payload.len() > limits::PAYLOAD_BYTES_MAX {
             return Err(Error::TooLarge { part: "payload", bytes: self.payload.len(), max: limits::PAYLOAD_BYTES_MAX });
         }
-        if self.headers.is_empty() {
+        if self.content_bytes_max() - self.payload.len() <= limits::HEADERS_BYTES_MAX {
             return Ok(());
         }
         let bytes = encode_content(&self.headers, &[]).len();
@@ -123,6 +169,11 @@ impl Message {
         }
         Ok(())
     }
+}
+
+/// A duration in milliseconds, rounded up and saturating.
+pub(crate) fn millis_rounded_up(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
 impl From<&str> for Message {
@@ -160,14 +211,23 @@ impl From<Bytes> for Message {
 pub struct PublishAck {
     /// The message's sequence number within its producer.
     pub sequence: Sequence,
-    /// The message's offset in the recipient's inbox, or 0 unless it was sent to exactly one client.
+    /// The message's offset in the inbox, queue or retained topic. 0 for any other destination, and if it is delayed.
     pub offset: Offset,
-    /// The number of inboxes that received the message, or 0 if it is delayed.
+    /// Whether the message was published to a retained topic, which stored it at `offset`.
+    pub retained: bool,
+    /// The number of inboxes and queues that received the message, or 0 if it is delayed.
     pub inboxes: u32,
-    /// The number of topic or broadcast recipients skipped because their inbox was full.
+    /// The number of topic or broadcast recipients skipped because they were full.
     pub skipped_full: u32,
     /// When a delayed message is due. See [`Message::delay`] and [`Message::deliver_at`].
     pub scheduled: Option<SystemTime>,
+}
+
+impl PublishAck {
+    /// The number of subscribers that a publish matched, including those that were full.
+    pub fn matched(&self) -> u32 {
+        self.inboxes.saturating_add(self.skipped_full)
+    }
 }
 
 /// A registered name.
@@ -186,7 +246,7 @@ pub struct Registration {
 /// The payload shares the connection's read buffer. Copy a small payload before storing it for long.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delivery {
-    /// The message's offset in the inbox.
+    /// The message's offset in its inbox, queue or retained topic.
     pub offset: Offset,
     /// The cluster-wide message id.
     pub message_id: MessageId,
@@ -208,6 +268,10 @@ pub struct Delivery {
     /// Set if this is a delivery receipt instead of a message. Receipts go to the sender's inbox when the producer
     /// closes before collecting them.
     pub receipt: Option<DeliveryReceipt>,
+    /// The message's priority. See [`Message::priority`].
+    pub priority: u8,
+    /// Set if the message was nacked, dead-lettered or held by a consumer that died.
+    pub history: Option<Box<History>>,
     /// The headers.
     pub headers: Headers,
     /// The payload.
@@ -218,6 +282,32 @@ pub struct Delivery {
 }
 
 impl Delivery {
+    /// The message's key, if it has one. See [`Message::key`].
+    pub fn key(&self) -> Option<&str> {
+        self.header(MESSAGE_KEY)
+    }
+
+    /// Which delivery of the message this is, counting from 1. Releases count too. In an inbox it is a lower bound.
+    pub fn delivery_count(&self) -> u32 {
+        let earlier = self.history.as_ref().map_or(0, |history| history.deliveries);
+        earlier.max(self.redelivered.into()).saturating_add(1)
+    }
+
+    /// Which attempt this is in the message's current queue or inbox, counting from 1.
+    pub fn attempt(&self) -> u32 {
+        self.history.as_ref().map_or(0, |history| history.attempts).saturating_add(1)
+    }
+
+    /// Why the previous attempt failed, if that is known.
+    pub fn last_error(&self) -> Option<&str> {
+        self.history.as_ref()?.last_error.as_deref()
+    }
+
+    /// Where the message came from and why, if it is in a dead-letter queue.
+    pub fn dead_letter_info(&self) -> Option<&DeadLetter> {
+        self.history.as_ref()?.dead_letter.as_ref()
+    }
+
     /// Acks this message, and no other, so that it is not delivered again.
     ///
     /// Returns immediately; use [`Consumer::flush`](crate::Consumer::flush) to wait until the ack is durable. Does

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::message::millis_rounded_up;
 use restante_proto::limits;
 use restante_proto::{ClusterId, Name};
 
@@ -89,6 +90,55 @@ impl ClientSettings {
         }
         self.send_timeout = self.send_timeout.map(|time| time.min(DURATION_MAX));
         self
+    }
+}
+
+/// The options of a [`QueueConsumer`](crate::QueueConsumer).
+///
+/// ```
+/// # use std::time::Duration;
+/// let options = restante_client::ConsumeOptions::default().prefetch(100).lease(Duration::from_secs(5));
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use]
+pub struct ConsumeOptions {
+    pub(crate) prefetch: u32,
+    pub(crate) lease_ms: Option<u64>,
+    pub(crate) auto_extend: bool,
+    pub(crate) sender: Option<String>,
+}
+
+impl Default for ConsumeOptions {
+    fn default() -> Self {
+        Self { prefetch: 16, lease_ms: None, auto_extend: true, sender: None }
+    }
+}
+
+impl ConsumeOptions {
+    /// Sets the maximum number of leases, including those of jobs being handled: 1 to 65,536. Default: 16.
+    ///
+    /// Prefetched messages are not available to other consumers. Choose the concurrency for slow jobs, and hundreds or
+    /// more for the highest throughput.
+    pub fn prefetch(self, prefetch: u32) -> Self {
+        Self { prefetch, ..self }
+    }
+
+    /// Sets the duration of a lease: 1 ms to 12 hours, rounded up to milliseconds. Default: the queue's setting.
+    pub fn lease(self, duration: Duration) -> Self {
+        Self { lease_ms: Some(millis_rounded_up(duration)), ..self }
+    }
+
+    /// Sets whether the client extends the consumer's leases after each third of their duration. Default: `true`.
+    ///
+    /// Without that, a job that hangs loses its lease, and one that takes long must call
+    /// [`Job::extend`](crate::Job::extend). Time in the prefetch then counts against the lease too.
+    pub fn auto_extend(self, auto_extend: bool) -> Self {
+        Self { auto_extend, ..self }
+    }
+
+    /// Sets the registered client that results and replies come from. Default: the anonymous sender.
+    pub fn sender(self, name: impl Into<String>) -> Self {
+        Self { sender: Some(name.into()), ..self }
     }
 }
 

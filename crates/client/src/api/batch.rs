@@ -7,13 +7,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use super::client::unexpected;
-use super::producer::Producer;
+use super::producer::{Producer, check_recipients};
 use crate::connection::send_waiter::SendWaiter;
 use crate::connection::shared::ResponseFuture;
 use crate::error::{Error, SendError};
 use crate::message::{Message, PublishAck};
 use crate::session::Response;
 use restante_proto::Name;
+use restante_proto::sharing::Recipients;
 use restante_runtime as runtime;
 use restante_runtime::Event;
 
@@ -48,7 +49,20 @@ impl Producer {
         to: &str,
         messages: impl IntoIterator<Item = impl Into<Message>>,
     ) -> Result<BatchAckFuture, Error> {
-        let to = Name::new(to)?;
+        self.send_batch_to(Name::new(to)?, messages).await
+    }
+
+    /// Like [`Producer::send_batch`], for any [`Recipients`] such as a queue or a topic.
+    ///
+    /// # Errors
+    /// Those of [`Producer::send_batch`] and [`Producer::send_to`].
+    pub async fn send_batch_to(
+        &self,
+        to: impl Into<Recipients>,
+        messages: impl IntoIterator<Item = impl Into<Message>>,
+    ) -> Result<BatchAckFuture, Error> {
+        let to = to.into();
+        check_recipients(&to)?;
         let messages: Vec<Message> = messages.into_iter().map(Into::into).collect();
         messages.iter().try_for_each(Message::check)?;
         let mut acks = BatchAckFuture { parts: VecDeque::new(), outcomes: Vec::new(), unsent: Vec::new() };
@@ -70,12 +84,12 @@ impl Producer {
     }
 
     /// Queues the first part of `messages`, and returns the future for its outcomes and its number of messages.
-    async fn send_part(&self, to: &Name, messages: &[Message]) -> Result<(ResponseFuture, usize), Error> {
+    async fn send_part(&self, to: &Recipients, messages: &[Message]) -> Result<(ResponseFuture, usize), Error> {
         let shared = self.shared();
         let mut waiter = SendWaiter::new(shared);
         let (token, (first, count)) = poll_fn(|context| {
             waiter.poll_send(self.key(), context, |state, now| {
-                let queued = state.session.send_batch(now, self.key(), to, messages, state.responses.next())?;
+                let queued = state.session.send_batch(now, self.key(), to.clone(), messages, state.responses.next())?;
                 Ok((state.responses.add(), queued))
             })
         })
@@ -84,7 +98,7 @@ impl Producer {
             runtime::observe(|| Event::ClientSend {
                 client: self.name().to_string(),
                 sequence,
-                to: to.to_string(),
+                to: if let Recipients::Client(name) = to { name.to_string() } else { format!("{to:?}") },
                 bytes: message.payload().len(),
             });
         }

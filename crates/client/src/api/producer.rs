@@ -6,15 +6,17 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use super::ack_and_send::sender_name;
 use super::client::{Client, unexpected};
 use crate::connection::send_waiter::SendWaiter;
 use crate::connection::shared::Shared;
-use crate::error::{Error, ReceiptError, SendError};
+use crate::error::{AbortReason, Error, ReceiptError, SendError};
 use crate::message::{Message, PublishAck};
-use crate::session::{Response, SendAttempt, Token};
+use crate::session::{DestinationKind, Response, SendAttempt, Token};
+use restante_proto::internal::ANONYMOUS;
 use restante_proto::sharing::SendOptions;
 use restante_proto::sharing::{DeliveryOutcome, Recipients};
-use restante_proto::{Name, Sequence};
+use restante_proto::{Name, NameKind, Sequence};
 use restante_runtime as runtime;
 use restante_runtime::Event;
 
@@ -23,8 +25,7 @@ use restante_runtime::Event;
 /// Several tasks may share a producer. Dropping it closes it in the background once its sends have completed.
 ///
 /// Deduplication covers the client's own retries. If a program crashes before a publish ack and then sends the message
-/// again, both copies may be delivered. Where that matters, include an application-level id, or send over HTTP with a
-/// sequence number or an `Idempotency-Key`.
+/// again, both copies may be delivered. Where that matters, set a [`Message::idempotency_key`].
 ///
 /// ```no_run
 /// # use restante_client::{Client, Error, SendError};
@@ -48,6 +49,7 @@ pub struct Producer {
     client: Client,
     name: Name,
     key: usize,
+    /// Whether dropping the handle closes the producer.
     open: bool,
 }
 
@@ -69,6 +71,44 @@ impl Client {
             Response::ProducerOpened(key) => Ok(Producer { client: self.clone(), name, key, open: true }),
             other => unexpected(&other),
         }
+    }
+
+    /// Opens a producer that needs no registered name. Its messages are from `anonymous`.
+    ///
+    /// # Errors
+    /// The same as [`Client::open_producer`].
+    pub async fn open_anonymous_producer(&self) -> Result<Producer, Error> {
+        self.open_producer(ANONYMOUS).await
+    }
+
+    /// Publishes one message as the anonymous sender, and waits until it is durable. The topic need not exist.
+    ///
+    /// # Errors
+    /// The same as [`Client::send_to`].
+    pub async fn publish(&self, topic: &str, message: impl Into<Message>) -> Result<PublishAck, Error> {
+        self.send_to(Recipients::Topic(Name::topic(topic)?), message).await
+    }
+
+    /// Sends one message as the anonymous sender, and waits until it is durable. All calls share a producer that the
+    /// client opens when it is first needed. To pipeline messages in order, open a [`Producer`].
+    ///
+    /// # Errors
+    /// Those of [`Producer::send_to`] or a timeout if nothing was sent, and otherwise [`Error::Send`]. That is
+    /// [`SendError::Unknown`] if the publish ack takes longer than the request timeout.
+    pub async fn send_to(&self, to: impl Into<Recipients>, message: impl Into<Message>) -> Result<PublishAck, Error> {
+        let (shared, name, timeout) = (&self.handle.0, sender_name(None)?, self.timeout());
+        let key = shared.with_lazy_time(|state, _| state.session.implicit_producer(&name))?;
+        let producer = Producer { client: self.clone(), name, key, open: false };
+        let mut is_queued = false;
+        let sent = runtime::timeout(timeout, async {
+            let ack = producer.send_to(to, message).await?;
+            is_queued = true;
+            Ok(ack.await?)
+        });
+        sent.await.unwrap_or_else(|_| match is_queued {
+            true => Err(SendError::Unknown(AbortReason::TimedOut { timeout, last_error: String::new() }).into()),
+            false => Err(shared.with(|state, _| state.session.timeout_error_for("sending"))),
+        })
     }
 }
 
@@ -98,26 +138,44 @@ impl Producer {
     /// queues nothing. Once queued, the message is retried across failovers until the cluster responds, even if the
     /// returned future is dropped.
     ///
-    /// A message is written as soon as the connection can take it. Consecutive messages for one recipient, without a
-    /// TTL or a delay, that are waiting by then are sent and stored as one run, which costs the servers little more
-    /// than a single message.
+    /// A message is written as soon as the connection can take it. Consecutive messages for one client, queue or
+    /// topic that are waiting by then are sent and stored as one run, which costs the servers little more than a single
+    /// message. Headers and keys may differ within a run, but a message with any other option is sent alone.
     ///
     /// # Errors
     /// [`Error::InvalidName`], [`Error::TooLarge`], [`Error::ProducerLost`], or the error that shut the client down.
     /// Nothing is sent on error.
     pub async fn send(&self, to: &str, message: impl Into<Message>) -> Result<PublishAckFuture, Error> {
-        let message = message.into();
+        self.send_by_name(DestinationKind::Client, to, message.into()).await
+    }
+
+    /// Queues a message for a work queue. Otherwise like [`Producer::send`].
+    ///
+    /// # Errors
+    /// The same as [`Producer::send`].
+    pub async fn send_to_queue(&self, queue: &str, message: impl Into<Message>) -> Result<PublishAckFuture, Error> {
+        self.send_by_name(DestinationKind::Queue, queue, message.into()).await
+    }
+
+    /// Queues a message without allocating a name, unless it has options.
+    async fn send_by_name(&self, kind: DestinationKind, to: &str, message: Message) -> Result<PublishAckFuture, Error> {
         if message.options() != SendOptions::default() {
-            return self.send_to(Name::new(to)?, message).await;
+            let to = match kind {
+                DestinationKind::Client => Recipients::Client(Name::new(to)?),
+                DestinationKind::Queue => Recipients::Queue(Name::new(to)?),
+                DestinationKind::Topic => Recipients::Topic(Name::topic(to)?),
+            };
+            return self.send_to(to, message).await;
         }
-        Name::check(to)?;
+        let rules = if kind == DestinationKind::Topic { NameKind::Topic } else { NameKind::Client };
+        rules.check(to)?;
         message.check()?;
         let shared = self.shared();
         let mut waiter = SendWaiter::new(shared);
         let (token, sequence) = poll_fn(|context| {
             waiter.poll_send(self.key, context, |state, now| {
                 let token = state.publish_acks.next();
-                match state.session.send(now, self.key, to, &message, token) {
+                match state.session.send_plain(now, self.key, kind, to, &message, token) {
                     SendAttempt::Sent(sequence) => {
                         let added = state.publish_acks.add();
                         debug_assert_eq!(added, token, "the reserved token is still vacant");
@@ -137,12 +195,12 @@ impl Producer {
         Ok(PublishAckFuture { shared: Arc::clone(shared), token: Some(token), sequence })
     }
 
-    /// Queues a message for all subscribers of `topic`. Otherwise like [`Producer::send`].
+    /// Queues a message for all subscribers of `topic`, which need not exist. Otherwise like [`Producer::send`].
     ///
     /// # Errors
     /// The same as [`Producer::send`].
     pub async fn publish(&self, topic: &str, message: impl Into<Message>) -> Result<PublishAckFuture, Error> {
-        self.send_to(Recipients::Topic(Name::topic(topic)?), message).await
+        self.send_by_name(DestinationKind::Topic, topic, message.into()).await
     }
 
     /// Queues a message for any [`Recipients`], such as several clients or all. Otherwise like [`Producer::send`].
@@ -200,12 +258,11 @@ impl Producer {
         message: &Message,
         receipt: bool,
     ) -> Result<(Token, Option<Token>, Sequence), Error> {
-        if let Recipients::Clients(clients) = to
-            && !to.is_valid()
-        {
-            return Err(Error::InvalidRecipients { count: clients.len() });
-        }
+        check_recipients(to)?;
         message.check()?;
+        if receipt && message.options().idempotency_key.is_some() {
+            return Err(Error::InvalidOptions("a message with an idempotency key cannot have a delivery receipt"));
+        }
         let mut waiter = SendWaiter::new(self.shared());
         let enqueued = poll_fn(|context| {
             waiter.poll_send(self.key, context, |state, now| {
@@ -247,6 +304,16 @@ impl Producer {
             .request(|session, now, token| session.close_producer(now, self.key, Some(token)))
             .await
             .map(drop)
+    }
+}
+
+/// Checks for recipients that a server would consider malformed.
+pub(super) fn check_recipients(to: &Recipients) -> Result<(), Error> {
+    match to {
+        Recipients::Clients(clients) if !to.is_valid() => Err(Error::InvalidRecipients { count: clients.len() }),
+        Recipients::Topic(topic) => Ok(NameKind::Topic.check(topic)?),
+        Recipients::AckAndSend(_) => Err(Error::InvalidOptions("use `ack_and_send` to ack and send atomically")),
+        _ => Ok(()),
     }
 }
 

@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::session::{ClientChange, Response, TopicRequest};
 use restante_proto::Name;
 use restante_proto::client::{Subscriber, TopicInfo};
-use restante_proto::sharing::is_filter;
+use restante_proto::sharing::{WhenFull, is_filter};
 
 /// Number of topics or subscribers fetched per request.
 const PAGE_SIZE: u32 = 1000;
@@ -37,7 +37,7 @@ impl Client {
     pub async fn subscribe(&self, name: &str, topic: &str) -> Result<(), Error> {
         let name = Name::new(name)?;
         let topic = Name::topic(topic)?;
-        self.update_client(name, ClientChange::Subscribe(topic)).await
+        self.update_client(name, ClientChange::Subscribe(topic, WhenFull::default())).await
     }
 
     /// Unsubscribes client `name` from a topic. Idempotent.
@@ -59,7 +59,7 @@ impl Client {
     /// [`Error::InvalidFilter`], [`Error::Rejected`], or a timeout.
     pub async fn subscribe_filter(&self, name: &str, filter: &str) -> Result<(), Error> {
         let name = Name::new(name)?;
-        self.update_client(name, ClientChange::SubscribeFilter(validate_filter(filter)?)).await
+        self.update_client(name, ClientChange::SubscribeFilter(validate_filter(filter)?, WhenFull::default())).await
     }
 
     /// Removes a subscription made with [`Client::subscribe_filter`]. Idempotent.

@@ -21,6 +21,7 @@ use crate::error::{Error, ReceiptError, SendError};
 use crate::message::PublishAck;
 use crate::session::{Output, Response, Session, Token};
 use restante_proto::Sequence;
+use restante_proto::queue::Nack;
 use restante_proto::sharing::DeliveryOutcome;
 use restante_runtime::Instant;
 
@@ -40,6 +41,8 @@ pub(crate) struct State {
     pub(crate) waitlist: Waitlist,
     /// Wakers of consumers waiting for a message, by consumer key.
     arrivals: BTreeMap<usize, Waker>,
+    /// The same for queue consumers.
+    job_arrivals: BTreeMap<usize, Waker>,
     /// Session outputs that need I/O, queued for the driver.
     actions: VecDeque<Output>,
     /// Events that the driver has yet to report to the runtime.
@@ -78,6 +81,7 @@ impl Shared {
             responses: Tickets::default(),
             waitlist: Waitlist::default(),
             arrivals: BTreeMap::new(),
+            job_arrivals: BTreeMap::new(),
             actions: VecDeque::new(),
             observations: Vec::new(),
             driver: None,
@@ -177,13 +181,18 @@ impl State {
         self.driver_notified = true;
     }
 
+    /// Wakes the driver if a `Settle` is due. Most acks join a later one, and cost no task switch.
+    pub(crate) fn notify_driver_of_settlements(&mut self) {
+        self.driver_notified |= self.session.has_settlements();
+    }
+
     /// Routes the session's outputs to their futures or to the driver.
     fn settle(&mut self, now: LazyNow<'_>, wakers: &mut Vec<Waker>) {
         while let Some(output) = self.session.poll_output() {
             match output {
                 Output::Response { token, result } => {
                     if let Err(unwanted) = self.responses.resolve(token, result, wakers) {
-                        self.undo(now.into(), unwanted);
+                        self.undo(now, unwanted);
                     }
                 }
                 Output::PublishAck { token, sequence, result } => {
@@ -199,6 +208,7 @@ impl State {
                 }
                 Output::Capacity(producer) => self.waitlist.wake(producer, wakers),
                 Output::Arrived(consumer) => wakers.extend(self.arrivals.remove(&consumer)),
+                Output::JobArrived(consumer) => wakers.extend(self.job_arrivals.remove(&consumer)),
                 Output::Acked { consumer, up_to } => self.observations.push(Observation::Acked { consumer, up_to }),
                 action @ (Output::Connect { .. } | Output::Disconnect | Output::Attached(_) | Output::Finish) => {
                     self.actions.push_back(action);
@@ -211,11 +221,16 @@ impl State {
         }
     }
 
-    /// Closes a producer or consumer whose requesting future was dropped.
-    fn undo(&mut self, now: Duration, unwanted: Result<Response, Error>) {
+    /// Closes a producer or consumer whose requesting future was dropped, or retries a job that it would have returned.
+    fn undo(&mut self, now: LazyNow<'_>, unwanted: Result<Response, Error>) {
         match unwanted {
-            Ok(Response::ProducerOpened(key)) => self.session.close_producer(now, key, None),
+            Ok(Response::ProducerOpened(key)) => self.session.close_producer(now.into(), key, None),
             Ok(Response::ConsumerAttached(key)) => self.session.detach(key, None),
+            Ok(Response::QueueConsumerStarted(key)) => self.session.close_queue_consumer(key, None),
+            Ok(Response::NotAcked { lease: Some(lease), error }) => {
+                let nack = Nack::Retry { delay_ms: None, error: Some(error.to_string()) };
+                self.session.settle_lease(lease, Some(nack), None);
+            }
             _ => return,
         }
         self.driver_notified = true;
@@ -223,6 +238,10 @@ impl State {
 
     pub(crate) fn wait_for_arrival(&mut self, consumer: usize, waker: &Waker) {
         self.arrivals.insert(consumer, waker.clone());
+    }
+
+    pub(crate) fn wait_for_job(&mut self, consumer: usize, waker: &Waker) {
+        self.job_arrivals.insert(consumer, waker.clone());
     }
 }
 
@@ -330,7 +349,7 @@ impl Future for ResponseFuture {
 impl Drop for ResponseFuture {
     fn drop(&mut self) {
         if let Some(token) = self.token {
-            self.shared.with(|state, now| {
+            self.shared.with_lazy_time(|state, now| {
                 if let Some(unwanted) = state.responses.abandon(token) {
                     state.undo(now, unwanted);
                 }

@@ -515,8 +515,12 @@ impl Session {
 }
 
 /// Pairs message headers with their contents, which are concatenated in `contents`.
-pub(super) fn unpack_all(messages: Vec<client::Delivery>, mut contents: Bytes) -> Result<Vec<Delivery>, &'static str> {
-    let mut all = Vec::with_capacity(messages.len());
+pub(super) fn unpack_all(
+    messages: impl IntoIterator<Item = client::Delivery>,
+    mut contents: Bytes,
+) -> Result<Vec<Delivery>, &'static str> {
+    let messages = messages.into_iter();
+    let mut all = Vec::with_capacity(messages.size_hint().0);
     for message in messages {
         if contents.len() < message.content_bytes as usize {
             return Err("truncated message content");
@@ -527,7 +531,7 @@ pub(super) fn unpack_all(messages: Vec<client::Delivery>, mut contents: Bytes) -
     Ok(all)
 }
 
-fn unpack(delivery: client::Delivery, mut payload: Bytes) -> Delivery {
+pub(super) fn unpack(delivery: client::Delivery, mut payload: Bytes) -> Delivery {
     let decoded = frame::take::<Headers>(&payload).map(|(headers, rest)| (headers, payload.len() - rest.len()));
     // Delivery receipts have no content, which does not make them malformed.
     let malformed = decoded.is_err() && delivery.receipt.is_none();
@@ -544,6 +548,8 @@ fn unpack(delivery: client::Delivery, mut payload: Bytes) -> Delivery {
         ttl: delivery.ttl_ms.map(Duration::from_millis),
         topic: delivery.topic,
         receipt: delivery.receipt,
+        priority: delivery.priority,
+        history: delivery.history,
         headers,
         payload,
         malformed,

@@ -110,6 +110,11 @@ impl Link {
         self.bandwidth.heard(now);
     }
 
+    /// When the server was last known to be alive.
+    pub(super) fn alive_at(&self) -> Duration {
+        self.last_received
+    }
+
     /// Records that the server is alive because it sent or accepted bytes.
     pub(super) fn mark_alive(&mut self, now: Duration) {
         self.last_received = now;

@@ -10,9 +10,13 @@ mod bandwidth;
 mod byte_queue;
 mod consumer;
 mod consumers;
+mod implicit;
+mod leases;
 mod link;
 mod producer;
 mod producers;
+mod queries;
+mod queue_consumers;
 mod ranges;
 mod receipt_tracker;
 mod receipts;
@@ -31,9 +35,13 @@ use rand::{Rng, SeedableRng};
 
 use self::consumers::Consumers;
 pub use self::consumers::Next;
+pub use self::leases::LeaseId;
 use self::link::Link;
+pub use self::producer::DestinationKind;
 use self::producers::Producers;
 pub use self::producers::SendAttempt;
+pub use self::queue_consumers::NextJob;
+use self::queue_consumers::QueueConsumers;
 pub use self::requests::{AdminRequest, ClientChange, Query, TopicRequest};
 use self::requests::{RequestKind, Requests};
 use crate::error::{AbortReason, Error, ReceiptError, SendError};
@@ -43,6 +51,8 @@ use restante_proto::client::{
     ClientInfo, PresenceEvent, REPLY_KIND, Reply, Status, StatusDetail, Subscriber, TopicInfo,
 };
 use restante_proto::frame::Frame;
+use restante_proto::operation::Outcome;
+use restante_proto::query::Answer;
 use restante_proto::sharing::{DeliveryOutcome, InboxSettings};
 use restante_proto::{CLIENT_VERSIONS, ErrorCode, Name, RequestId, Sequence, ServerAddress};
 
@@ -68,6 +78,8 @@ pub enum Output {
     Capacity(Option<usize>),
     /// The consumer has new messages or has ended.
     Arrived(usize),
+    /// The queue consumer may have a message for the application, or has ended.
+    JobArrived(usize),
     /// The consumer's acks are durable up to this offset.
     Acked { consumer: usize, up_to: u64 },
     /// The session has ended: write the output of [`Session::transmit`], then close the connection.
@@ -81,6 +93,17 @@ pub enum Response {
     Registered(Registration),
     ProducerOpened(usize),
     ConsumerAttached(usize),
+    QueueConsumerStarted(usize),
+    /// An ack-and-send changed nothing, and its delivery can still be settled. The caller must settle the `lease`.
+    NotAcked {
+        lease: Option<LeaseId>,
+        error: Error,
+    },
+    Operated(Outcome),
+    Answer {
+        answer: Box<Answer>,
+        messages: Vec<Delivery>,
+    },
     /// The outcome of each send that one [`Session::send_batch`] queued.
     Batch(Vec<Result<PublishAck, SendError>>),
     /// Success without a value.
@@ -141,6 +164,7 @@ pub struct Session {
     requests: Requests,
     producers: Producers,
     consumers: Consumers,
+    queue_consumers: QueueConsumers,
     /// Identifies the current connection in client updates, whose order only one connection preserves.
     writer: u64,
     /// Encoded request frames, which are transmitted ahead of sends.
@@ -163,6 +187,7 @@ impl Session {
             requests: Requests::default(),
             producers: Producers::default(),
             consumers: Consumers::default(),
+            queue_consumers: QueueConsumers::default(),
             writer: 0,
             control: BytesMut::new(),
             outputs: VecDeque::new(),
@@ -285,9 +310,9 @@ impl Session {
             Reply::Clock { request_id, time } => {
                 self.respond_to(request_id, |kind| matches!(kind, RequestKind::ReadClock), Response::Clock(time))?;
             }
-            Reply::Done { request_id } => {
-                self.take_done(request_id, |kind| matches!(kind, RequestKind::Admin(_) | RequestKind::Topic(_)))?
-            }
+            Reply::Done { request_id } => self.take_done(request_id, |kind| {
+                matches!(kind, RequestKind::Admin(_) | RequestKind::Topic(_) | RequestKind::CloseConsumer { .. })
+            })?,
             Reply::BackupStarted { request_id } => {
                 self.respond_to(
                     request_id,
@@ -343,6 +368,23 @@ impl Session {
                     changed,
                 )?;
             }
+            Reply::Operated { request_id, outcome } => {
+                self.respond_to(
+                    request_id,
+                    |kind| matches!(kind, RequestKind::Operate(_)),
+                    Response::Operated(outcome),
+                )?;
+            }
+            Reply::Answer { request_id, answer, messages } => {
+                self.on_answer(request_id, answer, &messages, contents)?
+            }
+            Reply::Consuming { request_id, consumer, lease_ms } => self.on_consuming(request_id, consumer, lease_ms)?,
+            Reply::Leased { consumer, lease_ms, deliveries } => {
+                self.on_leased(now, consumer, lease_ms, &deliveries, contents)?;
+            }
+            Reply::Settled { request_id, lease_ms, statuses } => self.on_settled(request_id, lease_ms, &statuses)?,
+            Reply::LeasesExpired { consumer, tags } => self.on_leases_expired(consumer, tags),
+            Reply::ConsumerDetached { consumer, connection } => self.on_consumer_detached(consumer, connection),
             Reply::Servers { servers } => {
                 let current = self.link.server_name().clone();
                 self.link.servers.learn(&current, &servers);
@@ -361,6 +403,7 @@ impl Session {
             self.tick_producers(now);
             self.tick_tracking(now);
             self.tick_consumers(now);
+            self.tick_leases(now);
             let thousands = (self.producers.all.len() / 1000) as u32;
             if thousands > 0 {
                 self.due = self.due.map(|due| due.max(now + SCAN_PAUSE * thousands));
@@ -389,6 +432,7 @@ impl Session {
         }
         if self.link.is_up() {
             self.transmit_acks(now, out);
+            self.transmit_settlements(now, out);
             self.transmit_sends(now, out);
         }
         if out.len() > before {
@@ -407,7 +451,11 @@ impl Session {
             return;
         }
         self.closing = Some(now + self.settings.close_timeout);
+        for request in self.requests.take_long_polls() {
+            self.respond(request.token, Err(Error::Closed));
+        }
         self.close_consumers();
+        self.close_queue_consumers();
         self.close_producers(now);
         self.close_if_done();
     }
@@ -418,7 +466,12 @@ impl Session {
     }
 
     fn close_if_done(&mut self) {
-        if self.closing.is_some() && self.ended.is_none() && self.requests.is_empty() && self.producers.is_idle() {
+        if self.closing.is_some()
+            && self.ended.is_none()
+            && self.requests.is_empty()
+            && self.queue_consumers.is_idle()
+            && self.producers.is_idle()
+        {
             if self.link.is_up() {
                 self.confirm_all();
                 self.link.goodbye(&mut self.control);
@@ -439,6 +492,7 @@ impl Session {
         }
         let abort_reason =
             if error == Error::Closed { AbortReason::Closed } else { AbortReason::Ended(Box::new(error.clone())) };
+        self.end_queue_consumers(&error);
         self.end_producers(&error, &abort_reason);
         self.end_consumers(&error);
         self.outputs.push_back(Output::Attached(None));
@@ -450,6 +504,7 @@ impl Session {
         self.control.clear();
         self.rewind_producers();
         self.disconnect_consumers();
+        self.disconnect_queue_consumers();
         for request in self.requests.on_disconnect() {
             self.respond(request.token, Err(Error::Unknown { operation: request.kind.description() }));
         }
@@ -459,6 +514,7 @@ impl Session {
     fn resend_all(&mut self) {
         self.writer = self.rng.next_u64();
         self.resume_consumers();
+        self.resume_queue_consumers();
         for id in self.requests.ids() {
             self.put_request(id);
         }
@@ -500,7 +556,7 @@ impl Session {
     }
 
     fn next_request_id(&mut self) -> RequestId {
-        u128::from(self.rng.next_u64()) << 64 | u128::from(self.rng.next_u64())
+        random_request_id(&mut self.rng)
     }
 
     /// The error for new operations if the session is closing or has ended.
@@ -584,6 +640,10 @@ impl Session {
     pub fn status(&mut self, now: Duration, detail: StatusDetail, token: Token) {
         self.request(now, RequestKind::Status(detail), token);
     }
+}
+
+fn random_request_id(rng: &mut StdRng) -> RequestId {
+    u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64())
 }
 
 /// Whether an error means that the server is temporarily unavailable and did not process the request.

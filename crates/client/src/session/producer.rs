@@ -11,7 +11,7 @@ use super::receipt_tracker::ReceiptTracker;
 use crate::error::Error;
 use crate::message::Message;
 use restante_proto::command::{self, Command};
-use restante_proto::sharing::{Recipients, SendOptions};
+use restante_proto::sharing::{Recipients, SendOptions, Target};
 use restante_proto::{ErrorCode, Name, ProducerId, RegistrationId, Sequence, frame, limits};
 
 /// A producer's lifecycle.
@@ -32,9 +32,38 @@ pub(super) enum State {
 /// Where a send goes.
 #[derive(Debug)]
 pub(super) enum Destination<'a> {
-    /// One client, without options. Only such sends can form a run.
-    Plain(&'a str),
+    /// One client, queue or topic, without options. Only such sends can form a run.
+    Plain(DestinationKind, &'a str),
     WithOptions(Box<(Recipients, SendOptions)>),
+}
+
+impl<'a> Destination<'a> {
+    pub(super) fn new(to: &'a Recipients, options: SendOptions) -> Self {
+        match (to, options == SendOptions::default()) {
+            (Recipients::Client(name), true) => Self::Plain(DestinationKind::Client, name),
+            (Recipients::Queue(name), true) => Self::Plain(DestinationKind::Queue, name),
+            (Recipients::Topic(name), true) => Self::Plain(DestinationKind::Topic, name),
+            _ => Self::WithOptions(Box::new((to.clone(), options))),
+        }
+    }
+}
+
+/// What the name in a send without options refers to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DestinationKind {
+    Client,
+    Queue,
+    Topic,
+}
+
+impl DestinationKind {
+    fn target(self, name: &str) -> Target<'_> {
+        match self {
+            Self::Client => Target::Client(name),
+            Self::Queue => Target::Queue(name),
+            Self::Topic => Target::Topic(name),
+        }
+    }
 }
 
 /// Who waits for the outcome of a send.
@@ -44,6 +73,8 @@ pub(super) enum AckWaiter {
     Single(Token),
     /// The message at `index` of the batch with this key.
     Batch { key: usize, index: u32 },
+    /// The ack-and-send with this key.
+    AckAndSend(usize),
 }
 
 /// A send with an assigned sequence number. Its frame is encoded when it is transmitted, so that it can share one with
@@ -54,6 +85,7 @@ pub(super) struct Slot {
     start: u64,
     /// The length of the recipient's name, or 0 if there are `options`.
     to_bytes: u32,
+    kind: DestinationKind,
     content_bytes: u32,
     options: Option<Box<(Recipients, SendOptions)>>,
     /// `None` once the send has timed out.
@@ -89,6 +121,8 @@ pub(super) struct ProducerState {
     pub(super) registration: Option<RegistrationId>,
     pub(super) id: Option<ProducerId>,
     pub(super) state: State,
+    /// All its sends are ack-and-sends, which take effect at most once even if they move to a new producer.
+    pub(super) is_repeatable: bool,
     /// The lowest unanswered sequence number. The next command confirms everything below it.
     pub(super) base: u64,
     /// Sends, starting at `base`.
@@ -142,6 +176,7 @@ impl ProducerState {
             registration: None,
             id: None,
             state: State::Opening,
+            is_repeatable: false,
             base: 1,
             slots: VecDeque::new(),
             bytes: ByteQueue::default(),
@@ -182,29 +217,33 @@ impl ProducerState {
         self.state == State::Open && !self.held && self.cursor < self.window_end()
     }
 
-    /// Queues a send under the next sequence number, and returns what it counts toward `max_pending_bytes`.
-    pub(super) fn push(
+    /// Queues a send under the next sequence number, and returns what it counts toward `max_pending_bytes`. Only an
+    /// ack-and-send has other than one message.
+    pub(super) fn push<'a>(
         &mut self,
         to: Destination<'_>,
-        message: &Message,
+        messages: impl IntoIterator<Item = &'a Message>,
         waiter: AckWaiter,
         deadline: Option<Duration>,
     ) -> usize {
-        let (to, options) = match to {
-            Destination::Plain(to) => (to, None),
-            Destination::WithOptions(options) => ("", Some(options)),
+        let (kind, to, options) = match to {
+            Destination::Plain(kind, to) => (kind, to, None),
+            Destination::WithOptions(options) => (DestinationKind::Client, "", Some(options)),
         };
         let start = self.bytes.end();
         self.bytes.push(to.as_bytes());
-        if message.headers().is_empty() {
-            self.bytes.push(NO_HEADERS);
-        } else {
-            self.bytes.push(&frame::encode(message.headers()));
+        for message in messages {
+            if message.headers().is_empty() {
+                self.bytes.push(NO_HEADERS);
+            } else {
+                self.bytes.push(&frame::encode(message.headers()));
+            }
+            self.bytes.push(message.payload());
         }
-        self.bytes.push(message.payload());
         let to_bytes = to.len() as u32;
         let content_bytes = (self.bytes.end() - start) as u32 - to_bytes;
-        let slot = Slot { start, to_bytes, content_bytes, options, waiter: Some(waiter), deadline, answered: false };
+        let slot =
+            Slot { start, to_bytes, kind, content_bytes, options, waiter: Some(waiter), deadline, answered: false };
         let bytes = slot.pending_bytes();
         self.slots.push_back(slot);
         bytes
@@ -301,7 +340,11 @@ impl ProducerState {
         let (to, mut bytes) = (first.recipient(&self.bytes), first.content_bytes as usize);
         let followers = self.slots.range(at + 1..end).take_while(|slot| {
             bytes += slot.content_bytes as usize;
-            bytes <= run_bytes && !slot.answered && slot.options.is_none() && slot.recipient(&self.bytes) == to
+            bytes <= run_bytes
+                && !slot.answered
+                && slot.options.is_none()
+                && slot.kind == first.kind
+                && slot.recipient(&self.bytes) == to
         });
         1 + followers.count()
     }
@@ -315,10 +358,16 @@ impl ProducerState {
             Some((to, options)) => {
                 Command::SendWithOptions { producer, sequence, confirmed, to: to.target(), options: *options }
             }
-            None if count == 1 => Command::Send { producer, sequence, confirmed, to },
+            None if count == 1 && first.kind == DestinationKind::Client => {
+                Command::Send { producer, sequence, confirmed, to }
+            }
+            None if first.content_bytes as usize > limits::RUN_BYTES_MAX => {
+                let (to, options) = (first.kind.target(to), SendOptions::default());
+                Command::SendWithOptions { producer, sequence, confirmed, to, options }
+            }
             None => {
                 let sizes = run.clone().map(|slot| slot.content_bytes).collect();
-                Command::SendBatch { producer, sequence, confirmed, to, sizes }
+                Command::SendBatch { producer, sequence, confirmed, to: first.kind.target(to), sizes }
             }
         };
         let bytes = run.clone().map(|slot| slot.content_bytes as usize).sum();

@@ -7,7 +7,8 @@ use bytes::BytesMut;
 use rustc_hash::FxHashMap;
 use slab::Slab;
 
-use super::producer::{AckWaiter, Destination, ProducerState, SEND_OVERHEAD_BYTES, State};
+use super::implicit::PendingAckAndSend;
+use super::producer::{AckWaiter, Destination, DestinationKind, ProducerState, SEND_OVERHEAD_BYTES, State};
 use super::requests::RequestKind;
 use super::{AbortReason, Error, Output, PublishAck, Response, SendError, Session, TRANSMIT_BYTES, Token};
 use crate::message::Message;
@@ -30,6 +31,9 @@ pub(super) struct Producers {
     has_waiters: bool,
     /// The batches with sends that have no outcome yet.
     batches: Slab<Batch>,
+    /// The keys of the producers that have no handle, by sender and by whether they are for ack-and-sends.
+    pub(super) implicit: FxHashMap<(Name, bool), usize>,
+    pub(super) ack_and_sends: Slab<PendingAckAndSend>,
 }
 
 /// Collects the outcomes of sends that were queued together.
@@ -159,8 +163,23 @@ impl Session {
         message: &Message,
         token: Token,
     ) -> SendAttempt {
+        self.send_plain(now, key, DestinationKind::Client, to, message, token)
+    }
+
+    /// Like [`Session::send`], for a client, queue or topic. The message must have no options.
+    pub fn send_plain(
+        &mut self,
+        now: impl Into<Duration>,
+        key: usize,
+        kind: DestinationKind,
+        to: &str,
+        message: &Message,
+        token: Token,
+    ) -> SendAttempt {
         match self.admit(now, key, 1, SEND_OVERHEAD_BYTES + to.len() + message.content_bytes_max()) {
-            Ok(deadline) => SendAttempt::Sent(self.enqueue(key, Destination::Plain(to), message, token, deadline)),
+            Ok(deadline) => {
+                SendAttempt::Sent(self.enqueue(key, Destination::Plain(kind, to), message, token, deadline))
+            }
             Err(attempt) => attempt,
         }
     }
@@ -181,8 +200,7 @@ impl Session {
             Err(attempt) => return attempt,
         };
         let options = SendOptions { receipt: delivered.is_some(), ..message.options() };
-        let sequence =
-            self.enqueue(key, Destination::WithOptions(Box::new((to.clone(), options))), message, token, deadline);
+        let sequence = self.enqueue(key, Destination::new(to, options), message, token, deadline);
         if let Some(token) = delivered {
             self.track(now.into(), key, sequence.0, token);
         }
@@ -197,10 +215,11 @@ impl Session {
         &mut self,
         now: impl Into<Duration>,
         key: usize,
-        to: &Name,
+        to: impl Into<Recipients>,
         messages: &[Message],
         token: Token,
     ) -> Result<(Sequence, usize), SendAttempt> {
+        let to = to.into();
         let max_in_flight = self.producers.all.get(key).map_or(1, |producer| producer.max_in_flight as usize);
         let (mut count, mut bytes) = (0, 0);
         for size in messages.iter().take(max_in_flight.min(limits::RUN_MESSAGES_MAX)).map(Message::content_bytes_max) {
@@ -209,18 +228,14 @@ impl Session {
             }
             (count, bytes) = (count + 1, bytes + size);
         }
-        let deadline = self.admit(now, key, count, bytes + count * (SEND_OVERHEAD_BYTES + to.len()))?;
+        let deadline = self.admit(now, key, count, bytes + count * (SEND_OVERHEAD_BYTES + to.bytes()))?;
         let outcomes = vec![Err(SendError::NotSent(AbortReason::Closed)); count];
         let batch = self.producers.batches.insert(Batch { token, outcomes, missing: count });
         let producer = &mut self.producers.all[key];
         let first = Sequence(producer.next());
         for (index, message) in (0..).zip(&messages[..count]) {
-            let to = if message.options() == SendOptions::default() {
-                Destination::Plain(to)
-            } else {
-                Destination::WithOptions(Box::new((Recipients::Client(to.clone()), message.options())))
-            };
-            self.producers.pending += producer.push(to, message, AckWaiter::Batch { key: batch, index }, deadline);
+            let to = Destination::new(&to, message.options());
+            self.producers.pending += producer.push(to, [message], AckWaiter::Batch { key: batch, index }, deadline);
         }
         self.producers.make_ready(key);
         Ok((first, count))
@@ -275,7 +290,7 @@ impl Session {
     ) -> Sequence {
         let producer = &mut self.producers.all[key];
         let sequence = Sequence(producer.next());
-        self.producers.pending += producer.push(to, message, AckWaiter::Single(token), deadline);
+        self.producers.pending += producer.push(to, [message], AckWaiter::Single(token), deadline);
         self.producers.make_ready(key);
         sequence
     }
@@ -336,6 +351,7 @@ impl Session {
             Some(AckWaiter::Single(token)) => {
                 self.outputs.push_back(Output::PublishAck { token: Some(token), sequence, result });
             }
+            Some(AckWaiter::AckAndSend(key)) => self.finish_ack_and_send(key, result),
             Some(AckWaiter::Batch { key, index }) => {
                 let batch = &mut self.producers.batches[key];
                 batch.outcomes[index as usize] = result;
@@ -552,10 +568,14 @@ impl Session {
 }
 
 fn result_of(sequence: Sequence, outcome: SendOutcome) -> Result<PublishAck, SendError> {
-    let empty = PublishAck { sequence, offset: Offset(0), inboxes: 0, skipped_full: 0, scheduled: None };
+    let empty =
+        PublishAck { sequence, offset: Offset(0), retained: false, inboxes: 0, skipped_full: 0, scheduled: None };
     match outcome {
         SendOutcome::Accepted(offset) => Ok(PublishAck { offset, inboxes: 1, ..empty }),
         SendOutcome::Reached { inboxes, full } => Ok(PublishAck { inboxes, skipped_full: full, ..empty }),
+        SendOutcome::Retained { offset, inboxes, full } => {
+            Ok(PublishAck { offset, retained: true, inboxes, skipped_full: full, ..empty })
+        }
         SendOutcome::Scheduled(time) => Ok(PublishAck { scheduled: Some(time.into()), ..empty }),
         SendOutcome::Rejected(rejection) => Err(SendError::Rejected(rejection)),
     }

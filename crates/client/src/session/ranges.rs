@@ -28,6 +28,25 @@ impl Ranges {
         self.0.insert(low, high);
     }
 
+    /// Removes `low..=high`, splitting the ranges that reach beyond it.
+    pub(super) fn remove(&mut self, low: u64, high: u64) {
+        while let Some((&start, &end)) = self.0.range(..=high).next_back().filter(|(_, end)| **end >= low) {
+            if start < low {
+                self.0.insert(start, low - 1);
+            } else {
+                self.0.remove(&start);
+            }
+            if end > high {
+                self.0.insert(high + 1, end);
+            }
+        }
+    }
+
+    /// The ranges in ascending order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.0.iter().map(|(&low, &high)| (low, high))
+    }
+
     /// Removes all offsets up to and including `offset`.
     pub(super) fn remove_up_to(&mut self, offset: u64) {
         while let Some((&start, &end)) = self.0.first_key_value() {
@@ -67,12 +86,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn ranges_match_a_set_model(steps in prop::collection::vec((any::<bool>(), 1u64..60, 0u64..6), 0..60)) {
+        fn ranges_match_a_set_model(steps in prop::collection::vec((0..4, 1u64..60, 0u64..6), 0..60)) {
             let (mut ranges, mut set) = (Ranges::default(), BTreeSet::new());
-            for (add, low, length) in steps {
-                if add {
+            for (step, low, length) in steps {
+                if step < 2 {
                     ranges.insert(low, low + length);
                     set.extend(low..=low + length);
+                } else if step == 2 {
+                    ranges.remove(low, low + length);
+                    set.retain(|offset| !(low..=low + length).contains(offset));
                 } else {
                     ranges.remove_up_to(low);
                     set = set.split_off(&(low + 1));

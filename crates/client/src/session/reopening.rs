@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::producer::{ProducerState, State};
+use super::producer::{AckWaiter, ProducerState, State};
 use super::requests::RequestKind;
 use super::{AbortReason, Error, Output, Response, SendError, Session, Token};
 use crate::error::ReceiptError;
@@ -15,6 +15,7 @@ impl Session {
     ///
     /// Producer ids are never reused. If the unanswered sends were transmitted only once and the first was rejected,
     /// none of them was stored, so they move to a new producer. If any was retransmitted, their outcomes are unknown.
+    /// Ack-and-sends move even then, because a second copy finds its delivery acked.
     pub(super) fn on_producer_closed(&mut self, now: Duration, key: usize, sequence: Sequence) {
         let producer = &mut self.producers.all[key];
         // Sequence 0 is the reply to `CollectReceipts`. Wait for the reply to the sends in flight.
@@ -31,6 +32,14 @@ impl Session {
         }
         let sent_once = producer.resent_below <= producer.base && producer.slots.iter().all(|slot| !slot.answered);
         if sent_once && sequence.0 == producer.base {
+            self.reopen(key);
+        } else if producer.is_repeatable {
+            producer.slots.retain(|slot| !slot.answered);
+            for slot in &producer.slots {
+                if let Some(AckWaiter::AckAndSend(pending)) = slot.waiter {
+                    self.producers.ack_and_sends[pending].is_repeated = true;
+                }
+            }
             self.reopen(key);
         } else {
             let error = Error::ProducerLost { name: producer.name.clone() };
@@ -121,6 +130,7 @@ impl Session {
             registration: producer.registration,
             id: Some(id),
             state: State::Open,
+            is_repeatable: producer.is_repeatable,
             slots: std::mem::take(&mut producer.slots),
             bytes: std::mem::take(&mut producer.bytes),
             last_send: producer.last_send,

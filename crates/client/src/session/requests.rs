@@ -8,9 +8,11 @@ use rustc_hash::FxHashMap;
 use super::{Error, RETRY_DELAY, Response, Session, Token, is_transient};
 use restante_proto::client::{REQUEST_KIND, Request, StatusDetail};
 use restante_proto::command::Command;
-use restante_proto::sharing::{ClientUpdate, InboxSettings};
+use restante_proto::operation::Operation;
+use restante_proto::sharing::{ClientUpdate, InboxSettings, WhenFull};
 use restante_proto::{
-    ErrorCode, Id, InboxQuota, Name, Offset, ProducerId, RegistrationId, RequestId, ServerAddress, frame,
+    ConsumerId, ErrorCode, Id, InboxQuota, Name, Offset, ProducerId, RegistrationId, RequestId, ServerAddress, Tag,
+    frame,
 };
 
 /// The operation that a request performs.
@@ -60,6 +62,21 @@ pub(super) enum RequestKind {
         limit: u32,
     },
     Query(Query),
+    Operate(Box<Operation>),
+    QueryState {
+        query: Box<restante_proto::query::Query>,
+        /// The duration of the long poll, and the time at which it ends even if it is resent.
+        wait: Duration,
+        until: Duration,
+    },
+    /// Starts or resumes a queue consumer.
+    Consume {
+        consumer: usize,
+    },
+    CloseConsumer {
+        id: ConsumerId,
+        started: Tag,
+    },
     ReadClock,
     Backup,
     /// Rejected by any server other than the one that started the backup.
@@ -104,9 +121,9 @@ pub enum TopicRequest {
 /// An owned version of [`ClientUpdate`].
 #[derive(Debug, Clone)]
 pub enum ClientChange {
-    Subscribe(Name),
+    Subscribe(Name, WhenFull),
     Unsubscribe(Name),
-    SubscribeFilter(String),
+    SubscribeFilter(String, WhenFull),
     UnsubscribeFilter(String),
     SetInbox(InboxSettings),
 }
@@ -114,9 +131,9 @@ pub enum ClientChange {
 impl ClientChange {
     fn wire(&self) -> ClientUpdate<'_> {
         match self {
-            ClientChange::Subscribe(topic) => ClientUpdate::Subscribe(topic),
+            ClientChange::Subscribe(topic, when_full) => ClientUpdate::Subscribe(topic, *when_full),
             ClientChange::Unsubscribe(topic) => ClientUpdate::Unsubscribe(topic),
-            ClientChange::SubscribeFilter(filter) => ClientUpdate::SubscribeFilter(filter),
+            ClientChange::SubscribeFilter(filter, when_full) => ClientUpdate::SubscribeFilter(filter, *when_full),
             ClientChange::UnsubscribeFilter(filter) => ClientUpdate::UnsubscribeFilter(filter),
             ClientChange::SetInbox(settings) => ClientUpdate::SetInbox(*settings),
         }
@@ -148,6 +165,10 @@ impl RequestKind {
             RequestKind::Query(Query::Peek { .. }) => "peeking at an inbox",
             RequestKind::Query(Query::Inbox(_)) => "reading inbox settings",
             RequestKind::Query(Query::Presence { .. }) => "polling presence",
+            RequestKind::Operate(_) => "the operation",
+            RequestKind::QueryState { .. } => "the query",
+            RequestKind::Consume { .. } => "starting a queue consumer",
+            RequestKind::CloseConsumer { .. } => "closing a queue consumer",
             RequestKind::ReadClock => "reading the cluster's clock",
             RequestKind::Backup => "starting a backup",
             RequestKind::ReadBackup { .. } => "reading a backup",
@@ -221,6 +242,10 @@ impl Requests {
         self.by_request_id.contains_key(&request_id)
     }
 
+    pub(super) fn kind_of(&self, request_id: RequestId) -> Option<&RequestKind> {
+        Some(&self.pending.get(self.by_request_id.get(&request_id)?)?.kind)
+    }
+
     /// Takes the request with this id, if it is outstanding. If the reply is of the wrong kind, this is a protocol
     /// violation and the request stays queued for the next server.
     pub(super) fn take_as(
@@ -247,6 +272,10 @@ impl Requests {
 
     pub(super) fn take_starts(&mut self) -> Vec<PendingRequest> {
         self.take_if(|pending| matches!(pending.kind, RequestKind::Start))
+    }
+
+    pub(super) fn take_long_polls(&mut self) -> Vec<PendingRequest> {
+        self.take_if(|pending| matches!(pending.kind, RequestKind::QueryState { wait, .. } if !wait.is_zero()))
     }
 
     pub(super) fn ids(&self) -> Vec<u64> {
@@ -297,6 +326,17 @@ impl Session {
     /// Submits a request that is retried until it is answered or `deadline` passes.
     pub(super) fn request_with(&mut self, kind: RequestKind, token: Option<Token>, deadline: Option<Duration>) {
         let request_id = self.next_request_id();
+        self.request_as(request_id, kind, token, deadline);
+    }
+
+    /// Like [`Session::request_with`], under a request id that is not outstanding.
+    pub(super) fn request_as(
+        &mut self,
+        request_id: RequestId,
+        kind: RequestKind,
+        token: Option<Token>,
+        deadline: Option<Duration>,
+    ) {
         let id = self.requests.add(PendingRequest {
             request_id,
             kind,
@@ -390,6 +430,22 @@ impl Session {
                 };
                 frame::put(control, REQUEST_KIND, &request, &[]);
             }
+            RequestKind::Operate(operation) => {
+                Command::Operate { request_id, operation: Operation::clone(operation) }.put(control, &[]);
+            }
+            RequestKind::QueryState { query, wait, until } => {
+                // On a new connection, the server's `Welcome` has just arrived.
+                let wait_ms = until.saturating_sub(self.link.alive_at()).min(*wait).as_millis() as u32;
+                let request = Request::Query { request_id, query: (**query).clone(), wait_ms };
+                frame::put(control, REQUEST_KIND, &request, &[]);
+            }
+            RequestKind::Consume { consumer } => match self.queue_consumers.consume_command(*consumer, server) {
+                Some(command) => command.put(control, &[]),
+                None => return,
+            },
+            RequestKind::CloseConsumer { id, started } => {
+                Command::CloseConsumer { request_id, consumer: *id, started: *started }.put(control, &[]);
+            }
             RequestKind::ReadClock => Command::ReadClock { request_id }.put(control, &[]),
             RequestKind::Backup => frame::put(control, REQUEST_KIND, &Request::Backup { request_id }, &[]),
             RequestKind::ReadBackup { backup, offset } => {
@@ -432,7 +488,9 @@ impl Session {
 
     /// Handles a rejected request: fails over, retries or reports the error.
     pub(super) fn on_request_rejected(&mut self, now: Duration, request_id: RequestId, error_code: ErrorCode) {
-        let Some(mut pending) = self.requests.take(request_id) else { return };
+        let Some(mut pending) = self.requests.take(request_id) else {
+            return self.on_settle_rejected(now, request_id, &error_code);
+        };
         if matches!(error_code, ErrorCode::Stopping | ErrorCode::NoLeader | ErrorCode::Drained) {
             pending.sent = false;
             self.requests.add(pending);
@@ -441,7 +499,10 @@ impl Session {
         // Internal requests, detaches and barriers are retried until they get a definite answer.
         if is_transient(&error_code)
             && (pending.token.is_none()
-                || matches!(pending.kind, RequestKind::Detach { .. } | RequestKind::Barrier { .. }))
+                || matches!(
+                    pending.kind,
+                    RequestKind::Detach { .. } | RequestKind::Barrier { .. } | RequestKind::CloseConsumer { .. }
+                ))
         {
             pending.retry = Some(now + RETRY_DELAY);
             pending.sent = false;
@@ -460,6 +521,7 @@ impl Session {
         match pending.kind {
             RequestKind::OpenProducer { producer } => self.on_open_rejected(now, pending.token, producer, error_code),
             RequestKind::Attach { consumer } => self.on_attach_rejected(pending, consumer, error_code),
+            RequestKind::Consume { consumer } => self.on_consume_rejected(pending, consumer, error_code),
             // Any permanent rejection also achieves the goal: the producer is closed, the consumer is detached, or the
             // earlier commands were applied.
             RequestKind::CloseProducer { .. } | RequestKind::Detach { .. } | RequestKind::Barrier { .. } => {
@@ -501,8 +563,13 @@ impl Session {
     /// Resends a request under a new id, so that a late reply to the old attempt is ignored.
     pub(super) fn retry_with_new_id(&mut self, mut pending: PendingRequest) {
         pending.request_id = self.next_request_id();
-        pending.sent = false;
         pending.maybe_applied = false;
+        self.retry(pending);
+    }
+
+    /// Resends a request that was rejected.
+    pub(super) fn retry(&mut self, mut pending: PendingRequest) {
+        pending.sent = false;
         let id = self.requests.add(pending);
         self.put_request(id);
     }
@@ -514,6 +581,7 @@ impl Session {
             match pending.kind {
                 RequestKind::OpenProducer { producer } => self.producers.remove(producer),
                 RequestKind::Attach { consumer } => self.consumers.remove(consumer),
+                RequestKind::Consume { consumer } => self.queue_consumers.remove(consumer),
                 // Report the timeout, but keep retrying in the background.
                 RequestKind::CloseProducer { .. } | RequestKind::Detach { .. } => {
                     self.respond(pending.token.take(), Err(error));

@@ -1,0 +1,45 @@
+//! The low-level calls behind the queue and topic handles.
+
+use std::time::Duration;
+
+use super::client::{Client, unexpected};
+use crate::error::Error;
+use crate::message::Delivery;
+use crate::session::Response;
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::query::{Answer, Query};
+
+impl Client {
+    /// Applies an operation. It is retried across failovers under one request id, so it takes effect at most once.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`], or a timeout, after which the operation may or may not have been applied.
+    pub async fn operate(&self, operation: Operation) -> Result<Outcome, Error> {
+        match self.request(|session, now, token| session.operate(now, operation, token)).await? {
+            Response::Operated(outcome) => Ok(outcome),
+            other => unexpected(&other),
+        }
+    }
+
+    /// Runs a linearizable query, and returns the [`Answer`] of the same name without any messages.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`], or a timeout.
+    pub async fn query(&self, query: Query) -> Result<Answer, Error> {
+        self.query_messages(query, Duration::ZERO).await.map(|(answer, _)| answer)
+    }
+
+    /// Like [`Client::query`], and also returns the answer's messages. [`Answer::Peek`] has one state per message.
+    ///
+    /// A [`Query::Read`] at the end of its topic waits up to `wait` for a message, and at most 30 s. The wait is added
+    /// to the request timeout.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`], or a timeout.
+    pub async fn query_messages(&self, query: Query, wait: Duration) -> Result<(Answer, Vec<Delivery>), Error> {
+        match self.request(|session, now, token| session.query_state(now, query, wait, token)).await? {
+            Response::Answer { answer, messages } => Ok((*answer, messages)),
+            other => unexpected(&other),
+        }
+    }
+}

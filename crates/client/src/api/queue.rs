@@ -1,0 +1,88 @@
+//! The [`Queue`] handle.
+
+use std::fmt::Display;
+
+use super::ack_and_send::Outgoing;
+use super::client::Client;
+use super::queue_consumer::QueueConsumer;
+use crate::error::Error;
+use crate::message::{Delivery, Message, PublishAck};
+use crate::settings::ConsumeOptions;
+use restante_proto::sharing::Recipients;
+use restante_proto::{BadName, Name, limits};
+
+/// A work queue, by name. Creating the handle does not contact the cluster.
+#[derive(Debug, Clone)]
+pub struct Queue {
+    client: Client,
+    name: Result<Name, BadName>,
+}
+
+impl Client {
+    /// Returns a handle for the queue `name`. If the name is invalid, its methods fail with [`Error::InvalidName`].
+    pub fn queue(&self, name: &str) -> Queue {
+        Queue { client: self.clone(), name: Name::new(name) }
+    }
+}
+
+impl Queue {
+    /// The queue's name.
+    ///
+    /// # Errors
+    /// [`Error::InvalidName`].
+    pub fn name(&self) -> Result<Name, Error> {
+        Ok(self.name.clone()?)
+    }
+
+    /// Sends one message as the anonymous sender, and waits until it is durable. To send many, use
+    /// [`Producer::send_to_queue`](crate::Producer::send_to_queue).
+    ///
+    /// # Errors
+    /// The same as [`Client::send_to`].
+    pub async fn send(&self, message: impl Into<Message>) -> Result<PublishAck, Error> {
+        self.client.send_to(Recipients::Queue(self.name()?), message).await
+    }
+
+    /// Starts a consumer that holds up to `prefetch` leases, and competes with the queue's other consumers.
+    ///
+    /// # Errors
+    /// The same as [`Queue::consume_with`].
+    pub async fn consume(&self, prefetch: u32) -> Result<QueueConsumer, Error> {
+        self.consume_with(ConsumeOptions::default().prefetch(prefetch)).await
+    }
+
+    /// Starts a consumer with the given options.
+    ///
+    /// # Errors
+    /// [`Error::InvalidName`], [`Error::InvalidPrefetch`], [`Error::Rejected`] if the queue does not exist or the lease
+    /// duration is out of range, or a timeout.
+    pub async fn consume_with(&self, options: ConsumeOptions) -> Result<QueueConsumer, Error> {
+        QueueConsumer::start(&self.client, self.name()?, options).await
+    }
+
+    /// Starts a consumer with a prefetch of twice `concurrency`, and runs [`QueueConsumer::work`] on it.
+    ///
+    /// ```no_run
+    /// # use restante_client::{Client, Error, Outgoing};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// client
+    ///     .queue("texts")
+    ///     .work(8, async |message| {
+    ///         let text = str::from_utf8(&message.payload)?;
+    ///         Ok::<_, std::str::Utf8Error>([Outgoing::to_queue("shouts", text.to_uppercase())])
+    ///     })
+    ///     .await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`Queue::consume`] and [`QueueConsumer::work`].
+    pub async fn work<F, R, E>(&self, concurrency: u32, handler: impl FnMut(Delivery) -> F) -> Result<(), Error>
+    where
+        F: Future<Output = Result<R, E>>,
+        R: IntoIterator<Item = Outgoing>,
+        E: Display,
+    {
+        self.consume(concurrency.saturating_mul(2).min(limits::PREFETCH_MAX)).await?.work(concurrency, handler).await
+    }
+}

@@ -1,0 +1,70 @@
+//! Operations on, and queries of, queues, retained topics and scheduled messages.
+
+use std::iter::repeat_n;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::consumers::unpack_all;
+use super::requests::RequestKind;
+use super::{Response, Session, Token};
+use restante_proto::client::DeliveryRun;
+use restante_proto::operation::Operation;
+use restante_proto::query::{Answer, Query};
+use restante_proto::{RequestId, limits};
+
+impl Session {
+    /// Applies an operation. Completes with [`Response::Operated`].
+    pub fn operate(&mut self, now: Duration, operation: Operation, token: Token) {
+        self.request(now, RequestKind::Operate(Box::new(operation)), token);
+    }
+
+    /// Runs a query that may be a long poll of up to `wait`. Completes with [`Response::Answer`].
+    pub fn query_state(&mut self, now: Duration, query: Query, wait: Duration, token: Token) {
+        let wait = wait.min(limits::READ_WAIT_MAX);
+        // The timeout starts when the wait is over.
+        let until = now + wait;
+        self.request(until, RequestKind::QueryState { query: Box::new(query), wait, until }, token);
+    }
+
+    pub(super) fn on_answer(
+        &mut self,
+        request_id: RequestId,
+        mut answer: Box<Answer>,
+        runs: &[DeliveryRun],
+        contents: Bytes,
+    ) -> Result<(), &'static str> {
+        match self.requests.kind_of(request_id) {
+            Some(RequestKind::QueryState { query, .. }) if answers(&answer, query) => {}
+            Some(_) => return Err("the reply does not match the request"),
+            None => return Ok(()),
+        }
+        let messages = unpack_all(runs.iter().flat_map(DeliveryRun::iter), contents)?;
+        if let Answer::Peek { states, .. } = &mut *answer {
+            if states.items.len() != runs.len() {
+                return Err("the states do not match the messages");
+            }
+            let per_run = std::mem::take(&mut states.items).into_iter().zip(runs);
+            states.items = per_run.flat_map(|(state, run)| repeat_n(state, run.count())).collect();
+        }
+        self.respond_to(request_id, |_| true, Response::Answer { answer, messages })
+    }
+}
+
+/// Whether `answer` is of the kind that `query` asks for.
+fn answers(answer: &Answer, query: &Query) -> bool {
+    match query {
+        Query::Queues { .. } => matches!(answer, Answer::Queues(_)),
+        Query::Queue(_) => matches!(answer, Answer::Queue(_)),
+        Query::Consumers { .. } => matches!(answer, Answer::Consumers(_)),
+        Query::Peek { .. } => matches!(answer, Answer::Peek { .. }),
+        Query::Inbox(_) => matches!(answer, Answer::Inbox(_)),
+        Query::Topic(_) => matches!(answer, Answer::Topic(_)),
+        Query::Subscriptions { .. } => matches!(answer, Answer::Subscriptions(_)),
+        Query::Read { .. } => matches!(answer, Answer::Read { .. }),
+        Query::Cursors { .. } => matches!(answer, Answer::Cursors(_)),
+        Query::Cursor { .. } => matches!(answer, Answer::Cursor(_)),
+        Query::Scheduled { .. } => matches!(answer, Answer::Scheduled { .. }),
+        Query::Totals => matches!(answer, Answer::Totals { .. }),
+    }
+}
