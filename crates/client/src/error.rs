@@ -5,7 +5,7 @@ use std::time::Duration;
 use restante_proto::client::SendFailure;
 use restante_proto::limits;
 use restante_proto::queue::LeaseStatus;
-use restante_proto::{BadName, ClusterId, Epoch, ErrorCode, Name, SendRejection};
+use restante_proto::{BadName, ClusterId, Epoch, ErrorCode, Name, Offset, SendRejection};
 
 /// Why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,6 +40,16 @@ pub enum Error {
     /// message is delivered again.
     #[error("the outcome is unknown: the delivery has ended, and the cluster no longer knows how")]
     Forgotten,
+    /// An earlier nack or ack-and-send of this message, or of another message of its cursor, has no outcome yet. Nothing
+    /// was sent.
+    #[error("the nack or ack-and-send of the message at offset {offset} has not completed; await it first")]
+    Unsettled {
+        /// The offset of that message.
+        offset: Offset,
+    },
+    /// This kind of message cannot be settled in this way. Nothing was sent.
+    #[error("{0}")]
+    Unsupported(&'static str),
     /// No server accepted the connection within the timeout.
     #[error("cannot reach any of {servers} within {timeout:?}: is the cluster running? (last error: {cause})")]
     Unreachable {

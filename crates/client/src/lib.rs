@@ -7,6 +7,7 @@
 //!   [`Consumer::next_batch`] takes many with one call and one ack.
 //! * [`Queue`] is a work queue. Each of its [`QueueConsumer`]s is a stream of leased [`Job`]s, and
 //!   [`Job::ack_and_send`] makes a job's results appear exactly once.
+//! * [`Topic`] manages a topic. If it is retained, a [`TopicReader`] replays its messages and then follows new ones.
 //! * [`Requester`] implements request/reply with a deadline.
 //! * [`Presence`] reports clients registering, connecting and leaving.
 //! * [`Admin`] changes cluster membership, reads the status and downloads backups.
@@ -33,20 +34,29 @@ pub use restante_proto::client::{
     Subscriber, TopicInfo,
 };
 pub use restante_proto::operation::{Operation, Outcome};
-pub use restante_proto::query::{Answer, Query};
-pub use restante_proto::queue::{DeadLetter, History, LeaseStatus, Nack};
+pub use restante_proto::query::{
+    Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, MessageState, Query, QueueInfo, Rates, Stats, Subscription,
+    TopicDetails, TopicLog,
+};
+pub use restante_proto::queue::{
+    DeadLetter, History, LeaseStatus, Nack, QueueSetting, QueueSettings, RetryPolicy, RetrySetting,
+};
+pub use restante_proto::retention::{Bookmark, Retention, Start};
 pub use restante_proto::sharing::{
-    Address, Delivered, DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Recipients,
+    Address, Delivered, DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Recipients, WhenFull,
 };
 pub use restante_proto::{
-    ConsumerId, ErrorCode, InboxQuota, Name, Offset, RegistrationId, SendRejection, Sequence, ServerAddress, Tag,
+    ConsumerId, ErrorCode, Id, InboxQuota, Name, Offset, RegistrationId, SendRejection, Sequence, ServerAddress, Tag,
+    Timestamp,
 };
 pub use restante_runtime::WatchReceiver;
 
 pub use self::api::{
     AckAndSendError, AckAndSendFuture, AckFuture, Admin, Backup, BackupError, BatchAckFuture, BatchError,
-    CORRELATION_ID, Client, Consumer, Cursor, DEADLINE_MS, InboxPage, Job, Outgoing, Presence, PresenceChange,
-    Producer, PublishAckFuture, Queue, QueueConsumer, REPLY_TO, ReceiptFuture, RequestError, Requester, TrackedSend,
+    CORRELATION_ID, Client, Consumer, Cursor, DEADLINE_MS, InboxPage, Job, NackFuture, Outgoing, Presence,
+    PresenceChange, Producer, PublishAckFuture, Queue, QueueConsumer, QueueOptions, QueuePage, QueuedMessage, REPLY_TO,
+    ReceiptFuture, Redriven, RequestError, Requester, RetentionOptions, RetryOptions, ScheduledMessage, Topic,
+    TopicEvent, TopicReader, Totals, TrackedSend,
 };
 pub use self::error::{AbortReason, Error, ReceiptError, SendError};
 pub use self::message::{Delivery, DeliveryBatch, Message, PublishAck, Registration};

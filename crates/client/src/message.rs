@@ -11,9 +11,10 @@ use crate::error::Error;
 use restante_proto::command::{Headers, MESSAGE_KEY, encode_content};
 use restante_proto::idempotency::key_hash;
 use restante_proto::limits;
-use restante_proto::queue::{DeadLetter, History};
-use restante_proto::sharing::{DeliveryReceipt, SendOptions};
+use restante_proto::queue::{DeadLetter, History, Nack};
+use restante_proto::sharing::{Address, DeliveryReceipt, SendOptions};
 use restante_proto::{MessageId, Name, Offset, ProducerId, RegistrationId, Sequence, Time};
+use restante_runtime::BoxFuture;
 
 /// A message to send: a payload with optional headers, key, priority, TTL and delay.
 ///
@@ -308,7 +309,8 @@ impl Delivery {
         self.history.as_ref()?.dead_letter.as_ref()
     }
 
-    /// Acks this message, and no other, so that it is not delivered again.
+    /// Acks this message, and no other, so that it is not delivered again. A message from a topic's
+    /// [cursor](crate::Topic::cursor) is the exception: the cursor passes it and all messages before it.
     ///
     /// Returns immediately; use [`Consumer::flush`](crate::Consumer::flush) to wait until the ack is durable. Does
     /// nothing if the consumer has been closed, dropped or fenced, or if the message was not received from a consumer.
@@ -362,10 +364,19 @@ impl<'a> IntoIterator for &'a DeliveryBatch {
     }
 }
 
-/// The consumer that received a message.
+/// The outcome of a nack or an ack-and-send.
+pub(crate) type Settling = BoxFuture<'static, Result<(), Error>>;
+
+/// The consumer or cursor that received a message.
 pub(crate) trait AckTarget: Send + Sync {
     /// Acks the offsets `first..=last`.
     fn ack(&self, first: Offset, last: Offset);
+
+    /// Queues a nack.
+    fn nack(&self, offset: Offset, nack: Nack) -> Result<Settling, Error>;
+
+    /// Queues an ack-and-send whose results have been checked. The future must be run to completion.
+    fn ack_and_send(self: Arc<Self>, offset: Offset, results: Vec<(Address, Message)>) -> Result<Settling, Error>;
 }
 
 /// A message's link to its consumer. It is ignored when messages are compared.

@@ -181,7 +181,11 @@ impl Run {
                 Output::DeliveryReceipt { token, .. } => {
                     assert!(self.waiting.remove(&token), "duplicate or unsolicited delivery receipt");
                 }
-                Output::Attached(_) | Output::Capacity(_) | Output::Arrived(_) | Output::JobArrived(_) | Output::Acked { .. } => {}
+                Output::Attached(_)
+                | Output::Capacity(_)
+                | Output::Arrived(_)
+                | Output::JobArrived(_)
+                | Output::Acked { .. } => {}
                 Output::Finish => {}
             }
         }

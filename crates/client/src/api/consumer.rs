@@ -8,12 +8,17 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 
+use futures::FutureExt as _;
+
 use super::client::{Client, unexpected};
-use crate::connection::shared::{LazyNow, Shared, State};
+use super::settle::outcome;
+use crate::connection::shared::{LazyNow, ResponseFuture, Shared, State};
 use crate::error::Error;
-use crate::message::{AckTarget, Acker, Delivery, DeliveryBatch};
-use crate::session::{Next, Response, Session, Token};
+use crate::message::{AckTarget, Acker, Delivery, DeliveryBatch, Message, Settling};
+use crate::session::{Hold, Next, Response, Session, Token};
 use restante_proto::internal::is_reply_name;
+use restante_proto::queue::{LeaseStatus, Nack};
+use restante_proto::sharing::{Address, Delivered};
 use restante_proto::{ErrorCode, Name, Offset, RegistrationId, limits};
 use restante_runtime as runtime;
 use restante_runtime::Event;
@@ -41,7 +46,7 @@ use restante_runtime::Event;
 /// ```
 ///
 /// Messages can be processed concurrently and acked in any order. Two processes cannot share an inbox, because each new
-/// consumer fences the previous one.
+/// consumer fences the previous one; use a [`Queue`](crate::Queue) for that.
 ///
 /// ```no_run
 /// # use restante_client::{Client, Delivery, Error};
@@ -88,6 +93,25 @@ impl Attachment {
         runtime::observe(|| Event::ClientAck { inbox: self.name.to_string(), offset: last.0, cumulative });
     }
 
+    fn hold(&self, session: &mut Session, offset: Offset) -> Result<Hold, Error> {
+        if self.open.load(Relaxed) { session.hold(self.key, offset) } else { Err(Error::Closed) }
+    }
+
+    /// Queues an ack-and-send of a held message under the current epoch, unless that is still the one of `expired`.
+    fn send_results(
+        &self,
+        hold: Hold,
+        results: &[(Address, Message)],
+        expired: Option<Delivered>,
+    ) -> Option<(Delivered, ResponseFuture)> {
+        let current = self.shared.with(|state, _| state.session.held_delivery(hold));
+        let ack = current.filter(|current| Some(current) != expired.as_ref())?;
+        let send =
+            |session: &mut Session, _, token| session.ack_and_send(&self.name, ack.clone(), results, false, token);
+        let response = self.shared.request(send);
+        Some((ack, response))
+    }
+
     /// Starts detaching, unless that has already happened.
     fn detach(&self, session: &mut Session, token: Option<Token>) {
         if self.open.swap(false, Relaxed) {
@@ -99,6 +123,36 @@ impl Attachment {
 impl AckTarget for Attachment {
     fn ack(&self, first: Offset, last: Offset) {
         self.ack_with(Some(first), last);
+    }
+
+    fn nack(&self, offset: Offset, nack: Nack) -> Result<Settling, Error> {
+        let token = self.shared.with_and_notify(|state, _| {
+            let hold = self.hold(&mut state.session, offset)?;
+            let token = state.responses.add();
+            state.session.nack(hold, nack, token);
+            Ok::<_, Error>(token)
+        })?;
+        Ok(Box::pin(self.shared.response(token).map(outcome)))
+    }
+
+    fn ack_and_send(self: Arc<Self>, offset: Offset, results: Vec<(Address, Message)>) -> Result<Settling, Error> {
+        let hold = self.shared.with(|state, _| self.hold(&mut state.session, offset))?;
+        let mut attempt = self.send_results(hold, &results, None);
+        Ok(Box::pin(async move {
+            let mut result = Err(Error::LeaseEnded(LeaseStatus::Expired));
+            while let Some((delivered, response)) = attempt.take() {
+                result = outcome(response.await);
+                // Resuming on a new connection changes the epoch, which expires a copy that was not applied before.
+                if result == Err(Error::LeaseEnded(LeaseStatus::Expired))
+                    && self.shared.request(|session, _, token| session.await_attached(hold, token)).await.is_ok()
+                {
+                    attempt = self.send_results(hold, &results, Some(delivered));
+                }
+            }
+            let has_left = matches!(result, Ok(()) | Err(Error::LeaseEnded(LeaseStatus::Forgotten)));
+            self.shared.with_and_notify(|state, _| state.session.end_hold(hold, has_left));
+            result
+        }))
     }
 }
 
@@ -269,7 +323,7 @@ impl Consumer {
             .map(drop)
     }
 
-    /// Flushes acks and detaches. The next consumer gets the unacked messages, marked as redelivered only if the
+    /// Completes nacks and ack-and-sends, flushes acks and detaches. The next consumer gets the unacked messages, marked as redelivered only if the
     /// application had received them.
     ///
     /// Closing also succeeds if the consumer was fenced or its registration ended, although the last acks may then have

@@ -1,11 +1,15 @@
-//! Inbox settings, and reading an inbox without consuming it.
+//! Inbox settings and statistics, and reading an inbox without consuming it.
 
 use super::client::{Client, unexpected};
+use super::manage::mismatch;
+use super::options::RetryOptions;
 use crate::error::Error;
 use crate::message::Delivery;
 use crate::session::{ClientChange, Query, Response};
 use restante_proto::limits;
-use restante_proto::sharing::InboxSettings;
+use restante_proto::operation::Operation;
+use restante_proto::query::{self, Answer, InboxInfo};
+use restante_proto::sharing::{Address, InboxSettings};
 use restante_proto::{ErrorCode, Name, Offset, RegistrationId};
 
 impl Client {
@@ -32,6 +36,38 @@ impl Client {
             Response::Inbox { settings, retained, .. } => Ok((settings, retained)),
             other => unexpected(&other),
         }
+    }
+
+    /// Changes how often and how soon an inbox's messages are [retried](Delivery::retry), and where they go afterwards.
+    ///
+    /// A consumer that ends without acking counts an attempt for the first message that it had received. So with
+    /// [`RetryOptions::max_attempts`], a message that crashes the program is dead-lettered in the end.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `NotRegistered`, `InvalidSetting` or `NoSuchDeadLetterQueue`, or a timeout.
+    pub async fn set_inbox_retry(&self, name: &str, options: impl Into<RetryOptions>) -> Result<(), Error> {
+        let (client, settings) = (Name::new(name)?, options.into().into_changes()?);
+        self.operate(Operation::UpdateInboxRetry { client, settings }).await.map(drop)
+    }
+
+    /// Returns an inbox's retry policy and statistics.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] if the name is not registered, or a timeout.
+    pub async fn inbox_info(&self, name: &str) -> Result<InboxInfo, Error> {
+        match self.query(query::Query::Inbox(Name::new(name)?)).await? {
+            Answer::Inbox(info) => Ok(*info),
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    /// Removes an inbox's unacked messages, except for [scheduled](Client::cancel_scheduled) ones, and returns their
+    /// number.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] if the name is not registered, or a timeout.
+    pub async fn purge_inbox(&self, name: &str) -> Result<u64, Error> {
+        self.remove_all(Operation::Purge(Address::Inbox(Name::new(name)?))).await
     }
 
     /// Reads an inbox's unacked messages in offset order, from the cursor `after` or else from the start, without

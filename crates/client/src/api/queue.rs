@@ -14,7 +14,7 @@ use restante_proto::{BadName, Name, limits};
 /// A work queue, by name. Creating the handle does not contact the cluster.
 #[derive(Debug, Clone)]
 pub struct Queue {
-    client: Client,
+    pub(super) client: Client,
     name: Result<Name, BadName>,
 }
 

@@ -14,7 +14,8 @@ use super::producer::Producer;
 use crate::error::{AbortReason, Error, SendError};
 use crate::message::{Delivery, Message, Registration};
 pub use restante_proto::command::{CORRELATION_ID, DEADLINE_MS, REPLY_TO};
-use restante_proto::internal::reply_name;
+use restante_proto::internal::{ANONYMOUS, reply_name};
+use restante_proto::sharing::Recipients;
 use restante_proto::{Name, Time};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
@@ -82,7 +83,15 @@ impl Requester {
         Ok(Self { client: client.clone(), producer, replies, consumer, clock, requests_sent: 0 })
     }
 
-    /// Sends a request and waits up to `deadline` for its reply. Late replies to earlier requests are discarded.
+    /// Opens a requester that needs no registered name. Its requests are from `anonymous`.
+    ///
+    /// # Errors
+    /// The same as [`Requester::open`].
+    pub async fn open_anonymous(client: &Client) -> Result<Self, Error> {
+        Self::open(client, ANONYMOUS).await
+    }
+
+    /// Sends a request to the client `to` and waits up to `deadline` for its reply. Late replies to earlier requests are discarded.
     ///
     /// The request expires when the wait ends, however late it is stored, and no responder receives it after that.
     ///
@@ -92,6 +101,33 @@ impl Requester {
     pub async fn request(
         &mut self,
         to: &str,
+        message: impl Into<Message>,
+        deadline: Duration,
+    ) -> Result<Delivery, RequestError> {
+        self.request_to(Name::new(to).map_err(Error::from)?, message, deadline).await
+    }
+
+    /// Sends a request to a queue of responders, of which one answers with [`Job::reply`](crate::Job::reply). Otherwise
+    /// like [`Requester::request`].
+    ///
+    /// # Errors
+    /// The same as [`Requester::request`].
+    pub async fn request_queue(
+        &mut self,
+        queue: &str,
+        message: impl Into<Message>,
+        deadline: Duration,
+    ) -> Result<Delivery, RequestError> {
+        self.request_to(Recipients::Queue(Name::new(queue).map_err(Error::from)?), message, deadline).await
+    }
+
+    /// Sends a request to any [`Recipients`], and returns the first reply. Otherwise like [`Requester::request`].
+    ///
+    /// # Errors
+    /// The same as [`Requester::request`].
+    pub async fn request_to(
+        &mut self,
+        to: impl Into<Recipients>,
         message: impl Into<Message>,
         deadline: Duration,
     ) -> Result<Delivery, RequestError> {
@@ -111,7 +147,7 @@ impl Requester {
         let Self { producer, consumer, .. } = self;
         let mut accepted = false;
         let exchange = async {
-            producer.send(to, message).await?.await?;
+            producer.send_to(to, message).await?.await?;
             accepted = true;
             loop {
                 let Some(next) = consumer.next().await else { return Err(Error::Closed.into()) };

@@ -1,74 +1,31 @@
-//! Topics and subscriptions.
+//! The [`Topic`] handle, and the subscriptions of inboxes.
 
 use super::client::{Client, unexpected};
+use super::manage::{PAGE_SIZE, mismatch, parse_filter};
 use crate::error::Error;
 use crate::session::{ClientChange, Response, TopicRequest};
-use restante_proto::Name;
 use restante_proto::client::{Subscriber, TopicInfo};
-use restante_proto::sharing::{WhenFull, is_filter};
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::query::{Answer, CursorInfo, Query, Subscription, TopicDetails};
+use restante_proto::retention::{Bookmark, Retention, Start};
+use restante_proto::sharing::{Address, WhenFull, is_topic};
+use restante_proto::{BadName, ErrorCode, Name};
 
-/// Number of topics or subscribers fetched per request.
-const PAGE_SIZE: u32 = 1000;
+/// A topic, by name. It need not exist: publishing needs no topic, and subscribing or retaining creates it.
+///
+/// Every method can fail with a timeout or [`Error::InvalidName`]. Those that concern retained messages or cursors are
+/// rejected with [`ErrorCode::NotRetained`] unless [`Topic::retain`] was called.
+#[derive(Debug, Clone)]
+pub struct Topic {
+    pub(super) client: Client,
+    name: Result<Name, BadName>,
+}
 
 impl Client {
-    /// Creates a topic. Its name may have levels separated by dots, such as `orders.new.eu`.
-    ///
-    /// # Errors
-    /// [`Error::Rejected`], for example if the topic exists, or a timeout.
-    pub async fn create_topic(&self, topic: &str) -> Result<(), Error> {
-        let topic = Name::topic(topic)?;
-        self.topic_request(TopicRequest::Create(topic)).await
-    }
-
-    /// Deletes a topic. Messages already published to it stay in the subscribers' inboxes.
-    ///
-    /// # Errors
-    /// [`Error::Rejected`] if the topic does not exist, or a timeout. [`Error::Unknown`] if the connection was lost:
-    /// the request is not retried, because a retry could delete a newer topic with the same name.
-    pub async fn delete_topic(&self, topic: &str) -> Result<(), Error> {
-        let topic = Name::topic(topic)?;
-        self.topic_request(TopicRequest::Delete(topic)).await
-    }
-
-    /// Subscribes client `name` to a topic. Later messages go to its inbox even while it is offline. Idempotent.
-    ///
-    /// # Errors
-    /// [`Error::Rejected`], for example if the topic does not exist, or a timeout.
-    pub async fn subscribe(&self, name: &str, topic: &str) -> Result<(), Error> {
-        let name = Name::new(name)?;
-        let topic = Name::topic(topic)?;
-        self.update_client(name, ClientChange::Subscribe(topic, WhenFull::default())).await
-    }
-
-    /// Unsubscribes client `name` from a topic. Idempotent.
-    ///
-    /// # Errors
-    /// [`Error::Rejected`], for example if the topic does not exist, or a timeout.
-    pub async fn unsubscribe(&self, name: &str, topic: &str) -> Result<(), Error> {
-        let name = Name::new(name)?;
-        let topic = Name::topic(topic)?;
-        self.update_client(name, ClientChange::Unsubscribe(topic)).await
-    }
-
-    /// Subscribes client `name` to all current and future topics that match `filter`.
-    ///
-    /// `*` matches one level and a trailing `>` matches one or more. A message that matches several subscriptions is
-    /// delivered once.
-    ///
-    /// # Errors
-    /// [`Error::InvalidFilter`], [`Error::Rejected`], or a timeout.
-    pub async fn subscribe_filter(&self, name: &str, filter: &str) -> Result<(), Error> {
-        let name = Name::new(name)?;
-        self.update_client(name, ClientChange::SubscribeFilter(validate_filter(filter)?, WhenFull::default())).await
-    }
-
-    /// Removes a subscription made with [`Client::subscribe_filter`]. Idempotent.
-    ///
-    /// # Errors
-    /// [`Error::InvalidFilter`], [`Error::Rejected`], or a timeout.
-    pub async fn unsubscribe_filter(&self, name: &str, filter: &str) -> Result<(), Error> {
-        let name = Name::new(name)?;
-        self.update_client(name, ClientChange::UnsubscribeFilter(validate_filter(filter)?)).await
+    /// Returns a handle for a topic, without contacting the cluster. The name may have levels separated by dots, such as
+    /// `orders.new.eu`.
+    pub fn topic(&self, name: &str) -> Topic {
+        Topic { client: self.clone(), name: Name::topic(name) }
     }
 
     /// Lists all topics, sorted by name.
@@ -93,10 +50,79 @@ impl Client {
         }
     }
 
-    /// Lists the direct subscribers of a topic in registration order. Filter subscriptions are not included.
+    /// Subscribes the inbox of client `name` to a topic or a filter. Later messages go there even while the client is
+    /// offline, and are skipped if the inbox is full. Idempotent.
+    ///
+    /// A topic is created if it is missing. A filter matches current and future topics: `*` stands for one level, and a
+    /// trailing `>` for one or more. A message that matches several subscriptions is delivered once.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if the topic does not exist, or a timeout.
+    /// [`Error::InvalidFilter`], [`Error::Rejected`] if the name is not registered or a limit is reached, or a timeout.
+    pub async fn subscribe(&self, name: &str, filter: &str) -> Result<(), Error> {
+        self.subscribe_with(name, filter, WhenFull::Skip).await
+    }
+
+    /// Like [`Client::subscribe`], and chooses what a publish does if the subscriber is full. Subscribing again changes
+    /// that choice.
+    ///
+    /// # Errors
+    /// The same as [`Client::subscribe`].
+    pub async fn subscribe_with(&self, name: &str, filter: &str, when_full: WhenFull) -> Result<(), Error> {
+        let (name, filter) = (Name::new(name)?, parse_filter(filter)?);
+        let change = match is_topic(&filter) {
+            true => ClientChange::Subscribe(filter, when_full),
+            false => ClientChange::SubscribeFilter(filter.to_string(), when_full),
+        };
+        self.update_client(name, change).await
+    }
+
+    /// Removes the subscription of client `name` to a topic or a filter, if there is one.
+    ///
+    /// # Errors
+    /// [`Error::InvalidFilter`], [`Error::Rejected`] if the name is not registered, or a timeout.
+    pub async fn unsubscribe(&self, name: &str, filter: &str) -> Result<(), Error> {
+        let (name, filter) = (Name::new(name)?, parse_filter(filter)?);
+        if is_topic(&filter) {
+            match self.update_client(name.clone(), ClientChange::Unsubscribe(filter.clone())).await {
+                // Other protocols can subscribe with a filter that has no wildcards, which creates no topic.
+                Err(Error::Rejected(ErrorCode::NoSuchTopic)) => {}
+                result => return result,
+            }
+        }
+        self.update_client(name, ClientChange::UnsubscribeFilter(filter.to_string())).await
+    }
+
+    /// Lists the subscriptions of client `name`.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] if the name is not registered, or a timeout.
+    pub async fn subscriptions(&self, name: &str) -> Result<Vec<Subscription>, Error> {
+        self.subscriptions_of(Address::Inbox(Name::new(name)?)).await
+    }
+
+    // OLD-BEGIN
+    #[doc(hidden)]
+    pub async fn create_topic(&self, topic: &str) -> Result<(), Error> {
+        self.topic(topic).create().await
+    }
+
+    #[doc(hidden)]
+    pub async fn delete_topic(&self, topic: &str) -> Result<(), Error> {
+        self.topic(topic).delete().await
+    }
+
+    #[doc(hidden)]
+    pub async fn subscribe_filter(&self, name: &str, filter: &str) -> Result<(), Error> {
+        let change = ClientChange::SubscribeFilter(parse_filter(filter)?.to_string(), WhenFull::Skip);
+        self.update_client(Name::new(name)?, change).await
+    }
+
+    #[doc(hidden)]
+    pub async fn unsubscribe_filter(&self, name: &str, filter: &str) -> Result<(), Error> {
+        self.update_client(Name::new(name)?, ClientChange::UnsubscribeFilter(parse_filter(filter)?.to_string())).await
+    }
+
+    #[doc(hidden)]
     pub async fn subscribers(&self, topic: &str) -> Result<Vec<Subscriber>, Error> {
         let topic = Name::topic(topic)?;
         let mut all: Vec<Subscriber> = Vec::new();
@@ -114,6 +140,7 @@ impl Client {
             }
         }
     }
+    // OLD-END
 
     pub(super) async fn update_client(&self, name: Name, change: ClientChange) -> Result<(), Error> {
         self.topic_request(TopicRequest::UpdateClient { name, change, expected: 0 }).await
@@ -124,10 +151,117 @@ impl Client {
     }
 }
 
-fn validate_filter(filter: &str) -> Result<String, Error> {
-    if is_filter(filter) {
-        Ok(filter.to_owned())
-    } else {
-        Err(Error::InvalidFilter { filter: filter.chars().take(80).collect() })
+impl Topic {
+    /// The topic's name.
+    pub fn name(&self) -> Result<Name, Error> {
+        Ok(self.name.clone()?)
+    }
+
+    /// Creates the topic, so that it is listed before it has a subscriber.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `TopicExists`.
+    pub async fn create(&self) -> Result<(), Error> {
+        self.client.topic_request(TopicRequest::Create(self.name()?)).await
+    }
+
+    /// Deletes the topic with its retained and scheduled messages, its cursors, and the subscriptions that name it.
+    /// Filters stay, and so do messages that have reached an inbox or a queue.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `NoSuchTopic`. [`Error::Unknown`] if the connection was lost: the request is not
+    /// retried, because a retry could delete a newer topic with the same name.
+    pub async fn delete(&self) -> Result<(), Error> {
+        self.client.topic_request(TopicRequest::Delete(self.name()?)).await
+    }
+
+    /// Makes the topic keep the messages that are published from now on, so that they can be [read](Topic::read) later.
+    /// If it is already retained, this replaces all its limits, which apply to the stored messages too.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `InvalidSetting` if a limit is 0.
+    pub async fn retain(&self, limits: impl Into<Retention>) -> Result<(), Error> {
+        self.set_retention(Some(limits.into())).await
+    }
+
+    /// Deletes the retained messages and the cursors, and retains no more. Subscriptions stay.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `NoSuchTopic`.
+    pub async fn stop_retaining(&self) -> Result<(), Error> {
+        self.set_retention(None).await
+    }
+
+    async fn set_retention(&self, retention: Option<Retention>) -> Result<(), Error> {
+        self.client.operate(Operation::SetRetention { topic: self.name()?, retention }).await.map(drop)
+    }
+
+    /// Returns the topic's retention, offsets and statistics, if it is retained.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `NoSuchTopic`.
+    pub async fn info(&self) -> Result<TopicDetails, Error> {
+        match self.client.query(Query::Topic(self.name()?)).await? {
+            Answer::Topic(details) => Ok(*details),
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    /// Removes all retained messages, and returns their number. Readers are told of those that they missed.
+    pub async fn purge(&self) -> Result<u64, Error> {
+        self.client.remove_all(Operation::Purge(Address::Topic(self.name()?))).await
+    }
+
+    /// Lists the subscriptions of inboxes and queues that match the topic, including those with wildcards.
+    pub async fn subscriptions(&self) -> Result<Vec<Subscription>, Error> {
+        self.client.subscriptions_of(Address::Topic(self.name()?)).await
+    }
+
+    /// Lists the topic's cursors, sorted by name.
+    pub async fn cursors(&self) -> Result<Vec<CursorInfo>, Error> {
+        let topic = self.name()?;
+        let query = |last: Option<&CursorInfo>| Query::Cursors {
+            topic: topic.clone(),
+            after: last.map(|last| last.name.clone()),
+            limit: PAGE_SIZE,
+        };
+        let page = |answer| match answer {
+            Answer::Cursors(page) => Ok(page),
+            other => Err(mismatch(&other)),
+        };
+        self.client.list(query, page).await
+    }
+
+    /// Returns a cursor's position, and its lag as `stats.ready`.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `NoSuchCursor`.
+    pub async fn cursor_info(&self, name: &str) -> Result<CursorInfo, Error> {
+        match self.client.query(Query::Cursor { topic: self.name()?, name: Name::new(name)? }).await? {
+            Answer::Cursor(info) => Ok(info),
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    /// Moves a cursor forwards or backwards, or creates it, and returns its new position. Its reader, if it has one,
+    /// gets [`TopicEvent::Moved`](crate::TopicEvent::Moved) and continues from there.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `OffsetOutOfRange` or `LogReplaced` if `to` is not in this topic.
+    pub async fn move_cursor(&self, name: &str, to: Start) -> Result<Bookmark, Error> {
+        let (topic, name) = (self.name()?, Name::new(name)?);
+        match self.client.operate(Operation::MoveCursor { topic, name, to }).await? {
+            Outcome::Cursor { bookmark, .. } => Ok(bookmark),
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    /// Deletes a cursor. Its reader, if it has one, ends with the error `NoSuchCursor`.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `NoSuchCursor`.
+    pub async fn delete_cursor(&self, name: &str) -> Result<(), Error> {
+        let (topic, name) = (self.name()?, Name::new(name)?);
+        self.client.operate(Operation::DeleteCursor { topic, name }).await.map(drop)
     }
 }

@@ -1,6 +1,6 @@
 //! The state of one consumer: delivered, taken and acked offsets.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -58,6 +58,8 @@ pub(super) struct ConsumerState {
     /// The application has acked everything up to this offset, plus `ranges` above it.
     pub(super) acked: u64,
     pub(super) ranges: Ranges,
+    /// The offsets that acks must leave out, each with the id of its [`Hold`](super::Hold).
+    pub(super) held: BTreeMap<u64, u64>,
     /// Acks sent on this connection: everything up to this offset, plus `ranges` minus `unsent`.
     pub(super) sent: u64,
     pub(super) unsent: Ranges,
@@ -98,6 +100,7 @@ impl ConsumerState {
             taken: 0,
             acked: 0,
             ranges: Ranges::default(),
+            held: BTreeMap::new(),
             sent: 0,
             unsent: Ranges::default(),
             ack_floor: 0,
@@ -140,8 +143,20 @@ impl ConsumerState {
         self.merge_ranges();
     }
 
+    /// Records an ack of the offsets `first..=last` that are not held.
+    pub(super) fn ack_unheld(&mut self, mut first: u64, last: u64) {
+        while first <= last {
+            let Some((&held, _)) = self.held.range(first..=last).next() else { return self.ack_range(first, last) };
+            if held > first {
+                self.ack_range(first, held - 1);
+            }
+            let Some(next) = held.checked_add(1) else { return };
+            first = next;
+        }
+    }
+
     /// Records an ack of the offsets `first..=last`.
-    pub(super) fn ack_range(&mut self, first: u64, last: u64) {
+    fn ack_range(&mut self, first: u64, last: u64) {
         if first.saturating_sub(1) <= self.acked {
             self.ack_up_to(last);
         } else {
@@ -212,6 +227,7 @@ impl ConsumerState {
         self.error = error;
         // Queued messages now belong to the next consumer and must not reach the application.
         self.queue.clear();
+        self.held.clear();
         self.ranges.clear();
         self.unsent.clear();
     }

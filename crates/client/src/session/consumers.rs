@@ -18,7 +18,9 @@ use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, RequestId, 
 /// All consumers, indexed by the key that their handles hold.
 #[derive(Debug, Default)]
 pub(super) struct Consumers {
-    all: Slab<ConsumerState>,
+    pub(super) all: Slab<ConsumerState>,
+    /// The id of the last [`Hold`](super::Hold).
+    pub(super) last_hold: u64,
     by_epoch: FxHashMap<(RegistrationId, Epoch), usize>,
     /// Keys of consumers with frames to transmit.
     ready: VecDeque<usize>,
@@ -264,7 +266,7 @@ impl Session {
 
     /// Acks everything up to `offset`, clamped to what the application has taken.
     pub fn ack_up_to(&mut self, key: usize, offset: Offset) {
-        self.ack_with(key, |consumer| consumer.ack_up_to(offset.0.min(consumer.taken)));
+        self.ack_with(key, |consumer| consumer.ack_unheld(0, offset.0.min(consumer.taken)));
     }
 
     /// Acks one message. Ignored if the application has not taken it.
@@ -276,7 +278,7 @@ impl Session {
     pub fn ack_range(&mut self, key: usize, first: Offset, last: Offset) {
         self.ack_with(key, |consumer| {
             if first <= last && last.0 <= consumer.taken {
-                consumer.ack_range(first.0, last.0);
+                consumer.ack_unheld(first.0, last.0);
             }
         });
     }
@@ -425,9 +427,9 @@ impl Session {
         }
     }
 
-    fn detach_if_wanted(&mut self, key: usize) {
+    pub(super) fn detach_if_wanted(&mut self, key: usize) {
         let Some(consumer) = self.consumers.all.get_mut(key) else { return };
-        if consumer.state == State::Attached && consumer.closing.is_some() {
+        if consumer.state == State::Attached && consumer.closing.is_some() && consumer.held.is_empty() {
             // The `Detach` request takes over the caller's token.
             let token = consumer.closing.replace(None).flatten();
             consumer.state = State::Detaching;

@@ -13,6 +13,7 @@ mod consumers;
 mod implicit;
 mod leases;
 mod link;
+mod nacks;
 mod producer;
 mod producers;
 mod queries;
@@ -37,6 +38,7 @@ use self::consumers::Consumers;
 pub use self::consumers::Next;
 pub use self::leases::LeaseId;
 use self::link::Link;
+pub use self::nacks::Hold;
 pub use self::producer::DestinationKind;
 use self::producers::Producers;
 pub use self::producers::SendAttempt;
@@ -368,13 +370,7 @@ impl Session {
                     changed,
                 )?;
             }
-            Reply::Operated { request_id, outcome } => {
-                self.respond_to(
-                    request_id,
-                    |kind| matches!(kind, RequestKind::Operate(_)),
-                    Response::Operated(outcome),
-                )?;
-            }
+            Reply::Operated { request_id, outcome } => self.on_operated(request_id, outcome)?,
             Reply::Answer { request_id, answer, messages } => {
                 self.on_answer(request_id, answer, &messages, contents)?
             }
@@ -469,6 +465,7 @@ impl Session {
         if self.closing.is_some()
             && self.ended.is_none()
             && self.requests.is_empty()
+            && !self.consumers.has_holds()
             && self.queue_consumers.is_idle()
             && self.producers.is_idle()
         {

@@ -19,6 +19,14 @@ impl Session {
         self.request(now, RequestKind::Operate(Box::new(operation)), token);
     }
 
+    /// Like [`Session::operate`], but is resent until the cluster answers.
+    pub fn operate_without_timeout(&mut self, operation: Operation, token: Token) {
+        match self.unusable() {
+            Some(error) => self.respond(Some(token), Err(error)),
+            None => self.request_with(RequestKind::Operate(Box::new(operation)), Some(token), None),
+        }
+    }
+
     /// Runs a query that may be a long poll of up to `wait`. Completes with [`Response::Answer`].
     pub fn query_state(&mut self, now: Duration, query: Query, wait: Duration, token: Token) {
         let wait = wait.min(limits::READ_WAIT_MAX);

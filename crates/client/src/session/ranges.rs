@@ -11,6 +11,10 @@ impl Ranges {
         self.0.is_empty()
     }
 
+    pub(super) fn contains(&self, offset: u64) -> bool {
+        self.0.range(..=offset).next_back().is_some_and(|(_, end)| *end >= offset)
+    }
+
     pub(super) fn clear(&mut self) {
         self.0.clear();
     }

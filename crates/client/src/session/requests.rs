@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 
-use super::{Error, RETRY_DELAY, Response, Session, Token, is_transient};
+use super::{Error, Hold, RETRY_DELAY, Response, Session, Token, is_transient};
 use restante_proto::client::{REQUEST_KIND, Request, StatusDetail};
 use restante_proto::command::Command;
 use restante_proto::operation::Operation;
+use restante_proto::queue::Nack;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, WhenFull};
 use restante_proto::{
     ConsumerId, ErrorCode, Id, InboxQuota, Name, Offset, ProducerId, RegistrationId, RequestId, ServerAddress, Tag,
@@ -63,6 +64,11 @@ pub(super) enum RequestKind {
     },
     Query(Query),
     Operate(Box<Operation>),
+    /// Nacks a message in an inbox. It is sent while its consumer is attached, under the epoch of that time.
+    Nack {
+        hold: Hold,
+        nack: Nack,
+    },
     QueryState {
         query: Box<restante_proto::query::Query>,
         /// The duration of the long poll, and the time at which it ends even if it is resent.
@@ -169,6 +175,7 @@ impl RequestKind {
             RequestKind::QueryState { .. } => "the query",
             RequestKind::Consume { .. } => "starting a queue consumer",
             RequestKind::CloseConsumer { .. } => "closing a queue consumer",
+            RequestKind::Nack { .. } => "nacking",
             RequestKind::ReadClock => "reading the cluster's clock",
             RequestKind::Backup => "starting a backup",
             RequestKind::ReadBackup { .. } => "reading a backup",
@@ -185,6 +192,7 @@ impl RequestKind {
     fn follows(&self) -> Option<usize> {
         match self {
             RequestKind::Detach { consumer } | RequestKind::Barrier { consumer } => Some(*consumer),
+            RequestKind::Nack { hold, .. } => Some(hold.consumer),
             _ => None,
         }
     }
@@ -307,7 +315,8 @@ impl Requests {
     /// Removes and returns all requests of this consumer.
     pub(super) fn take_for_consumer(&mut self, consumer: usize) -> Vec<PendingRequest> {
         self.take_if(|pending| {
-            matches!(pending.kind, RequestKind::Attach { consumer: i } | RequestKind::Detach { consumer: i } | RequestKind::Barrier { consumer: i } if i == consumer)
+            pending.kind.follows() == Some(consumer)
+                || matches!(pending.kind, RequestKind::Attach { consumer: key } if key == consumer)
         })
     }
 }
@@ -384,6 +393,7 @@ impl Session {
             RequestKind::Detach { consumer } | RequestKind::Barrier { consumer } => {
                 return self.consumers.make_ready(*consumer);
             }
+            RequestKind::Nack { hold, .. } => return self.consumers.make_ready(hold.consumer),
             RequestKind::ListClients { after, limit } => {
                 let request = Request::ListClients { request_id, after: after.clone(), limit: *limit };
                 frame::put(control, REQUEST_KIND, &request, &[]);
@@ -480,6 +490,10 @@ impl Session {
                     Some(command) => command.put(out, &[]),
                     None => continue,
                 },
+                RequestKind::Nack { hold, ref nack } => match self.consumers.nack_operation(hold, nack) {
+                    Some(operation) => Command::Operate { request_id, operation }.put(out, &[]),
+                    None => continue,
+                },
                 _ => continue,
             }
             pending.sent = true;
@@ -501,7 +515,10 @@ impl Session {
             && (pending.token.is_none()
                 || matches!(
                     pending.kind,
-                    RequestKind::Detach { .. } | RequestKind::Barrier { .. } | RequestKind::CloseConsumer { .. }
+                    RequestKind::Detach { .. }
+                        | RequestKind::Barrier { .. }
+                        | RequestKind::Nack { .. }
+                        | RequestKind::CloseConsumer { .. }
                 ))
         {
             pending.retry = Some(now + RETRY_DELAY);
@@ -522,6 +539,7 @@ impl Session {
             RequestKind::OpenProducer { producer } => self.on_open_rejected(now, pending.token, producer, error_code),
             RequestKind::Attach { consumer } => self.on_attach_rejected(pending, consumer, error_code),
             RequestKind::Consume { consumer } => self.on_consume_rejected(pending, consumer, error_code),
+            RequestKind::Nack { hold, .. } => self.on_nacked(pending, hold, Err(error_code)),
             // Any permanent rejection also achieves the goal: the producer is closed, the consumer is detached, or the
             // earlier commands were applied.
             RequestKind::CloseProducer { .. } | RequestKind::Detach { .. } | RequestKind::Barrier { .. } => {

@@ -1,0 +1,198 @@
+//! Creating, inspecting and changing queues.
+
+use std::time::Duration;
+
+use super::client::Client;
+use super::manage::{PAGE_SIZE, mismatch, parse_filter};
+use super::options::QueueOptions;
+use super::queue::Queue;
+use crate::error::Error;
+use crate::message::Delivery;
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::query::{Answer, ConsumerInfo, MessageState, Query, QueueInfo, Subscription};
+use restante_proto::retention::Bookmark;
+use restante_proto::sharing::{Address, WhenFull};
+use restante_proto::{ErrorCode, Name, Offset};
+
+/// A message that [`Queue::peek`] has found.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QueuedMessage {
+    /// The message. Acking it does nothing.
+    pub message: Delivery,
+    /// Whether it is ready, leased or waiting.
+    pub state: MessageState,
+    /// Its offset together with the queue's id, for [`Queue::delete_message`].
+    pub bookmark: Bookmark,
+}
+
+/// One page of [`Queue::peek`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct QueuePage {
+    /// The messages, in offset order.
+    pub messages: Vec<QueuedMessage>,
+    /// Where the next page starts, if more messages follow.
+    pub next: Option<Bookmark>,
+}
+
+/// The result of [`Queue::redrive`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Redriven {
+    /// Number of messages that were moved.
+    pub moved: u64,
+    /// Number of messages that stay, because they have no origin or their destination is missing or full. Leased
+    /// messages stay too, and are not counted.
+    pub skipped: u64,
+}
+
+impl Client {
+    /// Lists all queues, sorted by name.
+    ///
+    /// # Errors
+    /// A timeout.
+    pub async fn queues(&self) -> Result<Vec<QueueInfo>, Error> {
+        let query =
+            |last: Option<&QueueInfo>| Query::Queues { after: last.map(|last| last.name.clone()), limit: PAGE_SIZE };
+        self.list(query, |answer| match answer {
+            Answer::Queues(page) => Ok(page),
+            other => Err(mismatch(&other)),
+        })
+        .await
+    }
+}
+
+/// Each of these methods can fail with a timeout or [`Error::InvalidName`]. Except for [`Queue::create`], they are
+/// rejected with [`ErrorCode::NoSuchQueue`] if the queue does not exist.
+impl Queue {
+    /// Creates the queue, and returns whether it is new. Call this at program start: it also succeeds if the queue exists
+    /// and agrees with the settings that `options` mentions.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `QueueExists` if it disagrees, or as for [`Queue::update`].
+    pub async fn create(&self, options: impl Into<QueueOptions>) -> Result<bool, Error> {
+        let (queue, settings) = (self.name()?, options.into().into_changes()?);
+        Ok(self.client.operate(Operation::CreateQueue { queue, settings }).await? == Outcome::Created)
+    }
+
+    /// Changes the settings that `options` mentions: all of them, or none. They apply to the stored messages too.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `InvalidSetting`, `NoSuchDeadLetterQueue` or `DeadLetterCycle`.
+    pub async fn update(&self, options: impl Into<QueueOptions>) -> Result<(), Error> {
+        let (queue, settings) = (self.name()?, options.into().into_changes()?);
+        self.client.operate(Operation::UpdateQueue { queue, settings }).await.map(drop)
+    }
+
+    /// Returns the queue's settings and statistics.
+    pub async fn info(&self) -> Result<QueueInfo, Error> {
+        match self.client.query(Query::Queue(self.name()?)).await? {
+            Answer::Queue(info) => Ok(*info),
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    /// Deletes the queue with its messages, subscriptions and consumers, and returns the number of messages. Its
+    /// dead-letter queue stays.
+    pub async fn delete(&self) -> Result<u64, Error> {
+        self.client.remove_all(Operation::DeleteQueue { queue: self.name()? }).await
+    }
+
+    /// Removes all messages that are neither leased nor [scheduled](Client::cancel_scheduled), and returns their number.
+    pub async fn purge(&self) -> Result<u64, Error> {
+        self.client.remove_all(Operation::Purge(Address::Queue(self.name()?))).await
+    }
+
+    /// Stops leasing messages. The queue still accepts them, and running leases continue.
+    pub async fn pause(&self) -> Result<(), Error> {
+        self.update(QueueOptions::new().paused(true)).await
+    }
+
+    /// Undoes [`Queue::pause`].
+    pub async fn resume(&self) -> Result<(), Error> {
+        self.update(QueueOptions::new().paused(false)).await
+    }
+
+    /// Reads messages in offset order without leasing them, from `after` or else from the start. Returns at most `limit`
+    /// and at most 500 messages, or fewer if they are large.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `LogReplaced` if `after` belongs to an earlier queue of this name.
+    pub async fn peek(&self, after: Option<Bookmark>, limit: u32) -> Result<QueuePage, Error> {
+        let offset = after.map_or(Offset(0), |bookmark| bookmark.after);
+        let (answer, messages) = self
+            .client
+            .query_messages(Query::Peek { queue: self.name()?, after: offset, limit }, Duration::ZERO)
+            .await?;
+        let Answer::Peek { id, states } = answer else { return Err(mismatch(&answer)) };
+        if after.is_some_and(|bookmark| bookmark.log != id) {
+            return Err(ErrorCode::LogReplaced.into());
+        }
+        let messages = messages.into_iter().zip(states.items).map(|(message, state)| QueuedMessage {
+            bookmark: Bookmark { log: id, after: message.offset },
+            message,
+            state,
+        });
+        let messages: Vec<_> = messages.collect();
+        Ok(QueuePage { next: messages.last().filter(|_| states.more).map(|last| last.bookmark), messages })
+    }
+
+    /// Removes one message, given its [`QueuedMessage::bookmark`].
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `NoSuchMessage`, `MessageLeased`, or `LogReplaced` if the bookmark belongs to an earlier
+    /// queue of this name.
+    pub async fn delete_message(&self, message: Bookmark) -> Result<(), Error> {
+        let (queue, id, offset) = (self.name()?, Some(message.log), message.after);
+        self.client.operate(Operation::DeleteMessage { queue, id, offset }).await.map(drop)
+    }
+
+    /// Moves the messages that this dead-letter queue holds now to the queue `to`, or else each to its origin, and
+    /// resets their attempts.
+    ///
+    /// Each message moves atomically. After an error or a cancellation, call this again to move the rest.
+    pub async fn redrive(&self, to: Option<&str>) -> Result<Redriven, Error> {
+        let (queue, to) = (self.name()?, to.map(Name::new).transpose()?);
+        let (mut total, mut from, mut up_to) = (Redriven::default(), Offset(0), None);
+        loop {
+            let step = Operation::Redrive { queue: queue.clone(), to: to.clone(), from, up_to };
+            let outcome = self.client.operate(step).await?;
+            let Outcome::Redriven { moved, skipped, next } = outcome else { return Err(mismatch(&outcome)) };
+            total =
+                Redriven { moved: total.moved.saturating_add(moved), skipped: total.skipped.saturating_add(skipped) };
+            let Some(next) = next else { return Ok(total) };
+            (from, up_to) = (next.0, Some(next.1));
+        }
+    }
+
+    /// Subscribes the queue to a topic or a filter, so that its consumers share the messages that are published there.
+    /// Otherwise like [`Client::subscribe_with`].
+    pub async fn subscribe(&self, filter: &str, when_full: WhenFull) -> Result<(), Error> {
+        let (queue, filter) = (self.name()?, parse_filter(filter)?);
+        self.client.operate(Operation::SubscribeQueue { queue, filter, when_full }).await.map(drop)
+    }
+
+    /// Removes the subscription to a topic or a filter, if there is one.
+    pub async fn unsubscribe(&self, filter: &str) -> Result<(), Error> {
+        let (queue, filter) = (self.name()?, parse_filter(filter)?);
+        self.client.operate(Operation::UnsubscribeQueue { queue, filter }).await.map(drop)
+    }
+
+    /// Lists the queue's subscriptions.
+    pub async fn subscriptions(&self) -> Result<Vec<Subscription>, Error> {
+        self.client.subscriptions_of(Address::Queue(self.name()?)).await
+    }
+
+    /// Lists the queue's consumers, oldest first.
+    pub async fn consumers(&self) -> Result<Vec<ConsumerInfo>, Error> {
+        let queue = self.name()?;
+        let query = |last: Option<&ConsumerInfo>| Query::Consumers {
+            queue: queue.clone(),
+            after: last.map(|last| last.id),
+            limit: PAGE_SIZE,
+        };
+        let page = |answer| match answer {
+            Answer::Consumers(page) => Ok(page),
+            other => Err(mismatch(&other)),
+        };
+        self.client.list(query, page).await
+    }
+}

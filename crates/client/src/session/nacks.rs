@@ -1,0 +1,126 @@
+//! Nacks of inbox messages, and the holds that protect them and ack-and-sends.
+//!
+//! An ack must not overtake either of these, or the message or its results would be lost. So the message is *held* until
+//! the outcome is known: the consumer's acks leave its offset out, and the consumer does not detach.
+
+use super::consumer::{ConsumerState, State};
+use super::consumers::Consumers;
+use super::requests::{PendingRequest, RequestKind};
+use super::{Error, Response, Session, Token};
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::queue::Nack;
+use restante_proto::sharing::Delivered;
+use restante_proto::{ErrorCode, Offset, RequestId};
+
+/// One hold of a message.
+#[derive(Debug, Clone, Copy)]
+pub struct Hold {
+    pub(super) consumer: usize,
+    offset: Offset,
+    /// Unique in the session, whereas the consumer's key is reused once it has ended.
+    id: u64,
+}
+
+impl Consumers {
+    /// The consumer of a hold, unless either has ended.
+    fn holder(&self, hold: Hold) -> Option<&ConsumerState> {
+        self.all.get(hold.consumer).filter(|consumer| consumer.held.get(&hold.offset.0) == Some(&hold.id))
+    }
+
+    pub(super) fn has_holds(&self) -> bool {
+        self.all.iter().any(|(_, consumer)| !consumer.held.is_empty())
+    }
+
+    /// The operation for a nack, under the consumer's current epoch.
+    pub(super) fn nack_operation(&self, hold: Hold, nack: &Nack) -> Option<Operation> {
+        let consumer = self.holder(hold)?;
+        let (client, registration, epoch) = (consumer.name.clone(), consumer.registration?, consumer.epoch);
+        Some(Operation::NackInbox { client, registration, epoch, offset: hold.offset, nack: nack.clone() })
+    }
+}
+
+impl Session {
+    /// Holds a message that the application has taken and not acked.
+    ///
+    /// # Errors
+    /// `NoSuchMessage` for any other offset, [`Error::Unsettled`], or the reason why the consumer has ended.
+    pub fn hold(&mut self, key: usize, offset: Offset) -> Result<Hold, Error> {
+        if let Some(error) = self.unusable() {
+            return Err(error);
+        }
+        let consumer = self.consumers.all.get_mut(key).ok_or(Error::Closed)?;
+        if consumer.state == State::Ended || consumer.closing.is_some() {
+            return Err(consumer.error.clone().unwrap_or(Error::Closed));
+        }
+        if consumer.held.contains_key(&offset.0) {
+            return Err(Error::Unsettled { offset });
+        }
+        if offset.0 > consumer.taken || offset.0 <= consumer.acked || consumer.ranges.contains(offset.0) {
+            return Err(ErrorCode::NoSuchMessage.into());
+        }
+        self.consumers.last_hold += 1;
+        consumer.held.insert(offset.0, self.consumers.last_hold);
+        Ok(Hold { consumer: key, offset, id: self.consumers.last_hold })
+    }
+
+    /// The held message under its consumer's current epoch, unless the consumer has ended.
+    pub fn held_delivery(&self, hold: Hold) -> Option<Delivered> {
+        let consumer = self.consumers.holder(hold)?;
+        Some(Delivered::Inbox { registration: consumer.registration?, epoch: consumer.epoch, offset: hold.offset })
+    }
+
+    /// Ends a hold. A message that has left the inbox counts as acked, so that later acks are cumulative again.
+    pub fn end_hold(&mut self, hold: Hold, has_left: bool) {
+        if self.consumers.holder(hold).is_none() {
+            return;
+        }
+        self.consumers.all[hold.consumer].held.remove(&hold.offset.0);
+        if has_left {
+            self.ack_one(hold.consumer, hold.offset);
+        }
+        self.detach_if_wanted(hold.consumer);
+    }
+
+    /// Completes once the consumer of a hold is attached on the current connection, however long that takes.
+    pub fn await_attached(&mut self, hold: Hold, token: Token) {
+        match self.consumers.holder(hold) {
+            Some(_) => self.request_with(RequestKind::Barrier { consumer: hold.consumer }, Some(token), None),
+            None => self.respond(Some(token), Err(Error::Closed)),
+        }
+    }
+
+    /// Nacks a held message and ends the hold. Completes with [`Response::Operated`], and has no timeout.
+    pub fn nack(&mut self, hold: Hold, nack: Nack, token: Token) {
+        self.request_with(RequestKind::Nack { hold, nack }, Some(token), None);
+    }
+
+    /// Handles the reply to an operation.
+    pub(super) fn on_operated(&mut self, request_id: RequestId, outcome: Outcome) -> Result<(), &'static str> {
+        let is_operation = |kind: &RequestKind| matches!(kind, RequestKind::Operate(_) | RequestKind::Nack { .. });
+        match self.requests.take_as(request_id, is_operation)? {
+            Some(request @ PendingRequest { kind: RequestKind::Nack { hold, .. }, .. }) => {
+                self.on_nacked(request, hold, Ok(outcome));
+            }
+            request => self.respond(request.and_then(|request| request.token), Ok(Response::Operated(outcome))),
+        }
+        Ok(())
+    }
+
+    /// Handles the answer to a nack.
+    pub(super) fn on_nacked(&mut self, request: PendingRequest, hold: Hold, result: Result<Outcome, ErrorCode>) {
+        let Some(consumer) = self.consumers.holder(hold) else {
+            return self.respond(request.token, Err(Error::Closed));
+        };
+        let (name, epoch) = (consumer.name.clone(), consumer.epoch);
+        let result = match result {
+            // A copy from before the consumer resumed was rejected, and the cluster remembers that under this request
+            // id. Another attempt cannot nack the message twice, because a nacked message leaves its offset.
+            Err(ErrorCode::EpochMismatch { current }) if current <= epoch => return self.retry_with_new_id(request),
+            Err(ErrorCode::EpochMismatch { current }) => Err(Error::Fenced { name, epoch, by: Some(current) }),
+            Err(ErrorCode::RegistrationEnded) => Err(Error::RegistrationEnded { name }),
+            result => result.map(Response::Operated).map_err(Error::Rejected),
+        };
+        self.end_hold(hold, matches!(result, Ok(_) | Err(Error::Rejected(ErrorCode::NoSuchMessage))));
+        self.respond(request.token, result);
+    }
+}
