@@ -1,8 +1,9 @@
 //! `POST /register`, `/share` and `/check_and_move`. Their requests and response messages are frozen.
 
 use axum::Extension;
-use restante_broker::{Broker, MoveOutcome, OutgoingMessage, Placement, RequestError};
+use restante_broker::{Broker, MoveOutcome, OutgoingMessage, RequestError};
 use restante_proto::command::encode_content;
+use restante_proto::internal::ANONYMOUS;
 use restante_proto::{ErrorCode, SendRejection, ServerAddress};
 
 use super::extract::LegacyBody;
@@ -27,8 +28,12 @@ pub(super) async fn share(
     let session = broker.connect()?;
     let (sender, receiver, message) = (fields.sender()?, fields.receiver()?, fields.message()?);
     let content = encode_content(&Vec::new(), &message);
-    let shared = session.send_pooled(&sender, &OutgoingMessage::plain(&receiver, &content)).await;
-    match shared.and_then(Placement::offset) {
+    let shared = match sender.as_str() {
+        // This route has always required a registered sender.
+        ANONYMOUS => Err(RequestError::Rejected(ErrorCode::NotRegistered)),
+        _ => session.send_pooled(&sender, &OutgoingMessage::plain(&receiver, &content)).await,
+    };
+    match shared.and_then(|sent| sent.placement.offset()) {
         Ok(offset) => {
             let text = String::from_utf8_lossy(&message);
             let response = LegacyResponse::ok(format!("Message from {sender} to {receiver}: {text}"));

@@ -82,8 +82,14 @@ fn message(delivery: &Delivery, content: &Bytes) -> Value {
         message["topic"] = topic.as_str().into();
     }
     if let Some(receipt) = &delivery.receipt {
-        let DeliveryOutcome { acked, ended, expired, dropped } = receipt.outcome;
-        message["receipt"] = json!({ "acked": acked, "ended": ended, "expired": expired, "dropped": dropped });
+        let DeliveryOutcome { acked, ended, expired, dropped, dead_lettered } = receipt.outcome;
+        message["receipt"] = json!({
+            "acked": acked,
+            "ended": ended,
+            "expired": expired,
+            "dropped": dropped,
+            "dead_lettered": dead_lettered,
+        });
     }
     if !headers.is_empty() {
         message["headers"] = headers.into_iter().map(|(name, value)| json!([name, value])).collect();

@@ -185,11 +185,6 @@ impl From<RequestError> for LegacyResponse {
             }
             RequestError::Producer(failure) => Self::conflict(failure),
             RequestError::Unavailable(error_code) => Self::unavailable(error_code),
-            RequestError::TooManyKeys => {
-                let detail = "this sender has too many live idempotency keys; use a producer with sequence numbers \
-                     instead";
-                Self::new(StatusCode::TOO_MANY_REQUESTS, "Too many").detail(detail).retry_after()
-            }
             RequestError::Busy => Self::unavailable("the server has too many requests in flight; retry shortly"),
             RequestError::TargetDown(server) => {
                 Self::unavailable(format!("server {server} is down; choose another server or retry"))

@@ -2,9 +2,10 @@
 
 use axum::extract::{FromRequest, FromRequestParts, RawPathParams, Request};
 use axum::http::request::Parts;
-use restante_proto::{Id, Name, Offset, ProducerId, Sequence, limits};
+use restante_proto::{Id, Name, NameKind, Offset, ProducerId, Sequence, limits};
 use serde::de::DeserializeOwned;
 
+use super::model::Lease;
 use super::problem::Problem;
 use super::query::INTEGER_MAX;
 use crate::transport::budget::{self, BufferPermit};
@@ -31,15 +32,22 @@ macro_rules! path_extractor {
 }
 
 path_extractor!(ClientPath(Name), "name", parse_name);
+path_extractor!(QueuePath(Name), "queue", parse_name);
+path_extractor!(CursorPath(Name), "cursor", parse_name);
+path_extractor!(LeasePath(Lease), "lease", str::parse::<Lease>);
 path_extractor!(TopicPath(Name), "topic", |text| Name::topic(text).map_err(invalid_name));
 path_extractor!(ServerPath(Name), "server", |text| Name::server(text).map_err(invalid_name));
-path_extractor!(FilterPath(String), "filter", |text: &str| Ok(text.to_owned()));
+path_extractor!(FilterPath(Name), "filter", parse_filter);
 path_extractor!(OffsetPath(Offset), "offset", |text| parse_integer(text, "offset").map(Offset));
 path_extractor!(ProducerPath(ProducerId), "producer", |text| parse_integer(text, "producer id").map(Id));
 path_extractor!(SequencePath(Sequence), "sequence", parse_sequence);
 
 fn parse_name(text: &str) -> Result<Name, Problem> {
     Name::new(text).map_err(invalid_name)
+}
+
+fn parse_filter(text: &str) -> Result<Name, Problem> {
+    NameKind::Filter.parse(text).map_err(|reason| Problem::bad_name(&reason, &reason))
 }
 
 /// Nothing can exist under an invalid name, so the status is 404.

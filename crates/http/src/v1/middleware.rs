@@ -23,7 +23,7 @@ pub(crate) fn with_middleware(routes: Router) -> Router {
     // `check_origin` runs first, so every origin that reaches this layer belongs to the cluster.
     let cors = CorsLayer::new()
         .allow_origin(AllowOrigin::mirror_request())
-        .allow_methods([Method::GET, Method::POST, Method::PUT, Method::DELETE])
+        .allow_methods([Method::GET, Method::POST, Method::PUT, Method::PATCH, Method::DELETE])
         .allow_headers([
             CONTENT_TYPE,
             HeaderName::from_static("idempotency-key"),

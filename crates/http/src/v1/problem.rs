@@ -3,15 +3,19 @@
 use axum::http::StatusCode;
 use restante_broker::RequestError;
 use restante_proto::client::SendFailure;
+use restante_proto::queue;
 use restante_proto::sharing::Recipients;
 use restante_proto::{BadName, ErrorCode, Name, NameKind, SendRejection, limits};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::model::LeaseStatus;
 use super::query::QueryError;
 use crate::error_text::{code_of, truncate_detail};
 use crate::transport::budget::BodyError;
 use crate::transport::guard::HeaderError;
+
+const NO_SUCH_QUEUE: &str = "the queue does not exist; create it with PUT /v1/queues/{queue}";
 
 /// An error, and whether the request took effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
@@ -39,6 +43,9 @@ pub struct Problem {
     /// For `epoch_mismatch`: the current epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u64>,
+    /// For `stale_lease`: how the lease ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lease_status: Option<LeaseStatus>,
     /// For `recipients`: the recipients that caused the rejection.
     #[serde(skip_serializing_if = "<[Unreachable]>::is_empty")]
     pub recipients: Box<[Unreachable]>,
@@ -60,7 +67,7 @@ pub struct Unreachable {
 pub enum Outcome {
     /// Nothing was done. A retry may succeed once the cause is gone.
     NothingDone,
-    /// The message was rejected. A retry with the same sequence or key gets the same error.
+    /// The message was rejected. A retry with the same sequence gets the same error. An idempotency key stays unused.
     Rejected,
     /// The send was handled earlier. Its outcome was confirmed and is no longer stored.
     AnsweredBefore,
@@ -80,6 +87,7 @@ impl Problem {
             outcome: Outcome::NothingDone,
             expected: None,
             epoch: None,
+            lease_status: None,
             recipients: Box::default(),
         }
     }
@@ -94,7 +102,33 @@ impl Problem {
         let is_too_large = reason.kind != NameKind::Server
             && reason.bytes > limits::NAME_BYTES_MAX
             && reason.characters <= limits::NAME_BYTES_MAX;
-        if is_too_large { Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail) } else { Self::invalid(detail) }
+        if is_too_large { Self::too_large(detail) } else { Self::invalid(detail) }
+    }
+
+    /// 413: a limit in bytes is exceeded.
+    pub fn too_large(detail: impl ToString) -> Self {
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail)
+    }
+
+    /// 409: the request is well formed, but cannot be carried out.
+    pub fn conflict(code: &str, detail: impl ToString) -> Self {
+        Self::new(StatusCode::CONFLICT, code, detail)
+    }
+
+    /// 409: the lease had already ended in another way than the request asks for.
+    pub fn stale_lease(status: queue::LeaseStatus) -> Self {
+        Self { lease_status: Some(status.into()), ..Self::conflict("stale_lease", status) }
+    }
+
+    /// 500: the broker's answer does not fit the request.
+    pub fn unexpected_answer() -> Self {
+        let detail = "the cluster gave an answer of the wrong kind; report this as a bug";
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", detail).outcome(Outcome::Unknown)
+    }
+
+    /// Adjusts the error of a later step of a request whose first step has taken effect.
+    pub fn after_partial_success(self) -> Self {
+        if self.is_transient() { RequestError::Unknown.into() } else { self.outcome(Outcome::Unknown) }
     }
 
     /// 404: no route matches the path.
@@ -133,8 +167,24 @@ impl Problem {
 impl From<ErrorCode> for Problem {
     fn from(error_code: ErrorCode) -> Self {
         let status = match &error_code {
-            ErrorCode::NotRegistered | ErrorCode::NoSuchServer | ErrorCode::NoSuchTopic => StatusCode::NOT_FOUND,
+            ErrorCode::InvalidSetting(_) => StatusCode::BAD_REQUEST,
+            ErrorCode::NotRegistered
+            | ErrorCode::NoSuchServer
+            | ErrorCode::NoSuchTopic
+            | ErrorCode::NoSuchQueue
+            | ErrorCode::NoSuchMessage
+            | ErrorCode::NoSuchCursor
+            | ErrorCode::NotRetained => StatusCode::NOT_FOUND,
             ErrorCode::RegistrationEnded
+            | ErrorCode::QueueExists
+            | ErrorCode::NoSuchDeadLetterQueue { .. }
+            | ErrorCode::DeadLetterCycle { .. }
+            | ErrorCode::ConsumerEnded
+            | ErrorCode::MessageLeased
+            | ErrorCode::LogReplaced
+            | ErrorCode::OffsetOutOfRange { .. }
+            | ErrorCode::CursorTaken
+            | ErrorCode::CursorMoved
             | ErrorCode::EpochMismatch { .. }
             | ErrorCode::AttachedBySession
             | ErrorCode::AlreadyRegistered { .. }
@@ -157,10 +207,23 @@ impl From<ErrorCode> for Problem {
             | ErrorCode::TooManyProducers { .. }
             | ErrorCode::TooManyBackups { .. }
             | ErrorCode::TooManyTopics { .. }
+            | ErrorCode::TooManyQueues { .. }
+            | ErrorCode::TooManyConsumers { .. }
+            | ErrorCode::TooManyCursors { .. }
             | ErrorCode::TooManySubscriptions { .. } => StatusCode::TOO_MANY_REQUESTS,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };
-        let mut problem = Self::new(status, &code_of(&error_code), &error_code);
+        // Some of the protocol's texts name a command of the CLI.
+        let detail = match &error_code {
+            ErrorCode::NoSuchQueue => NO_SUCH_QUEUE.to_owned(),
+            ErrorCode::QueueExists => "the queue already exists with other settings; change them with PATCH".to_owned(),
+            ErrorCode::NotRetained => {
+                "the topic is not retained; set its retention with PUT /v1/topics/{topic}/retention".to_owned()
+            }
+            ErrorCode::NoSuchCursor => "the cursor does not exist; open it to create it".to_owned(),
+            other => other.to_string(),
+        };
+        let mut problem = Self::new(status, &code_of(&error_code), detail);
         if let ErrorCode::EpochMismatch { current } = error_code {
             problem.epoch = Some(current.0);
         }
@@ -171,10 +234,18 @@ impl From<ErrorCode> for Problem {
 impl From<SendRejection> for Problem {
     fn from(error_code: SendRejection) -> Self {
         let status = match error_code {
-            SendRejection::NoSuchClient | SendRejection::NoSuchTopic => StatusCode::NOT_FOUND,
+            SendRejection::NoSuchClient | SendRejection::NoSuchQueue => StatusCode::NOT_FOUND,
+            SendRejection::TooManyKeys { .. } => StatusCode::TOO_MANY_REQUESTS,
             _ => StatusCode::CONFLICT,
         };
-        Self::new(status, &code_of(&error_code), error_code).outcome(Outcome::Rejected)
+        let detail = match error_code {
+            SendRejection::NoSuchQueue => NO_SUCH_QUEUE.to_owned(),
+            SendRejection::QueueFull => {
+                "the queue is full: consume its messages, or raise its limits with PATCH /v1/queues/{queue}".to_owned()
+            }
+            other => other.to_string(),
+        };
+        Self::new(status, &code_of(&error_code), detail).outcome(Outcome::Rejected)
     }
 }
 
@@ -212,11 +283,6 @@ impl From<RequestError> for Problem {
             RequestError::Busy => {
                 let detail = "the server has too many requests in flight; retry shortly, here or at another server";
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, "busy", detail)
-            }
-            RequestError::TooManyKeys => {
-                let detail = "this sender has too many live idempotency keys; retry later, or use a producer (POST \
-                     /v1/producers), which has no such limit";
-                Self::new(StatusCode::TOO_MANY_REQUESTS, "too_many_keys", detail)
             }
             RequestError::Unknown => {
                 let detail = "timed out waiting for the cluster; the request may or may not take effect";

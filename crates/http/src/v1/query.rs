@@ -8,7 +8,8 @@ use axum::http::Uri;
 use axum::http::request::Parts;
 use percent_encoding::percent_decode_str;
 use restante_proto::limits;
-use restante_proto::{BadName, Epoch, Id, Name, Offset, RegistrationId};
+use restante_proto::sharing::{Address, WhenFull};
+use restante_proto::{BadName, Epoch, Id, Name, NameKind, Offset, RegistrationId};
 
 /// The largest integer accepted. Many languages have no unsigned 64-bit type.
 pub(super) const INTEGER_MAX: u64 = i64::MAX as u64;
@@ -27,6 +28,8 @@ pub(super) enum QueryError {
          registration. Pass the `registration` of the response that the offset came from"
     )]
     OffsetWithoutRegistration(&'static str),
+    #[error("name one destination, with one of the query parameters `to`, `queue`, `topic` and `all`")]
+    Destination,
     #[error("query parameter `{0}` appears more than once")]
     Duplicate(&'static str),
     #[error("query parameter `{name}` must be {what}")]
@@ -64,19 +67,35 @@ impl Query {
         if values.next().is_some() { Err(QueryError::Duplicate(name)) } else { Ok(first) }
     }
 
-    pub fn name(&self, name: &'static str) -> Result<Option<Name>, QueryError> {
-        let read = |text: &str| Name::new(text).map_err(|reason| QueryError::Name { name, why: reason });
+    /// Like [`Self::text`], but rejects invalid UTF-8. Replacing it would make different names or keys equal.
+    pub fn exact_text(&self, name: &'static str) -> Result<Option<&str>, QueryError> {
         match self.text(name)? {
-            // Different names would be taken for one.
             Some(text) if self.is_lossy && text.contains(char::REPLACEMENT_CHARACTER) => {
                 Err(QueryError::Value { name, what: "percent-encoded UTF-8" })
             }
-            text => text.map(read).transpose(),
+            text => Ok(text),
         }
     }
 
-    pub fn required_name(&self, name: &'static str) -> Result<Name, QueryError> {
-        self.name(name)?.ok_or(QueryError::Missing(name))
+    pub fn name(&self, name: &'static str) -> Result<Option<Name>, QueryError> {
+        self.name_of(NameKind::Client, name)
+    }
+
+    fn name_of(&self, kind: NameKind, name: &'static str) -> Result<Option<Name>, QueryError> {
+        self.exact_text(name)?.map(|text| kind.parse(text).map_err(|why| QueryError::Name { name, why })).transpose()
+    }
+
+    /// Returns the destination in `to`, `queue`, `topic` or `all`, if there is one.
+    pub fn destination(&self) -> Result<Option<Address>, QueryError> {
+        let destinations = [
+            self.name("to")?.map(Address::Inbox),
+            self.name("queue")?.map(Address::Queue),
+            self.name_of(NameKind::Topic, "topic")?.map(Address::Topic),
+            self.choice("all", &["clients"])?.map(|_| Address::Broadcast),
+        ];
+        let mut destinations = destinations.into_iter().flatten();
+        let first = destinations.next();
+        if destinations.next().is_some() { Err(QueryError::Destination) } else { Ok(first) }
     }
 
     pub fn integer(&self, name: &'static str) -> Result<Option<u64>, QueryError> {
@@ -103,6 +122,16 @@ impl Query {
         Ok(self.count("limit", limits::HTTP_INBOX_MESSAGES_MAX)?.unwrap_or(PAGE_SIZE_DEFAULT))
     }
 
+    /// Returns the page size of a listing that a [`restante_proto::query::Query`] answers.
+    pub fn listing_limit(&self) -> Result<u32, QueryError> {
+        Ok(self.count("limit", limits::QUERY_RESULTS_MAX)?.unwrap_or(PAGE_SIZE_DEFAULT) as u32)
+    }
+
+    pub fn when_full(&self) -> Result<WhenFull, QueryError> {
+        let rejects = self.choice("when_full", &["skip", "reject"])? == Some("reject");
+        Ok(if rejects { WhenFull::Reject } else { WhenFull::Skip })
+    }
+
     pub fn flag(&self, name: &'static str) -> Result<bool, QueryError> {
         match self.text(name)? {
             None | Some("false") => Ok(false),
@@ -112,9 +141,9 @@ impl Query {
     }
 
     /// Returns a parameter that must be one of `words`.
-    pub fn choice(&self, name: &'static str, words: [&'static str; 2]) -> Result<Option<&'static str>, QueryError> {
+    pub fn choice(&self, name: &'static str, words: &[&'static str]) -> Result<Option<&'static str>, QueryError> {
         let Some(text) = self.text(name)? else { return Ok(None) };
-        let known = words.into_iter().find(|word| *word == text);
+        let known = words.iter().copied().find(|word| *word == text);
         known.map(Some).ok_or(QueryError::Value { name, what: "one of the values listed at /v1/docs" })
     }
 
@@ -157,14 +186,21 @@ impl Query {
     pub fn consumer(&self) -> Result<Option<(RegistrationId, Epoch)>, QueryError> {
         let invalid = QueryError::Value { name: "consumer", what: "`REGISTRATION:EPOCH`, such as `65536:1`" };
         let Some(text) = self.text("consumer")? else { return Ok(None) };
-        let is_digits = |text: &str| text.len() <= INTEGER_DIGITS_MAX && text.bytes().all(|byte| byte.is_ascii_digit());
-        let integer = |text: &str| text.parse().ok().filter(|_| is_digits(text));
-        let (registration, epoch) = text.split_once(':').ok_or(invalid.clone())?;
-        match (integer(registration), integer(epoch)) {
-            (Some(registration), Some(epoch)) => Ok(Some((Id(registration), Epoch(epoch)))),
-            _ => Err(invalid),
-        }
+        let (registration, epoch) = parse_pair(text).ok_or(invalid)?;
+        Ok(Some((Id(registration), Epoch(epoch))))
     }
+}
+
+/// Parses 1 to 19 digits.
+pub(super) fn parse_digits(text: &str) -> Option<u64> {
+    let is_digits = text.len() <= INTEGER_DIGITS_MAX && text.bytes().all(|byte| byte.is_ascii_digit());
+    text.parse().ok().filter(|_| is_digits)
+}
+
+/// Parses two integers that are separated by a colon.
+pub(super) fn parse_pair(text: &str) -> Option<(u64, u64)> {
+    let (first, second) = text.split_once(':')?;
+    parse_digits(first).zip(parse_digits(second))
 }
 
 #[cfg(test)]
@@ -174,10 +210,11 @@ mod tests {
     #[test]
     fn parameters_have_types_and_bounds() {
         let query = |text: &str| Query::from_uri(&format!("/?{text}").parse().unwrap());
-        assert_eq!(query("from=a%2Eb&x=1").required_name("from").unwrap().as_str(), "a.b");
-        assert_eq!(query("").required_name("from"), Err(QueryError::Missing("from")));
+        assert_eq!(query("from=a%2Eb&x=1").name("from").unwrap().unwrap().as_str(), "a.b");
+        assert_eq!(query("all=clients").destination(), Ok(Some(Address::Broadcast)));
+        assert_eq!(query("to=a&queue=a").destination(), Err(QueryError::Destination));
         assert!(matches!(query("from=a%0Ab").name("from"), Err(QueryError::Name { .. })));
-        assert_eq!(query("from=a+%2B%C3%A9").required_name("from").unwrap().as_str(), "a +é");
+        assert_eq!(query("from=a+%2B%C3%A9").name("from").unwrap().unwrap().as_str(), "a +é");
         assert!(query("from=%FF").name("from").is_err() && query("from=%EF%BF%BD").name("from").is_ok());
         assert_eq!(query("after=1&after=2").after(), Err(QueryError::Duplicate("after")));
         assert_eq!(query("after=1").after(), Err(QueryError::OffsetWithoutRegistration("after")));

@@ -5,12 +5,12 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use restante_broker::InboxPage;
 use restante_proto::client::{ClientInfo, Delivery};
-use restante_proto::command::decode_content;
+use restante_proto::command::{MESSAGE_KEY, decode_content};
 use restante_proto::{Name, Offset};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{DeliveryReceipt, integer, objects, optional_integer};
+use super::{DeadLetter, DeliveryReceipt, integer, objects, optional_integer};
 
 /// A request to register a client.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -86,11 +86,11 @@ pub enum ConsumerKind {
     Http,
 }
 
-/// A message in an inbox.
+/// A message in an inbox, a queue or a retained topic.
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = Delivery)]
 pub struct Message {
-    /// Its offset in the inbox.
+    /// Its offset there.
     pub offset: u64,
     /// The sender's name.
     pub from: String,
@@ -102,6 +102,11 @@ pub struct Message {
     pub payload_base64: Option<String>,
     /// Its headers, as name and value pairs.
     pub headers: Vec<(String, String)>,
+    /// Its key, which is the value of its `message-key` header.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// Its priority.
+    pub priority: u8,
     /// When the cluster accepted it, in RFC 3339.
     #[schema(format = DateTime)]
     pub timestamp: String,
@@ -111,6 +116,16 @@ pub struct Message {
     pub sequence: u64,
     /// Whether an earlier consumer may have received it.
     pub redelivered: bool,
+    /// Which delivery of the message this is, counting from 1.
+    pub delivery_count: u32,
+    /// Which attempt this is in its current inbox or queue, counting from 1. A release is not an attempt.
+    pub attempt: u32,
+    /// Why the previous attempt failed, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_error: Option<String>,
+    /// Set while the message is in a dead-letter queue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dead_letter: Option<DeadLetter>,
     /// Milliseconds left until it expires, if it has a TTL or is a request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
@@ -129,16 +144,23 @@ impl Message {
         let is_message = delivery.receipt.is_none();
         let text = std::str::from_utf8(&body).ok().filter(|_| is_message).map(str::to_owned);
         let base64 = (is_message && text.is_none()).then(|| STANDARD.encode(&body));
+        let history = delivery.history.as_deref();
         Self {
             offset: delivery.offset.0,
             from: delivery.from.to_string(),
             payload: text,
             payload_base64: base64,
+            key: headers.iter().find(|(name, _)| name == MESSAGE_KEY).map(|(_, key)| key.clone()),
             headers,
+            priority: delivery.priority,
             timestamp: delivery.timestamp.to_string(),
             producer: delivery.producer.0,
             sequence: delivery.sequence.0,
             redelivered: delivery.redelivered,
+            delivery_count: delivery.delivery_count(),
+            attempt: delivery.attempt(),
+            last_error: history.and_then(|history| history.last_error.clone()),
+            dead_letter: history.and_then(|history| history.dead_letter.as_ref()).map(DeadLetter::from),
             ttl_ms: delivery.ttl_ms,
             topic: delivery.topic.as_ref().map(Name::to_string),
             receipt: delivery.receipt.map(DeliveryReceipt::from),

@@ -1,22 +1,32 @@
 //! The JSON types of `/v1`. Their doc comments become the descriptions in the OpenAPI document.
 
 mod inbox;
+mod leases;
+mod queues;
+mod retained;
 mod sending;
 mod settings;
+mod stats;
 pub(super) mod status;
 mod topics;
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::ops::RangeInclusive;
 
+use restante_proto::internal::ANONYMOUS;
 use restante_proto::{Name, NameKind};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 pub use self::inbox::*;
+pub use self::leases::*;
+pub use self::queues::*;
+pub use self::retained::*;
 pub use self::sending::*;
 pub use self::settings::*;
+pub use self::stats::*;
 pub use self::topics::*;
 use super::problem::Problem;
 use super::query::INTEGER_MAX;
@@ -35,6 +45,19 @@ pub(super) fn name_of(kind: NameKind, field: &str, text: &str) -> Result<Name, P
     kind.parse(text).map_err(|reason| Problem::bad_name(&reason, format!("`{field}`: {reason}")))
 }
 
+/// Parses the optional sender in the JSON field `field`. The default is the anonymous sender.
+pub(super) fn sender(field: &str, text: Option<&str>) -> Result<Name, Problem> {
+    name(field, text.unwrap_or(ANONYMOUS))
+}
+
+/// Checks that the optional integer in the JSON field `field` is within `range`.
+fn within(field: &str, value: Option<u64>, range: RangeInclusive<u64>) -> Result<Option<u64>, Problem> {
+    if value.is_some_and(|value| !range.contains(&value)) {
+        return Err(Problem::invalid(format!("`{field}` must be between {} and {}", range.start(), range.end())));
+    }
+    Ok(value)
+}
+
 /// Deserializes a non-negative `int64`. Accepts `7.0`, because JSON has only one number type.
 fn integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     as_integer(&serde_json::Number::deserialize(deserializer)?)
@@ -44,6 +67,11 @@ fn integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> 
 fn optional_integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
     let number = Option::<serde_json::Number>::deserialize(deserializer)?;
     number.as_ref().map(as_integer).transpose()
+}
+
+/// Like [`optional_integer`], for a field in which `null` means something else than omitting it.
+fn nullable_integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
+    optional_integer(deserializer).map(Some)
 }
 
 fn as_integer<E: Error>(number: &serde_json::Number) -> Result<u64, E> {
@@ -82,9 +110,9 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for ObjectVisitor<T> {
     }
 }
 
-/// Deserializes a field that may be omitted but not `null`.
-fn not_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
-    String::deserialize(deserializer).map(Some)
+/// Deserializes a field that may be omitted. `null` is passed on to `T`, instead of counting as an omission.
+fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
+    T::deserialize(deserializer).map(Some)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 use super::{Client, Message, integer, optional_integer};
 use crate::v1::problem::Problem;
 
-/// What a full inbox does with a new message.
+/// What a full inbox or queue does with a new message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Overflow {
@@ -17,6 +17,24 @@ pub enum Overflow {
     Reject,
     /// Drop the oldest messages until it fits.
     DropOldest,
+}
+
+impl From<Overflow> for sharing::Overflow {
+    fn from(overflow: Overflow) -> Self {
+        match overflow {
+            Overflow::Reject => Self::Reject,
+            Overflow::DropOldest => Self::DropOldest,
+        }
+    }
+}
+
+impl From<sharing::Overflow> for Overflow {
+    fn from(overflow: sharing::Overflow) -> Self {
+        match overflow {
+            sharing::Overflow::Reject => Self::Reject,
+            sharing::Overflow::DropOldest => Self::DropOldest,
+        }
+    }
 }
 
 /// New settings for an inbox. Omitted fields are reset to their defaults: the cluster's quota, reject, and
@@ -81,6 +99,16 @@ impl InboxQuota {
     }
 }
 
+/// How long the cluster remembers idempotency keys.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct IdempotencyWindow {
+    /// The window in milliseconds, counted from a key's first use.
+    #[serde(deserialize_with = "integer")]
+    #[schema(minimum = 1, example = 86_400_000)]
+    pub window_ms: u64,
+}
+
 /// A page of retained messages.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct RetainedMessages {
@@ -142,10 +170,7 @@ impl InboxSettingsRequest {
             Problem::invalid(format!("`retain_messages` must be between 0 and {RETAINED_MESSAGES_MAX}"))
         })?;
         let retain_ms = self.retain_ms.unwrap_or(0);
-        let overflow = match self.overflow {
-            None | Some(Overflow::Reject) => sharing::Overflow::Reject,
-            Some(Overflow::DropOldest) => sharing::Overflow::DropOldest,
-        };
+        let overflow = self.overflow.map(sharing::Overflow::from).unwrap_or_default();
         Ok(InboxSettings { overflow, retain_messages, retain_ms, max_bytes: self.max_bytes })
     }
 }
@@ -153,11 +178,7 @@ impl InboxSettingsRequest {
 impl InboxSettingsResponse {
     pub fn new(settings: InboxSettings, retained: u64) -> Self {
         let InboxSettings { overflow, retain_messages, retain_ms, max_bytes } = settings;
-        let overflow = match overflow {
-            sharing::Overflow::Reject => Overflow::Reject,
-            sharing::Overflow::DropOldest => Overflow::DropOldest,
-        };
-        Self { overflow, retain_messages, retain_ms, max_bytes, retained }
+        Self { overflow: overflow.into(), retain_messages, retain_ms, max_bytes, retained }
     }
 }
 

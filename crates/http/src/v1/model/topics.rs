@@ -1,39 +1,43 @@
-//! Destinations, topics and delivery receipts.
+//! Destinations, topics, subscriptions, scheduled messages and delivery receipts.
 
-use restante_proto::sharing::{self, Recipients};
-use restante_proto::{NameKind, limits};
+use std::collections::BTreeMap;
+
+use restante_proto::sharing::{self, Address, Recipients};
+use restante_proto::{NameKind, limits, query};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{name, name_of};
+use super::{Message, name, name_of};
 use crate::v1::problem::Problem;
 
-/// Where a message goes: a client, a list of clients, a topic, or all clients.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, ToSchema)]
+/// Where a message goes: a client, a list of clients, a topic, a queue, or all clients.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(untagged)]
 pub enum Destination {
     /// One client.
     Client(ClientName),
     /// Several clients. Either all receive the message or none does. Duplicates are ignored.
     Clients(ClientNames),
-    /// The topic's direct subscribers, and clients with a matching filter.
+    /// The inboxes and queues that subscribe to the topic, by name or by a filter. The topic need not exist.
     Topic(ToTopic),
+    /// A queue.
+    Queue(ToQueue),
     /// Every registered client, including the sender.
     Broadcast(ToAll),
 }
 
 /// A client's name.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(value_type = String, min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "bob")]
 pub struct ClientName(String);
 
 /// A list of client names.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(value_type = Vec<ClientName>, min_items = 1, max_items = 64)]
 pub struct ClientNames(Vec<String>);
 
 /// A topic as a destination.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ToTopic {
     /// The topic's name.
@@ -46,8 +50,17 @@ pub struct ToTopic {
     topic: String,
 }
 
+/// A queue as a destination.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ToQueue {
+    /// The queue's name.
+    #[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255, example = "jobs")]
+    queue: String,
+}
+
 /// A broadcast.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ToAll {
     /// The scope of the broadcast.
@@ -55,7 +68,7 @@ pub struct ToAll {
 }
 
 /// The scope of a broadcast.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum All {
     /// All registered clients.
@@ -71,12 +84,24 @@ impl Destination {
                 Recipients::Clients(clients.0.iter().map(|client| name("to", client)).collect::<Result<_, _>>()?)
             }
             Self::Topic(to) => Recipients::Topic(name_of(NameKind::Topic, "topic", &to.topic)?),
+            Self::Queue(to) => Recipients::Queue(name("queue", &to.queue)?),
             Self::Broadcast(_) => Recipients::Broadcast,
         };
         if recipients.is_valid() {
             Ok(recipients)
         } else {
             Err(Problem::invalid(format!("`to` must list 1 to {} clients", limits::RECIPIENTS_MAX)))
+        }
+    }
+}
+
+impl From<&Address> for Destination {
+    fn from(address: &Address) -> Self {
+        match address {
+            Address::Inbox(name) => Self::Client(ClientName(name.to_string())),
+            Address::Queue(name) => Self::Queue(ToQueue { queue: name.to_string() }),
+            Address::Topic(name) => Self::Topic(ToTopic { topic: name.to_string() }),
+            Address::Broadcast => Self::Broadcast(ToAll { all: All::Clients }),
         }
     }
 }
@@ -110,8 +135,11 @@ pub struct CreateTopicResponse {
 pub struct Topic {
     /// The topic's name.
     pub name: String,
-    /// Number of direct subscribers, not counting filters.
+    /// Number of inboxes and queues that subscribe to it by name. Filters are not counted.
     pub subscribers: u64,
+    /// Number of retained messages, if the topic is retained.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retained: Option<u64>,
 }
 
 /// A page of topics.
@@ -148,6 +176,85 @@ pub struct Subscriptions {
     pub topics: Vec<String>,
     /// The filters it subscribes to.
     pub filters: Vec<String>,
+    /// The policy of each of those topics and filters.
+    pub when_full: BTreeMap<String, WhenFull>,
+}
+
+/// What a publish does if a subscriber is full.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum WhenFull {
+    /// The publish is rejected, and no subscriber gets it.
+    Reject,
+    /// This subscriber misses the message, which the publish ack and its counters show.
+    Skip,
+}
+
+impl From<sharing::WhenFull> for WhenFull {
+    fn from(policy: sharing::WhenFull) -> Self {
+        match policy {
+            sharing::WhenFull::Reject => Self::Reject,
+            sharing::WhenFull::Skip => Self::Skip,
+        }
+    }
+}
+
+/// A subscription of an inbox or a queue.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Subscription {
+    /// The client or the queue.
+    pub subscriber: Destination,
+    /// A topic, or a filter with wildcards.
+    pub filter: String,
+    /// What a publish does if the subscriber is full.
+    pub when_full: WhenFull,
+}
+
+/// A page of subscriptions.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct SubscriptionPage {
+    /// The subscriptions, by the age of their subscriber and then by filter.
+    pub subscriptions: Vec<Subscription>,
+    /// The `after` of the next page, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}
+
+impl From<query::Page<query::Subscription>> for SubscriptionPage {
+    fn from(page: query::Page<query::Subscription>) -> Self {
+        let next =
+            page.items.last().filter(|_| page.more).map(|last| format!("{}:{}", last.subscriber_id, last.filter));
+        let subscription = |item: &query::Subscription| Subscription {
+            subscriber: (&item.subscriber).into(),
+            filter: item.filter.to_string(),
+            when_full: item.when_full.into(),
+        };
+        Self { subscriptions: page.items.iter().map(subscription).collect(), next }
+    }
+}
+
+/// A delayed message that is not due yet.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ScheduledMessage {
+    /// The id by which to cancel it.
+    pub id: u64,
+    /// Its destination. A message for several clients is listed once for each.
+    pub to: Destination,
+    /// When it is due, in RFC 3339.
+    #[schema(format = DateTime)]
+    pub deliver_at: String,
+    /// The message. Its offset is 0.
+    pub message: Message,
+}
+
+/// A page of delayed messages.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ScheduledMessages {
+    /// The messages, by destination and then in the order in which they were accepted.
+    pub scheduled: Vec<ScheduledMessage>,
+    /// The `after` of the next page, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
 }
 
 /// What happened to the copies of a message.
@@ -157,18 +264,20 @@ pub struct DeliveryOutcome {
     pub acked: u32,
     /// Copies whose TTL expired.
     pub expired: u32,
-    /// Copies discarded because the recipient was deregistered.
+    /// Copies discarded because the recipient was deregistered or the queue deleted.
     pub ended: u32,
-    /// Copies dropped by a full `drop-oldest` inbox.
+    /// Copies that were dropped by `drop-oldest`, purged, deleted, redriven or cancelled.
     pub dropped: u32,
+    /// Copies that were moved to a dead-letter queue.
+    pub dead_lettered: u32,
     /// Whether every copy was acked.
     pub delivered: bool,
 }
 
 impl From<sharing::DeliveryOutcome> for DeliveryOutcome {
     fn from(outcome: sharing::DeliveryOutcome) -> Self {
-        let sharing::DeliveryOutcome { acked, ended, expired, dropped } = outcome;
-        Self { acked, expired, ended, dropped, delivered: outcome.is_delivered() }
+        let sharing::DeliveryOutcome { acked, ended, expired, dropped, dead_lettered } = outcome;
+        Self { acked, expired, ended, dropped, dead_lettered, delivered: outcome.is_delivered() }
     }
 }
 

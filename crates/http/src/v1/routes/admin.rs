@@ -1,6 +1,7 @@
 //! Cluster administration and backups.
 
 use std::io;
+use std::time::Duration;
 
 use axum::Extension;
 use axum::http::StatusCode;
@@ -8,12 +9,14 @@ use futures::{StreamExt as _, stream};
 use restante_broker::{AdminRequest, BackupReader, Broker};
 use restante_proto::NameKind;
 use restante_proto::ServerAddress;
+use restante_proto::operation::Operation;
+use restante_proto::query::{self, Answer};
 use restante_runtime as runtime;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
 use crate::v1::extract::{Json, ServerPath};
-use crate::v1::model::{InboxQuota, name_of};
+use crate::v1::model::{IdempotencyWindow, InboxQuota, Totals, name_of};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
@@ -161,6 +164,43 @@ pub(super) async fn set_inbox_quota(
     Json(body, _permit): Json<InboxQuota>,
 ) -> Result<Reply, Problem> {
     administer(&broker, AdminRequest::SetInboxQuota { quota: body.quota()? }).await
+}
+
+/// Sets how long idempotency keys are remembered. It applies to the stored keys as well.
+#[utoipa::path(
+    put, path = "/v1/quotas/idempotency", tag = "cluster", operation_id = "setIdempotencyWindow",
+    request_body(content = IdempotencyWindow, content_type = "application/json"),
+    responses(
+        (status = 204, description = "The window is in force."),
+        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn set_idempotency_window(
+    Extension(broker): Extension<Broker>,
+    Json(body, _permit): Json<IdempotencyWindow>,
+) -> Result<Reply, Problem> {
+    broker.connect()?.operate(Operation::SetIdempotencyWindow { window_ms: body.window_ms }).await?;
+    Ok(Reply::no_content())
+}
+
+/// Returns the message counters of the whole cluster, and the state of its idempotency keys.
+#[utoipa::path(
+    get, path = "/v1/totals", tag = "cluster", operation_id = "getTotals",
+    responses(
+        (status = 200, description = "The totals.", body = Totals),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn totals(Extension(broker): Extension<Broker>) -> Result<Reply, Problem> {
+    let answer = broker.connect()?.query(&query::Query::Totals, Duration::ZERO).await?.answer;
+    let Answer::Totals { counters, idempotency_keys, idempotency_window_ms } = answer else {
+        return Err(Problem::unexpected_answer());
+    };
+    Ok(Reply::json(StatusCode::OK, &Totals { counters: counters.into(), idempotency_keys, idempotency_window_ms }))
 }
 
 async fn administer(broker: &Broker, request: AdminRequest) -> Result<Reply, Problem> {

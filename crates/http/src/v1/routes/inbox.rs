@@ -8,11 +8,14 @@ use restante_broker::Broker;
 use restante_broker::{PeekOptions, Session};
 use restante_proto::command::decode_content;
 use restante_proto::limits;
+use restante_proto::operation::Operation;
+use restante_proto::sharing::Address;
 use restante_proto::{Epoch, Id, Name, Offset, RegistrationId};
 
+use super::answers::remove;
 use super::messages::request_id;
 use crate::v1::extract::{ClientPath, Json, OffsetPath, OptionalJson};
-use crate::v1::model::{AckRequest, AckResponse, AttachRequest, AttachResponse, CONTENT_TYPE, Inbox, Range};
+use crate::v1::model::{AckRequest, AckResponse, AttachRequest, AttachResponse, CONTENT_TYPE, Inbox, Range, Removed};
 use crate::v1::problem::Problem;
 use crate::v1::query::{Query, QueryError};
 use crate::v1::reply::Reply;
@@ -205,6 +208,24 @@ pub(super) async fn ack(
     let session = broker.connect()?;
     let acked = submit_ack(&session, &name, &body).await?;
     Ok(Reply::json(StatusCode::OK, &AckResponse { acked: acked.0 }))
+}
+
+/// Removes an inbox's unacked messages, which count as purged. Delayed messages stay; see `DELETE /v1/scheduled`.
+#[utoipa::path(
+    delete, path = "/v1/clients/{name}/messages", tag = "inbox", operation_id = "purgeInbox",
+    params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    responses(
+        (status = 200, description = "The messages were removed.", body = Removed),
+        (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn purge(
+    Extension(broker): Extension<Broker>,
+    ClientPath(name): ClientPath,
+) -> Result<Reply, Problem> {
+    Ok(Reply::json(StatusCode::OK, &remove(&broker.connect()?, Operation::Purge(Address::Inbox(name))).await?))
 }
 
 /// Validates and submits an ack. Returns the new ack floor.

@@ -3,53 +3,97 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use restante_broker::Broker;
-use restante_broker::{OutgoingMessage, Placement, RequestError, Session};
+use restante_broker::{Broker, OutgoingMessage, RequestError, Sent, Session};
 use restante_proto::client::SendFailure;
-use restante_proto::limits;
+use restante_proto::idempotency::key_hash;
+use restante_proto::internal::ANONYMOUS;
 use restante_proto::sharing::Recipients;
-use restante_proto::{Name, RequestId, Sequence};
+use restante_proto::{Name, RequestId, Sequence, limits};
 use restante_runtime as runtime;
+use utoipa::IntoParams;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::transport::guard::{self, HeaderError};
-use crate::v1::extract::{Json, ProducerPath, RawBody, SequencePath, parse_json};
+use crate::v1::extract::{Json, ProducerPath, QueuePath, RawBody, SequencePath, TopicPath, parse_json};
 use crate::v1::model::{
-    Batch, BatchOutcome, CollectedReceipt, CollectedReceipts, MessageSchema, OpenProducerRequest, PartOutcome,
-    PartSchema, Producer, ProducerAck, PublishAck, SendRequest, content, name,
+    Batch, BatchOutcome, CollectedReceipt, CollectedReceipts, ItemSchema, MessageSchema, OpenProducerRequest,
+    PartOutcome, PartSchema, Producer, ProducerAck, PublishAck, SendRequest, sender,
 };
 use crate::v1::problem::{Outcome, Problem};
-use crate::v1::query::Query;
+use crate::v1::query::{Query, QueryError};
 use crate::v1::reply::Reply;
 
-/// Sends a message, and responds once it is durable on a majority of servers.
+/// The query parameters that name a destination.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[allow(dead_code, reason = "only describes the parameters; they are parsed by `Query::destination`")]
+pub(super) struct DestinationParams {
+    /// A client as the destination. `to`, `queue`, `topic` and `all` exclude each other.
+    #[param(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)]
+    to: Option<String>,
+    /// A queue as the destination.
+    #[param(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)]
+    queue: Option<String>,
+    /// A topic as the destination.
+    #[param(
+        pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$",
+        min_length = 1,
+        max_length = 255
+    )]
+    topic: Option<String>,
+    /// `clients` for a broadcast.
+    #[param(pattern = "^clients$")]
+    all: Option<String>,
+}
+
+/// The query parameters that hold the options of a raw payload.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[allow(dead_code, reason = "only describes the parameters; they are parsed by `SendRequest::from_query`")]
+struct RawOptionParams {
+    /// The key of a raw payload.
+    key: Option<String>,
+    /// The priority of a raw payload.
+    #[param(minimum = 0, maximum = 3)]
+    priority: Option<u32>,
+    /// Whether to reject a raw payload that is published to no subscription and not retained.
+    mandatory: Option<bool>,
+    /// The time to live of a raw payload, in milliseconds.
+    #[param(minimum = 1)]
+    ttl_ms: Option<u64>,
+    /// The delay of a raw payload, in milliseconds.
+    #[param(minimum = 1)]
+    delay_ms: Option<u64>,
+}
+
+/// Sends or publishes a message, and responds once it is durable on a majority of servers.
 ///
 /// Without an `Idempotency-Key`, a retried request may be stored twice. With one, a retry at any server returns the
-/// first outcome, until an hour after the key's last use. A sender with many keys may have an old one evicted sooner,
-/// but never within five minutes: 429 `too_many_keys` is returned instead. Reusing a key for a different message fails
-/// with `content_mismatch`. For deduplication without a time window, use a producer.
+/// first publish ack, for 24 hours by default. Keys belong to the sender. Reusing one for a different message fails with
+/// `key_reused`, and a rejected message leaves its key unused. For deduplication without a time window, use a producer.
 ///
-/// If the content type is not `application/json`, the request body is the payload and keeps its content type. `from`
-/// and `to` are then query parameters.
+/// If the content type is not `application/json`, the request body is the payload and keeps its content type. The
+/// sender, the destination and the options are then query parameters, which a JSON message ignores.
 #[utoipa::path(
     post, path = "/v1/messages", tag = "messages", operation_id = "sendMessage",
     params(
-        ("from" = Option<String>, Query, description = "The sender, if the request body is a raw payload.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
-        ("to" = Option<String>, Query, description = "The recipient, if the request body is a raw payload.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
-        ("receipt" = Option<String>, Query, description = "`delivered` requests a delivery receipt in the sender's inbox. Cannot be combined with an \
-             `Idempotency-Key`.", pattern = "^(accepted|delivered)$"),
+        ("from" = Option<String>, Query, description = "The sender, if the request body is a raw payload. Defaults to `anonymous`.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        DestinationParams,
+        RawOptionParams,
+        ("receipt" = Option<String>, Query, description = "`delivered` requests a delivery receipt in the sender's inbox. Needs `from`, and cannot be \
+             combined with an `Idempotency-Key`.", pattern = "^(accepted|delivered)$"),
         ("Idempotency-Key" = Option<String>, Header, description = "Makes retries idempotent.", pattern = "^[A-Za-z0-9._:-]{1,255}$", min_length = 1, max_length = 255),
     ),
     request_body(content = MessageSchema, content_type = "application/json"),
     responses(
         (status = 201, description = "The message is durable.", body = PublishAck),
-        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "`not_registered`: unknown sender; `no_such_client`: unknown recipient; `no_such_topic`.", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "`inbox_full`; `recipients`: a listed recipient is unknown or full, so none received it; \
-             `too_many_inboxes`; `content_mismatch`: the key was used for a different message; \
-             `receipt_with_key`.", body = Problem, content_type = "application/problem+json"),
-        (status = 410, description = "`producer_closed`: the key was evicted or the sender deregistered during the request. This \
-             attempt was not stored; the outcome of earlier attempts is unknown.", body = Problem, content_type = "application/problem+json"),
+        (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`not_registered`: unknown sender; `no_such_client`, `no_such_queue`: unknown destination.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`inbox_full`, `queue_full`, `subscriber_full`; `recipients`: a listed recipient is unknown or full, \
+             so none received it; `no_subscribers`; `too_many_inboxes`; `too_many_scheduled`; \
+             `key_reused`: the key was used for a different message; `receipt_with_key`, `receipt_without_sender`, \
+             `no_capacity_for_receipt`.", body = Problem, content_type = "application/problem+json"),
+        (status = 410, description = "`producer_closed`: the sender was deregistered during the request.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
         (status = 415, description = "Forms and `Content-Encoding` are not supported.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_keys`, `too_many_producers`", body = Problem, content_type = "application/problem+json"),
@@ -63,24 +107,126 @@ pub(super) async fn send(
     query: Query,
     RawBody(body, _permit): RawBody,
 ) -> Result<Reply, Problem> {
+    send_body(&broker, &head, &query, &body, None).await
+}
+
+/// Sends a message to a queue. Apart from the destination, it is the same as `POST /v1/messages`.
+#[utoipa::path(
+    post, path = "/v1/queues/{queue}/messages", tag = "queues", operation_id = "sendToQueue",
+    params(
+        ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("from" = Option<String>, Query, description = "The sender, if the request body is a raw payload. Defaults to `anonymous`.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        RawOptionParams,
+        ("receipt" = Option<String>, Query, description = "`delivered` requests a delivery receipt in the sender's inbox. Needs `from`, and cannot be \
+             combined with an `Idempotency-Key`.", pattern = "^(accepted|delivered)$"),
+        ("Idempotency-Key" = Option<String>, Header, description = "Makes retries idempotent.", pattern = "^[A-Za-z0-9._:-]{1,255}$", min_length = 1, max_length = 255),
+    ),
+    request_body(content = ItemSchema, content_type = "application/json"),
+    responses(
+        (status = 201, description = "The message is durable.", body = PublishAck),
+        (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_queue`; `not_registered`: unknown sender.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`queue_full`; \
+             `key_reused`: the key was used for a different message; `receipt_with_key`, `receipt_without_sender`, \
+             `no_capacity_for_receipt`.", body = Problem, content_type = "application/problem+json"),
+        (status = 410, description = "`producer_closed`: the sender was deregistered during the request.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "Forms and `Content-Encoding` are not supported.", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_keys`, `too_many_producers`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn send_to_queue(
+    Extension(broker): Extension<Broker>,
+    QueuePath(queue): QueuePath,
+    head: Parts,
+    query: Query,
+    RawBody(body, _permit): RawBody,
+) -> Result<Reply, Problem> {
+    send_body(&broker, &head, &query, &body, Some(Recipients::Queue(queue))).await
+}
+
+/// Publishes a message. The topic need not exist. Apart from the destination, it is the same as `POST /v1/messages`.
+#[utoipa::path(
+    post, path = "/v1/topics/{topic}/messages", tag = "topics", operation_id = "publish",
+    params(
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("from" = Option<String>, Query, description = "The sender, if the request body is a raw payload. Defaults to `anonymous`.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        RawOptionParams,
+        ("receipt" = Option<String>, Query, description = "`delivered` requests a delivery receipt in the sender's inbox. Needs `from`, and cannot be \
+             combined with an `Idempotency-Key`.", pattern = "^(accepted|delivered)$"),
+        ("Idempotency-Key" = Option<String>, Header, description = "Makes retries idempotent.", pattern = "^[A-Za-z0-9._:-]{1,255}$", min_length = 1, max_length = 255),
+    ),
+    request_body(content = ItemSchema, content_type = "application/json"),
+    responses(
+        (status = 201, description = "The message is durable.", body = PublishAck),
+        (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`not_registered`: unknown sender.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`subscriber_full`; `no_subscribers`; `too_many_inboxes`; `too_many_scheduled`; \
+             `key_reused`: the key was used for a different message; `receipt_with_key`, `receipt_without_sender`, \
+             `no_capacity_for_receipt`.", body = Problem, content_type = "application/problem+json"),
+        (status = 410, description = "`producer_closed`: the sender was deregistered during the request.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "Forms and `Content-Encoding` are not supported.", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_keys`, `too_many_producers`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn publish(
+    Extension(broker): Extension<Broker>,
+    TopicPath(topic): TopicPath,
+    head: Parts,
+    query: Query,
+    RawBody(body, _permit): RawBody,
+) -> Result<Reply, Problem> {
+    send_body(&broker, &head, &query, &body, Some(Recipients::Topic(topic))).await
+}
+
+/// Sends the message in a request's body. `to` is the destination that the path names, if any.
+async fn send_body(
+    broker: &Broker,
+    head: &Parts,
+    query: &Query,
+    body: &[u8],
+    to: Option<Recipients>,
+) -> Result<Reply, Problem> {
     let session = broker.connect()?;
-    let key = idempotency_key(&head)?;
-    let receipt = wants_receipt(&query)?;
-    let (from, mut outgoing) = match raw_content_type(&head)? {
+    let key = idempotency_key(head)?;
+    let raw_from = query.name("from")?;
+    let (message, outgoing) = parse_message(head, query, body, to)?;
+    let from = match message {
+        Some(message) => message.from()?,
+        None => raw_from.unwrap_or_else(restante_broker::anonymous),
+    };
+    Ok(Reply::json(StatusCode::CREATED, &send_one(&session, &from, key.as_deref(), outgoing).await?))
+}
+
+/// Builds a message from a JSON body, which it also returns, or from a raw payload and the query. `to` is the
+/// destination that the path names, if any.
+fn parse_message(
+    head: &Parts,
+    query: &Query,
+    body: &[u8],
+    to: Option<Recipients>,
+) -> Result<(Option<SendRequest>, OutgoingMessage), Problem> {
+    // The parameters of a raw payload are ignored with a JSON body, but must still be valid.
+    let raw = SendRequest::from_query(query)?;
+    let named = if to.is_none() { query.destination()? } else { None };
+    let (message, mut outgoing) = match raw_content_type(head)? {
         None => {
-            // `from` and `to` are ignored with a JSON &body, but must still be valid.
-            query.name("from")?;
-            query.name("to")?;
-            let message: SendRequest = parse_json(&body)?;
-            (message.from()?, message.outgoing()?)
+            let message: SendRequest = parse_json(body)?;
+            let outgoing = to.map_or_else(|| message.outgoing(), |to| message.outgoing_to(to))?;
+            (Some(message), outgoing)
         }
-        Some(content_type) => {
-            let content = content(Some(&content_type), Vec::new(), &body)?;
-            (query.required_name("from")?, OutgoingMessage::plain(&query.required_name("to")?, &content))
+        content_type => {
+            let to = to.or(named.map(Recipients::from)).ok_or(QueryError::Destination)?;
+            (None, SendRequest { content_type, ..raw }.encode(to, Vec::new(), body)?)
         }
     };
-    outgoing.options.receipt = receipt;
-    Ok(Reply::json(StatusCode::CREATED, &send_one(&session, &from, key.as_deref(), &outgoing).await?))
+    outgoing.options.receipt = wants_receipt(query)?;
+    Ok((message, outgoing))
 }
 
 /// Sends through a producer that the server manages for the caller.
@@ -88,41 +234,41 @@ pub(super) async fn send_one(
     session: &Session,
     from: &Name,
     key: Option<&str>,
-    outgoing: &OutgoingMessage,
+    mut outgoing: OutgoingMessage,
 ) -> Result<PublishAck, Problem> {
     if outgoing.options.receipt {
         if key.is_some() {
             let detail = "a delivery receipt cannot be combined with an idempotency key; use a producer instead";
-            return Err(Problem::new(StatusCode::CONFLICT, "receipt_with_key", detail));
+            return Err(Problem::conflict("receipt_with_key", detail));
         }
-        let sent = session.send_with_receipt(from, outgoing).await;
-        let (producer, placement) = sent.map_err(|failure| Problem::of_send(failure, &outgoing.to))?;
-        return Ok(PublishAck { producer: Some(producer.0), sequence: Some(1), ..PublishAck::from(placement) });
+        if from.as_str() == ANONYMOUS {
+            let detail = "a delivery receipt goes to the sender's inbox; set `from` to a registered client";
+            return Err(Problem::conflict("receipt_without_sender", detail));
+        }
+        let sent = session.send_with_receipt(from, &outgoing).await;
+        let (producer, sent) = sent.map_err(|failure| Problem::of_send(failure, &outgoing.to))?;
+        return Ok(PublishAck { producer: Some(producer.0), sequence: Some(1), ..PublishAck::from(sent.placement) });
     }
-    let sent = match key {
-        None => session.send_pooled(from, outgoing).await,
-        Some(key) => {
-            let outcomes = session.send_batch(from, Some(key), std::slice::from_ref(outgoing)).await?;
-            outcomes.into_iter().next().unwrap_or(Err(RequestError::Unknown))
-        }
-    };
-    sent.map(PublishAck::from).map_err(|failure| send_problem(failure, &outgoing.to))
+    outgoing.options.idempotency_key = key.map(|key| key_hash(key.as_bytes()));
+    publish_ack(session.send_pooled(from, &outgoing).await, &outgoing.to)
 }
 
-/// Converts the failure of a send that may be a retry.
-fn send_problem(failure: RequestError, to: &Recipients) -> Problem {
-    match failure {
+/// Converts the result of a send that may be a retry.
+fn publish_ack(sent: Result<Sent, RequestError>, to: &Recipients) -> Result<PublishAck, Problem> {
+    match sent {
+        Ok(sent) => Ok(sent.placement.into()),
         // This attempt was not stored, but the outcome of any earlier attempt was lost with the producer.
-        RequestError::Producer(closed @ SendFailure::ProducerClosed) => {
-            Problem { outcome: Outcome::Unknown, ..Problem::from(closed) }
+        Err(RequestError::Producer(closed @ SendFailure::ProducerClosed)) => {
+            Err(Problem { outcome: Outcome::Unknown, ..Problem::from(closed) })
         }
-        failure => Problem::of_send(failure, to),
+        Err(failure) => Err(Problem::of_send(failure, to)),
     }
 }
 
 /// Sends several messages from one sender, in order. Each is accepted or rejected on its own.
 ///
-/// An `Idempotency-Key` covers the whole batch; see `POST /v1/messages`.
+/// An `Idempotency-Key` gives each message a key of its own, made of that key and its position. So a retry sends only
+/// the messages that were not accepted before. See `POST /v1/messages`.
 #[utoipa::path(
     post, path = "/v1/messages/batch", tag = "messages", operation_id = "sendBatch",
     params(("Idempotency-Key" = Option<String>, Header, description = "Makes retries idempotent.", pattern = "^[A-Za-z0-9._:-]{1,255}$", min_length = 1, max_length = 255)),
@@ -133,7 +279,7 @@ fn send_problem(failure: RequestError, to: &Recipients) -> Problem {
         (status = 404, description = "`not_registered`: unknown sender.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body or one of its messages is too large.", body = Problem, content_type = "application/problem+json"),
         (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
-        (status = 429, description = "`too_many_keys`, `too_many_producers`", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_producers`", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
     ),
@@ -149,29 +295,27 @@ pub(super) async fn send_batch(
     }
     let session = broker.connect()?;
     let key = idempotency_key(&head)?;
-    let from = name("from", &batch.from)?;
+    let from = sender("from", batch.from.as_deref())?;
     let max = session.batch_max();
     if batch.messages.is_empty() || batch.messages.len() > max {
         let detail = format!("a batch must have 1 to {max} messages, but has {}", batch.messages.len());
         return Err(Problem::invalid(detail));
     }
-    let encode = |message: &SendRequest| {
+    let encode = |(index, message): (usize, &SendRequest)| {
         message.without_sender()?;
-        message.outgoing()
+        let mut outgoing = message.outgoing()?;
+        // A key has no space, so this cannot equal the key of a single message.
+        outgoing.options.idempotency_key = key.as_ref().map(|key| key_hash(format!("{key} {index}").as_bytes()));
+        Ok(outgoing)
     };
-    let sends: Vec<OutgoingMessage> = batch.messages.iter().map(encode).collect::<Result<_, _>>()?;
-    let outcomes = session.send_batch(&from, key.as_deref(), &sends).await?;
+    let sends = batch.messages.iter().enumerate().map(encode).collect::<Result<Vec<_>, Problem>>()?;
+    let outcomes = session.send_batch(&from, &sends).await?;
     let accepted = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
-    let outcome = |(outcome, outgoing): (Result<Placement, RequestError>, &OutgoingMessage)| match outcome
-        .map(PublishAck::from)
-    {
-        Ok(PublishAck { offset, inboxes, full, deliver_at, .. }) => {
-            PartOutcome { offset, inboxes: Some(inboxes), full, deliver_at, problem: None }
+    let outcome = |(sent, outgoing): (_, &OutgoingMessage)| match publish_ack(sent, &outgoing.to) {
+        Ok(PublishAck { offset, inboxes, matched, full, deliver_at, .. }) => {
+            PartOutcome { offset, inboxes: Some(inboxes), matched, full, deliver_at, problem: None }
         }
-        Err(failure) => {
-            let problem = Some(send_problem(failure, &outgoing.to));
-            PartOutcome { offset: None, inboxes: None, full: None, deliver_at: None, problem }
-        }
+        Err(problem) => PartOutcome { problem: Some(problem), ..PartOutcome::default() },
     };
     let outcomes = outcomes.into_iter().zip(&sends).map(outcome).collect();
     Ok(Reply::json(StatusCode::OK, &BatchOutcome { accepted, outcomes }))
@@ -200,7 +344,7 @@ pub(super) async fn open_producer(
     Json(body, _permit): Json<OpenProducerRequest>,
 ) -> Result<Reply, Problem> {
     let session = broker.connect()?;
-    let client = name("client", &body.client)?;
+    let client = sender("client", body.client.as_deref())?;
     let request_id = request_id("producer", &client, body.request_id.as_deref())?;
     let (producer, registration, next) = session.open_producer(&client, request_id).await?;
     let producer =
@@ -235,7 +379,7 @@ pub(super) async fn get_producer(
 }
 
 /// Sends the message with this sequence. A retry, at any server and any time, returns the first outcome and stores
-/// nothing.
+/// nothing. The request body may be a raw payload, as for `POST /v1/messages`.
 #[utoipa::path(
     put, path = "/v1/producers/{producer}/{sequence}", tag = "producers", operation_id = "putMessage",
     params(
@@ -243,18 +387,19 @@ pub(super) async fn get_producer(
         ("sequence" = u64, Path, description = "The message's sequence: the next one, or an earlier one to retry it.", minimum = 1),
         ("confirmed" = Option<u64>, Query, description = "Confirms the outcomes up to this sequence, so that the cluster can discard them. By default \
              it keeps at most 4096.", minimum = 0),
-        ("to" = Option<String>, Query, description = "The recipient, if the request body is a raw payload.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        DestinationParams,
+        RawOptionParams,
         ("receipt" = Option<String>, Query, description = "`delivered` requests a delivery receipt, returned by `GET /v1/producers/{producer}/receipts`.", pattern = "^(accepted|delivered)$"),
     ),
     request_body(content = PartSchema, content_type = "application/json"),
     responses(
         (status = 200, description = "The message is durable, from this or an earlier attempt.", body = ProducerAck),
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "`no_such_client`, `no_such_topic`: rejected, and the sequence is consumed.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_client`, `no_such_queue`: rejected, and the sequence is consumed.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`gap`: see `expected`; `content_mismatch`: the sequence was used for a different message; \
              `already_confirmed`: its outcome was confirmed; `confirmed_too_far`; `inbox_full`, \
-             `recipients`, `too_many_inboxes`, `no_capacity_for_receipt`: rejected, and the sequence is \
-             consumed.", body = Problem, content_type = "application/problem+json"),
+             `queue_full`, `subscriber_full`, `no_subscribers`, `recipients`, `too_many_inboxes`, \
+             `too_many_scheduled`, `no_capacity_for_receipt`: rejected, and the sequence is consumed.", body = Problem, content_type = "application/problem+json"),
         (status = 410, description = "`producer_closed`: the producer is closed or never existed. This attempt was not stored; the \
              outcome of earlier attempts is unknown.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
@@ -278,24 +423,11 @@ pub(super) async fn put(
         let detail = "`confirmed` must be lower than the sequence being sent";
         return Err(Problem::new(StatusCode::CONFLICT, "confirmed_too_far", detail));
     }
-    let receipt = wants_receipt(&query)?;
-    let mut outgoing = match raw_content_type(&head)? {
-        None => {
-            // `to` is ignored with a JSON &body, but must still be valid.
-            query.name("to")?;
-            let message: SendRequest = parse_json(&body)?;
-            message.without_sender()?;
-            message.outgoing()?
-        }
-        Some(content_type) => {
-            OutgoingMessage::plain(&query.required_name("to")?, &content(Some(&content_type), Vec::new(), &body)?)
-        }
-    };
-    outgoing.options.receipt = receipt;
+    let (message, outgoing) = parse_message(&head, &query, &body, None)?;
+    message.iter().try_for_each(SendRequest::without_sender)?;
     let sent = session.send((producer, sequence, confirmed), &outgoing).await;
-    let sent = sent.map(PublishAck::from).map_err(|failure| send_problem(failure, &outgoing.to));
-    let PublishAck { offset, inboxes, full, deliver_at, .. } = sent?;
-    let ack = ProducerAck { producer: producer.0, sequence: sequence.0, offset, inboxes, full, deliver_at };
+    let PublishAck { offset, inboxes, matched, full, deliver_at, .. } = publish_ack(sent, &outgoing.to)?;
+    let ack = ProducerAck { producer: producer.0, sequence: sequence.0, offset, inboxes, matched, full, deliver_at };
     Ok(Reply::json(StatusCode::OK, &ack))
 }
 
@@ -373,7 +505,7 @@ pub(super) fn request_id(operation: &str, client: &Name, given: Option<&str>) ->
 
 /// Whether the query asks for a delivery receipt.
 pub(super) fn wants_receipt(query: &Query) -> Result<bool, Problem> {
-    Ok(query.choice("receipt", ["accepted", "delivered"])? == Some("delivered"))
+    Ok(query.choice("receipt", &["accepted", "delivered"])? == Some("delivered"))
 }
 
 /// Returns the validated `Idempotency-Key` header.

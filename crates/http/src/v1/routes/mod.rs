@@ -1,19 +1,26 @@
 //! The route table and the handlers of `/v1`.
 
 mod admin;
+mod answers;
 mod clients;
+mod cursors;
+mod deliveries;
 pub(super) mod events;
 mod inbox;
+mod leases;
 mod messages;
 mod openapi;
 mod presence;
+mod queues;
+mod replay;
 mod requests;
 mod retention;
+mod scheduled;
 mod topics;
 mod websocket;
 
 use axum::Router;
-use axum::routing::{any, delete, get, post, put};
+use axum::routing::{any, delete, get, patch, post, put};
 
 pub use self::openapi::openapi_document;
 use super::problem::Problem;
@@ -29,6 +36,8 @@ pub(crate) fn routes() -> Router {
         .route("/v1/servers/{server}/drain", put(admin::drain).delete(admin::undrain))
         .route("/v1/leader", put(admin::transfer_leadership))
         .route("/v1/quotas/inbox", put(admin::set_inbox_quota))
+        .route("/v1/quotas/idempotency", put(admin::set_idempotency_window))
+        .route("/v1/totals", get(admin::totals))
         .route("/v1/backups", post(admin::backup))
         .route("/v1/presence", get(presence::get))
         .route("/v1/presence/events", get(presence::watch))
@@ -41,18 +50,49 @@ pub(crate) fn routes() -> Router {
         .route("/v1/clients/{name}/inbox/socket", get(websocket::upgrade))
         .route("/v1/clients/{name}/inbox/settings", get(retention::settings).put(retention::set))
         .route("/v1/clients/{name}/inbox/retained", get(retention::retained))
+        .route("/v1/clients/{name}/inbox/retry", patch(retention::set_retry))
+        .route("/v1/clients/{name}/inbox/stats", get(retention::stats))
+        .route("/v1/clients/{name}/messages", delete(inbox::purge))
         .route("/v1/clients/{name}/messages/{offset}", get(inbox::message))
+        .route("/v1/clients/{name}/messages/{offset}/ack", post(deliveries::ack))
+        .route("/v1/clients/{name}/messages/{offset}/nack", post(deliveries::nack))
         .route("/v1/clients/{name}/subscriptions", get(topics::subscriptions))
         .route("/v1/clients/{name}/subscriptions/{filter}", put(topics::subscribe).delete(topics::unsubscribe))
         .route("/v1/messages", post(messages::send))
         .route("/v1/messages/batch", post(messages::send_batch))
         .route("/v1/requests", post(requests::request))
+        .route("/v1/scheduled", get(scheduled::list).delete(scheduled::cancel))
         .route("/v1/producers", post(messages::open_producer))
         .route("/v1/producers/{producer}", get(messages::get_producer).delete(messages::close_producer))
         .route("/v1/producers/{producer}/receipts", get(messages::receipts))
         .route("/v1/producers/{producer}/{sequence}", put(messages::put))
+        .route("/v1/queues", get(queues::list))
+        .route("/v1/queues/{queue}", put(queues::create).get(queues::get).patch(queues::update).delete(queues::delete))
+        .route("/v1/queues/{queue}/messages", post(messages::send_to_queue).get(queues::peek).delete(queues::purge))
+        .route("/v1/queues/{queue}/messages/{offset}", delete(queues::delete_message))
+        .route("/v1/queues/{queue}/receive", post(leases::receive))
+        .route("/v1/queues/{queue}/redrive", post(queues::redrive))
+        .route("/v1/queues/{queue}/consumers", get(queues::consumers))
+        .route("/v1/queues/{queue}/subscriptions", get(topics::queue_subscriptions))
+        .route(
+            "/v1/queues/{queue}/subscriptions/{filter}",
+            put(topics::subscribe_queue).delete(topics::unsubscribe_queue),
+        )
+        .route("/v1/leases/ack", post(leases::ack_many))
+        .route("/v1/leases/{lease}/ack", post(leases::ack))
+        .route("/v1/leases/{lease}/nack", post(leases::nack))
+        .route("/v1/leases/{lease}/extend", post(leases::extend))
         .route("/v1/topics", get(topics::list).post(topics::create))
-        .route("/v1/topics/{topic}", delete(topics::delete))
+        .route("/v1/topics/{topic}", get(topics::get).delete(topics::delete))
+        .route("/v1/topics/{topic}/retention", put(replay::retain).delete(replay::stop_retaining))
+        .route("/v1/topics/{topic}/messages", post(messages::publish).get(replay::read).delete(replay::purge))
+        .route("/v1/topics/{topic}/events", get(replay::events))
+        .route("/v1/topics/{topic}/cursors", get(cursors::list))
+        .route("/v1/topics/{topic}/cursors/{cursor}", get(cursors::get).put(cursors::move_to).delete(cursors::delete))
+        .route("/v1/topics/{topic}/cursors/{cursor}/open", post(cursors::open))
+        .route("/v1/topics/{topic}/cursors/{cursor}/messages", get(cursors::read))
+        .route("/v1/topics/{topic}/cursors/{cursor}/commit", post(cursors::commit))
+        .route("/v1/topics/{topic}/subscriptions", get(topics::topic_subscriptions))
         .route("/v1/topics/{topic}/subscribers", get(topics::subscribers))
         .route("/v1/topics/{topic}/subscribers/{name}", put(topics::add_subscriber).delete(topics::remove_subscriber))
         .route("/v1/", any(async || Problem::no_such_path()))

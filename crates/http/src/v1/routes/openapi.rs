@@ -4,7 +4,10 @@ use axum::http::StatusCode;
 use restante_broker::metrics::event_log::ServerEvent;
 use utoipa::OpenApi;
 
-use super::{admin, clients, events, inbox, messages, presence, requests, retention, topics, websocket};
+use super::{
+    admin, clients, cursors, deliveries, events, inbox, leases, messages, presence, queues, replay, requests,
+    retention, scheduled, topics, websocket,
+};
 use crate::v1::model;
 use crate::v1::problem::Problem;
 use crate::v1::reply::Reply;
@@ -14,7 +17,7 @@ use crate::v1::reply::Reply;
     info(
         title = "Restante",
         description = "A durable message broker. Clients register under a name and exchange messages through \
-             inboxes and topics. Any server can serve any client. Client names, topic names and topic filters \
+             inboxes, work queues and topics. Any server can serve any client. Names and topic filters \
              have at most 255 bytes of UTF-8, although their schemas can only count characters. Percent-encode them \
              in paths and queries.",
     ),
@@ -22,23 +25,52 @@ use crate::v1::reply::Reply;
         messages::send,
         messages::send_batch,
         requests::request,
+        scheduled::list,
+        scheduled::cancel,
         inbox::get,
         events::inbox,
         websocket::upgrade,
         inbox::message,
         inbox::ack,
+        deliveries::ack,
+        deliveries::nack,
+        inbox::purge,
         inbox::attach,
         inbox::detach,
         retention::settings,
         retention::set,
+        retention::stats,
+        retention::set_retry,
         retention::retained,
         messages::open_producer,
         messages::get_producer,
         messages::put,
         messages::receipts,
         messages::close_producer,
+        queues::list,
+        queues::create,
+        queues::get,
+        queues::update,
+        queues::delete,
+        messages::send_to_queue,
+        queues::peek,
+        queues::purge,
+        queues::delete_message,
+        queues::redrive,
+        queues::consumers,
+        topics::queue_subscriptions,
+        topics::subscribe_queue,
+        topics::unsubscribe_queue,
+        leases::receive,
+        leases::ack,
+        leases::ack_many,
+        leases::nack,
+        leases::extend,
         topics::list,
         topics::create,
+        topics::get,
+        messages::publish,
+        topics::topic_subscriptions,
         topics::delete,
         topics::subscribers,
         topics::add_subscriber,
@@ -46,6 +78,18 @@ use crate::v1::reply::Reply;
         topics::subscriptions,
         topics::subscribe,
         topics::unsubscribe,
+        replay::retain,
+        replay::stop_retaining,
+        replay::read,
+        replay::events,
+        replay::purge,
+        cursors::list,
+        cursors::get,
+        cursors::move_to,
+        cursors::delete,
+        cursors::open,
+        cursors::read,
+        cursors::commit,
         clients::list,
         clients::register,
         clients::get,
@@ -55,14 +99,17 @@ use crate::v1::reply::Reply;
         clients::status,
         events::watch,
         admin::add_server, admin::remove_server, admin::drain, admin::undrain, admin::transfer_leadership,
-        admin::set_inbox_quota, admin::backup,
+        admin::set_inbox_quota, admin::set_idempotency_window, admin::totals, admin::backup,
     ),
     components(schemas(ServerEvent, model::status::TrafficSample, model::Message, websocket::ClientFrame)),
     tags(
         (name = "messages", description = "Sending."),
         (name = "inbox", description = "Receiving and acking."),
         (name = "producers", description = "Sends deduplicated by sequence."),
+        (name = "queues", description = "Work queues, which competing consumers share."),
+        (name = "leases", description = "Receiving from a queue, acking and nacking."),
         (name = "topics", description = "Topics and subscriptions."),
+        (name = "replay", description = "Retained topics and their cursors."),
         (name = "clients", description = "Registration and presence."),
         (name = "cluster", description = "Status, events, administration and backups."),
     ),
@@ -103,8 +150,8 @@ mod tests {
         let mut router = crate::v1::routes();
         let mut operations = 0;
         for (path, item) in document["paths"].as_object().unwrap() {
-            // No route accepts PATCH, so the router lists the path's methods without running a handler.
-            let request = Request::patch(path.replace(['{', '}'], "")).body(Body::empty()).unwrap();
+            // No route accepts TRACE, so the router lists the path's methods without running a handler.
+            let request = Request::trace(path.replace(['{', '}'], "")).body(Body::empty()).unwrap();
             let response = router.call(request).await.unwrap();
             assert_eq!(response.status(), StatusCode::METHOD_NOT_ALLOWED, "{path}");
             let allow = response.headers()["allow"].to_str().unwrap().to_lowercase();
@@ -113,7 +160,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 42, "the number of documented operations changed");
+        assert_eq!(operations, 85, "the number of documented operations changed");
     }
 
     /// The schema attributes take only literals, so a changed limit does not reach the document by itself.
@@ -128,6 +175,14 @@ mod tests {
             ("ClientName/maxLength", json!(limits::NAME_BYTES_MAX)),
             ("ClientNames/maxItems", json!(limits::RECIPIENTS_MAX)),
             ("TextMessage/properties/payload/maxLength", json!(limits::PAYLOAD_BYTES_MAX)),
+            ("TextItem/properties/priority/maximum", json!(limits::PRIORITY_MAX)),
+            ("QueueSettingsRequest/properties/lease_ms/maximum", json!(limits::LEASE_MS_MAX)),
+            ("ReceiveRequest/properties/lease_ms/maximum", json!(limits::LEASE_MS_MAX)),
+            ("ReceiveRequest/properties/max_messages/maximum", json!(limits::HTTP_INBOX_MESSAGES_MAX)),
+            ("ExtendRequest/properties/lease_ms/maximum", json!(limits::LEASE_MS_MAX)),
+            ("AckAndSendRequest/properties/send/maxItems", json!(limits::RESULTS_MAX)),
+            ("CommitRequest/properties/send/maxItems", json!(limits::RESULTS_MAX)),
+            ("AckLeasesRequest/properties/leases/maxItems", json!(limits::HTTP_BATCH_MAX)),
             ("Batch/properties/messages/maxItems", json!(limits::HTTP_BATCH_MAX)),
             ("AckRequest/properties/ranges/maxItems", json!(limits::ACK_RANGES_MAX)),
             ("AttachRequest/properties/prefetch/maximum", json!(limits::PREFETCH_MAX)),

@@ -22,7 +22,8 @@ use crate::v1::reply::Reply;
 /// The default for `wait`.
 const REPLY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 
-/// Sends a request and waits for its reply. Fails at once if the recipient is not registered.
+/// Sends a request and waits for its reply. `to` is one client, or a queue of responders. Fails at once if it does not
+/// exist.
 ///
 /// The message carries the headers `reply-to`, `correlation-id` and `deadline-ms`. To reply, send a message to the
 /// client named in `reply-to` with the same `correlation-id`, as `restante reply` does. The request expires when the
@@ -34,8 +35,8 @@ const REPLY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
     responses(
         (status = 200, description = "The reply.", body = Message),
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
-        (status = 404, description = "`not_registered`: unknown sender; `no_such_client`: unknown recipient.", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "`inbox_full`; `not_one_client`: `to` must be a single client.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`not_registered`: unknown sender; `no_such_client`, `no_such_queue`: unknown destination.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`inbox_full`, `queue_full`; `not_one_client`: `to` must be a single client or a queue.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
         (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_producers`, `too_many_requesters`", body = Problem, content_type = "application/problem+json"),
@@ -63,11 +64,11 @@ pub(super) async fn request(
     let until = runtime::now() + deadline;
     let replies = reply_name(&from, runtime::rng().next_u64()).map_err(Problem::invalid)?;
     let outgoing = message.outgoing_with(request_headers(&replies, deadline))?;
-    if !matches!(outgoing.to, Recipients::Client(_)) {
+    if !matches!(outgoing.to, Recipients::Client(_) | Recipients::Queue(_)) {
         return Err(Problem::new(
             StatusCode::CONFLICT,
             "not_one_client",
-            "a request must be addressed to exactly one client",
+            "a request must be addressed to exactly one client, or to a queue",
         ));
     }
     let sent = session.request(&from, &replies, &outgoing, until).await;

@@ -1,14 +1,18 @@
-//! Inbox settings and retained messages.
+//! Inbox settings, statistics and retained messages.
 
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Broker;
 use restante_broker::RequestError;
+use restante_proto::operation::Operation;
 use restante_proto::sharing::ClientUpdate;
-use restante_proto::{ErrorCode, Offset};
+use restante_proto::{ErrorCode, Offset, query};
 
+use super::answers::ask;
 use crate::v1::extract::{ClientPath, Json};
-use crate::v1::model::{InboxSettingsRequest, InboxSettingsResponse, Message, RetainedMessages};
+use crate::v1::model::{
+    InboxDetails, InboxSettingsRequest, InboxSettingsResponse, Message, RetainedMessages, RetryPolicyRequest,
+};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
@@ -56,6 +60,51 @@ pub(super) async fn set(
     session.update_client(&name, ClientUpdate::SetInbox(setting.settings()?)).await?;
     let (settings, retained) = session.inbox_settings(&name).await.map_err(RequestError::after_partial_success)?;
     Ok(Reply::json(StatusCode::OK, &InboxSettingsResponse::new(settings, retained)))
+}
+
+/// Returns an inbox's statistics and retry policy.
+#[utoipa::path(
+    get, path = "/v1/clients/{name}/inbox/stats", tag = "inbox", operation_id = "getInboxStats",
+    params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    responses(
+        (status = 200, description = "The statistics and the policy.", body = InboxDetails),
+        (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn stats(
+    Extension(broker): Extension<Broker>,
+    ClientPath(name): ClientPath,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    Ok(Reply::json(StatusCode::OK, &InboxDetails::from(*ask!(session, Inbox, query::Query::Inbox(name))?)))
+}
+
+/// Changes an inbox's retry policy. By default an inbox retries without limit. Idempotent.
+#[utoipa::path(
+    patch, path = "/v1/clients/{name}/inbox/retry", tag = "inbox", operation_id = "setInboxRetry",
+    params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    request_body(content = RetryPolicyRequest, content_type = "application/json"),
+    responses(
+        (status = 200, description = "The new policy.", body = InboxDetails),
+        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`no_such_dead_letter_queue`", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The request body, or a name in it, is too large.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn set_retry(
+    Extension(broker): Extension<Broker>,
+    ClientPath(name): ClientPath,
+    Json(body, _permit): Json<RetryPolicyRequest>,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    session.operate(Operation::UpdateInboxRetry { client: name.clone(), settings: body.changes()? }).await?;
+    let info = ask!(session, Inbox, query::Query::Inbox(name)).map_err(Problem::after_partial_success)?;
+    Ok(Reply::json(StatusCode::OK, &InboxDetails::from(*info)))
 }
 
 /// Returns acked messages that the inbox retains, in offset order. Does not affect the consumer.

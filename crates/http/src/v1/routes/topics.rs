@@ -1,18 +1,22 @@
 //! Topics and subscriptions.
 
+use std::collections::BTreeMap;
+
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Broker;
-use restante_proto::NameKind;
-use restante_proto::sharing::ClientUpdate;
-use restante_proto::{Id, Name};
+use restante_proto::operation::Operation;
+use restante_proto::sharing::{Address, ClientUpdate};
+use restante_proto::{Id, Name, NameKind, limits, query};
 
-use crate::v1::extract::{ClientPath, FilterPath, Json, TopicPath};
+use super::answers::ask;
+use crate::v1::extract::{ClientPath, FilterPath, Json, QueuePath, TopicPath};
 use crate::v1::model::{
-    CreateTopicRequest, CreateTopicResponse, Subscriber, Subscribers, Subscriptions, Topic, Topics, name_of,
+    CreateTopicRequest, CreateTopicResponse, Subscriber, Subscribers, SubscriptionPage, Subscriptions, Topic,
+    TopicDetails, Topics, name_of,
 };
 use crate::v1::problem::Problem;
-use crate::v1::query::Query;
+use crate::v1::query::{Query, parse_digits};
 use crate::v1::reply::Reply;
 
 /// Lists topics in name order.
@@ -34,8 +38,10 @@ pub(super) async fn list(Extension(broker): Extension<Broker>, query: Query) -> 
     let after = query.name("after")?;
     let limit = query.limit()?;
     let (rows, more) = session.topics(after.as_ref(), limit).await?;
-    let topics =
-        rows.into_iter().map(|row| Topic { name: row.name.to_string(), subscribers: row.subscribers }).collect();
+    let topics = rows
+        .into_iter()
+        .map(|row| Topic { name: row.name.to_string(), subscribers: row.subscribers, retained: row.retained })
+        .collect();
     Ok(Reply::json(StatusCode::OK, &Topics { topics, more }))
 }
 
@@ -64,7 +70,22 @@ pub(super) async fn create(
     Ok(Reply::json(status, &CreateTopicResponse { name: body.name.clone(), created }))
 }
 
-/// Deletes a topic. Messages already published stay in the subscribers' inboxes.
+/// Returns a topic, with its retention and statistics if it is retained.
+#[utoipa::path(
+    get, path = "/v1/topics/{topic}", tag = "topics", operation_id = "getTopic",
+    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
+    responses(
+        (status = 200, description = "The topic.", body = TopicDetails),
+        (status = 404, description = "`no_such_topic`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn get(Extension(broker): Extension<Broker>, TopicPath(topic): TopicPath) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    Ok(Reply::json(StatusCode::OK, &TopicDetails::from(*ask!(session, Topic, query::Query::Topic(topic))?)))
+}
+
+/// Deletes a topic with its retained messages and cursors. Copies in the subscribers' inboxes and queues stay.
 #[utoipa::path(
     delete, path = "/v1/topics/{topic}", tag = "topics", operation_id = "deleteTopic",
     params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
@@ -84,7 +105,8 @@ pub(super) async fn delete(
     Ok(Reply::no_content())
 }
 
-/// Lists a topic's direct subscribers in registration order. Clients that match it by a filter are not included.
+/// Lists the clients that subscribe to a topic by name, in registration order. For queues and filters too, use
+/// `…/subscriptions`.
 #[utoipa::path(
     get, path = "/v1/topics/{topic}/subscribers", tag = "topics", operation_id = "listSubscribers",
     params(
@@ -121,18 +143,21 @@ pub(super) async fn subscribers(
     Ok(Reply::json(StatusCode::OK, &Subscribers { subscribers: rows.into_iter().map(subscriber).collect(), more }))
 }
 
-/// Subscribes a client to a topic. Later messages go to its inbox even while it is offline. Idempotent.
+/// Subscribes a client to a topic, which is created if it is missing, or changes the policy of that subscription.
+/// Later messages go to its inbox even while it is offline. Idempotent.
 #[utoipa::path(
     put, path = "/v1/topics/{topic}/subscribers/{name}", tag = "topics", operation_id = "addSubscriber",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("when_full" = Option<String>, Query, description = "If the subscriber is full, a publish either skips it, which is the default, or is rejected.", pattern = "^(skip|reject)$"),
     ),
     responses(
         (status = 204, description = "The client is subscribed."),
-        (status = 404, description = "`no_such_topic`, `not_registered`", body = Problem, content_type = "application/problem+json"),
+        (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`topic_full`: the topic's subscriber limit is reached.", body = Problem, content_type = "application/problem+json"),
-        (status = 429, description = "`too_many_subscriptions`: the client's subscription limit is reached.", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_subscriptions`, `too_many_topics`", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
@@ -141,9 +166,10 @@ pub(super) async fn add_subscriber(
     Extension(broker): Extension<Broker>,
     TopicPath(topic): TopicPath,
     ClientPath(client): ClientPath,
+    query: Query,
 ) -> Result<Reply, Problem> {
     let session = broker.connect()?;
-    session.update_client(&client, ClientUpdate::Subscribe(&topic)).await?;
+    session.update_client(&client, ClientUpdate::Subscribe(&topic, query.when_full()?)).await?;
     Ok(Reply::no_content())
 }
 
@@ -188,7 +214,16 @@ pub(super) async fn subscriptions(
     let session = broker.connect()?;
     let (topics, filters) = session.subscriptions(&client).await?;
     let topics = topics.iter().map(Name::to_string).collect();
-    Ok(Reply::json(StatusCode::OK, &Subscriptions { topics, filters }))
+    let (mut when_full, mut after) = (BTreeMap::new(), None);
+    loop {
+        let (of, limit) = (Address::Inbox(client.clone()), limits::QUERY_RESULTS_MAX as u32);
+        let page = ask!(session, Subscriptions, query::Query::Subscriptions { of, after, limit })?;
+        when_full.extend(page.items.iter().map(|item| (item.filter.to_string(), item.when_full.into())));
+        after = page.items.last().filter(|_| page.more).map(|last| (last.subscriber_id, last.filter.clone()));
+        if after.is_none() {
+            return Ok(Reply::json(StatusCode::OK, &Subscriptions { topics, filters, when_full }));
+        }
+    }
 }
 
 /// Subscribes a client to every topic that matches a filter, including topics created later. `*` matches one level and
@@ -198,6 +233,7 @@ pub(super) async fn subscriptions(
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         ("filter" = String, Path, description = "The percent-encoded filter, such as `orders.*.eu` or `orders.>`.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 255),
+        ("when_full" = Option<String>, Query, description = "If the subscriber is full, a publish either skips it, which is the default, or is rejected.", pattern = "^(skip|reject)$"),
     ),
     responses(
         (status = 204, description = "The client is subscribed."),
@@ -213,9 +249,10 @@ pub(super) async fn subscribe(
     Extension(broker): Extension<Broker>,
     ClientPath(client): ClientPath,
     FilterPath(filter): FilterPath,
+    query: Query,
 ) -> Result<Reply, Problem> {
     let session = broker.connect()?;
-    session.update_client(&client, ClientUpdate::SubscribeFilter(validate_filter(&filter)?)).await?;
+    session.update_client(&client, ClientUpdate::SubscribeFilter(&filter, query.when_full()?)).await?;
     Ok(Reply::no_content())
 }
 
@@ -241,10 +278,121 @@ pub(super) async fn unsubscribe(
     FilterPath(filter): FilterPath,
 ) -> Result<Reply, Problem> {
     let session = broker.connect()?;
-    session.update_client(&client, ClientUpdate::UnsubscribeFilter(validate_filter(&filter)?)).await?;
+    session.update_client(&client, ClientUpdate::UnsubscribeFilter(&filter)).await?;
     Ok(Reply::no_content())
 }
 
-fn validate_filter(filter: &str) -> Result<&str, Problem> {
-    NameKind::Filter.check(filter).map(|()| filter).map_err(|reason| Problem::bad_name(&reason, &reason))
+/// Lists the subscriptions of inboxes and queues that match a topic, by name or by a filter. The topic need not exist.
+#[utoipa::path(
+    get, path = "/v1/topics/{topic}/subscriptions", tag = "topics", operation_id = "listTopicSubscriptions",
+    params(
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        ("after" = Option<String>, Query, description = "The `next` of the previous page.", pattern = "^[0-9]{1,19}:[^\\x00-\\x1f\\x7f-\\x9f]{1,255}$"),
+        ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 500),
+    ),
+    responses(
+        (status = 200, description = "A page of subscriptions.", body = SubscriptionPage),
+        (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`invalid`: the topic's name is invalid.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn topic_subscriptions(
+    Extension(broker): Extension<Broker>,
+    TopicPath(topic): TopicPath,
+    query: Query,
+) -> Result<Reply, Problem> {
+    list_subscriptions(&broker, Address::Topic(topic), &query).await
+}
+
+/// Lists a queue's subscriptions.
+#[utoipa::path(
+    get, path = "/v1/queues/{queue}/subscriptions", tag = "queues", operation_id = "listQueueSubscriptions",
+    params(
+        ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("after" = Option<String>, Query, description = "The `next` of the previous page.", pattern = "^[0-9]{1,19}:[^\\x00-\\x1f\\x7f-\\x9f]{1,255}$"),
+        ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 500),
+    ),
+    responses(
+        (status = 200, description = "A page of subscriptions.", body = SubscriptionPage),
+        (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn queue_subscriptions(
+    Extension(broker): Extension<Broker>,
+    QueuePath(queue): QueuePath,
+    query: Query,
+) -> Result<Reply, Problem> {
+    list_subscriptions(&broker, Address::Queue(queue), &query).await
+}
+
+async fn list_subscriptions(broker: &Broker, of: Address, query: &Query) -> Result<Reply, Problem> {
+    let parse_after = |text: &str| {
+        let parts = text.split_once(':').and_then(|(id, filter)| Some((Id(parse_digits(id)?), filter)));
+        let (id, filter) = parts.ok_or_else(|| Problem::invalid("`after` must be the `next` of the previous page"))?;
+        Ok::<_, Problem>((id, name_of(NameKind::Client, "after", filter)?))
+    };
+    let (after, limit) = (query.exact_text("after")?.map(parse_after).transpose()?, query.listing_limit()?);
+    let session = broker.connect()?;
+    let page = ask!(session, Subscriptions, query::Query::Subscriptions { of, after, limit })?;
+    Ok(Reply::json(StatusCode::OK, &SubscriptionPage::from(page)))
+}
+
+/// Subscribes a queue to a topic or a filter, or changes the policy of that subscription. The queue's consumers then
+/// share the topic's messages as a group. Idempotent.
+#[utoipa::path(
+    put, path = "/v1/queues/{queue}/subscriptions/{filter}", tag = "queues", operation_id = "subscribeQueue",
+    params(
+        ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("filter" = String, Path, description = "A percent-encoded topic or filter, such as `orders.new` or `orders.>`.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 255),
+        ("when_full" = Option<String>, Query, description = "If the subscriber is full, a publish either skips it, which is the default, or is rejected.", pattern = "^(skip|reject)$"),
+    ),
+    responses(
+        (status = 204, description = "The queue is subscribed."),
+        (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`topic_full`: the topic's subscriber limit is reached.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_subscriptions`, `too_many_topics`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn subscribe_queue(
+    Extension(broker): Extension<Broker>,
+    QueuePath(queue): QueuePath,
+    FilterPath(filter): FilterPath,
+    query: Query,
+) -> Result<Reply, Problem> {
+    broker.connect()?.operate(Operation::SubscribeQueue { queue, filter, when_full: query.when_full()? }).await?;
+    Ok(Reply::no_content())
+}
+
+/// Removes a queue's subscription. Idempotent.
+#[utoipa::path(
+    delete, path = "/v1/queues/{queue}/subscriptions/{filter}", tag = "queues", operation_id = "unsubscribeQueue",
+    params(
+        ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("filter" = String, Path, description = "A percent-encoded topic or filter, such as `orders.new` or `orders.>`.", pattern = "^(([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*])[.])*([^.*>\\x00-\\x1f\\x7f-\\x9f]*|[*>])$", min_length = 1, max_length = 255),
+    ),
+    responses(
+        (status = 204, description = "The queue is not subscribed."),
+        (status = 400, description = "Invalid filter.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn unsubscribe_queue(
+    Extension(broker): Extension<Broker>,
+    QueuePath(queue): QueuePath,
+    FilterPath(filter): FilterPath,
+) -> Result<Reply, Problem> {
+    broker.connect()?.operate(Operation::UnsubscribeQueue { queue, filter }).await?;
+    Ok(Reply::no_content())
 }

@@ -24,12 +24,15 @@ use restante_state::ConsumerKind;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::deliveries::submit_nack;
 use super::events::{peek_again, push_permit};
 use super::messages::{checked_key, send_one};
 use crate::transport::budget::MeteredStream;
 use crate::transport::context::Context;
 use crate::v1::extract::{ClientPath, has_few_values};
-use crate::v1::model::{AckRequest, Inbox, Message, PartSchema, PublishAck, Range, SendRequest};
+use crate::v1::model::{
+    AckRequest, Inbox, LeaseStatus, Message, NackRequest, PartSchema, PublishAck, Range, SendRequest,
+};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 
@@ -54,12 +57,18 @@ pub(super) enum ClientFrame {
         #[serde(default)]
         ranges: Vec<Range>,
     },
-    /// Sends a message as this client. The response echoes `id`, any JSON value up to 1 KiB. `key` is an idempotency
-    /// key, and `receipt` requests a delivery receipt.
+    /// Nacks one message.
+    Nack {
+        offset: u64,
+        #[serde(flatten)]
+        nack: NackRequest,
+    },
+    /// Sends a message as this client. The response echoes `id`, any JSON value up to 1 KiB. `receipt` requests a
+    /// delivery receipt.
     Send {
         #[serde(default)]
         id: serde_json::Value,
-        key: Option<String>,
+        idempotency_key: Option<String>,
         #[serde(default)]
         receipt: bool,
         #[serde(flatten)]
@@ -73,9 +82,13 @@ pub(super) enum ClientFrame {
 #[serde(tag = "type", rename_all = "snake_case")]
 enum ServerFrame {
     Inbox(Inbox),
-    Message(Message),
+    Message(Box<Message>),
     Acked {
         acked: u64,
+    },
+    Nacked {
+        offset: u64,
+        status: LeaseStatus,
     },
     Sent {
         id: serde_json::Value,
@@ -92,16 +105,18 @@ enum ServerFrame {
 #[derive(Debug, ToSchema)]
 #[allow(dead_code, reason = "only describes the schema")]
 pub struct SocketFrames {
-    /// From the server: `inbox`, `message`, `acked`, `sent` or `problem`. From the client: `ack` or `send`.
+    /// From the server: `inbox`, `message`, `acked`, `nacked`, `sent` or `problem`. From the client: `ack`, `nack` or
+    /// `send`.
     r#type: String,
 }
 
 /// Opens a WebSocket to an inbox. Every frame is a JSON object with a `type`.
 ///
-/// The server sends `inbox` when the inbox's state changes, `message` for each message, and `acked`, `sent` or
-/// `problem` in response to the client. The client sends `{"type": "ack", "up_to": 7}` or `{"type": "send", "id": 1,
-/// "to": "bob", "payload": "hello"}`. The response echoes `id`, any JSON value up to 1 KiB. Add an idempotency `key` to
-/// make a send safe to retry, or `"receipt": true` to get a delivery receipt in the inbox.
+/// The server sends `inbox` when the inbox's state changes, `message` for each message, and `acked`, `nacked`, `sent` or
+/// `problem` in response to the client. The client sends `{"type": "ack", "up_to": 7}`, `{"type": "nack", "offset": 8}`
+/// or `{"type": "send", "id": 1, "to": "bob", "payload": "hello"}`. The response to a send echoes `id`, any JSON value
+/// up to 1 KiB. Add an `idempotency_key` to make a send safe to retry, or `"receipt": true` to get a delivery receipt
+/// in the inbox.
 ///
 /// With `attach=true` the connection becomes the inbox's consumer and fences the previous one. The client is
 /// online while it is open, and it is closed when another consumer attaches.
@@ -326,7 +341,7 @@ impl Socket {
         }
         for (delivery, content) in &page.messages {
             self.options.after = self.options.after.max(delivery.offset);
-            send_frame(socket, &ServerFrame::Message(Message::new(delivery, content))).await?;
+            send_frame(socket, &ServerFrame::Message(Box::new(Message::new(delivery, content)))).await?;
         }
         Ok(())
     }
@@ -370,8 +385,12 @@ async fn handle_frame(broker: &Broker, name: &Name, consumer: (RegistrationId, E
                 Err(error) => problem(serde_json::Value::Null, error),
             }
         }
-        ClientFrame::Send { id, key, receipt, message } => {
-            match send(broker, name, key.as_deref(), receipt, &message).await {
+        ClientFrame::Nack { offset, nack } => match submit_nack(broker, name, consumer, Offset(offset), &nack).await {
+            Ok(status) => ServerFrame::Nacked { offset, status: status.into() },
+            Err(error) => problem(serde_json::Value::Null, error),
+        },
+        ClientFrame::Send { id, idempotency_key, receipt, message } => {
+            match send(broker, name, idempotency_key.as_deref(), receipt, &message).await {
                 Ok(receipt) => ServerFrame::Sent { id, receipt },
                 Err(error) => problem(id, error),
             }
@@ -394,7 +413,7 @@ async fn send(
     let key = key.map(|key| checked_key(key.as_bytes())).transpose()?;
     let mut outgoing = message.outgoing()?;
     outgoing.options.receipt = receipt;
-    send_one(&broker.connect()?, name, key, &outgoing).await
+    send_one(&broker.connect()?, name, key, outgoing).await
 }
 
 async fn send_frame(socket: &mut Stream, frame: &ServerFrame) -> Result<(), Error> {

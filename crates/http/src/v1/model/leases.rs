@@ -1,0 +1,247 @@
+//! Receiving from a queue, and the acks and nacks of single deliveries.
+
+use std::fmt;
+use std::str::FromStr;
+
+use restante_proto::queue::{self, Nack};
+use restante_proto::{ConsumerId, Id, Tag, limits};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Message, PartSchema, SendRequest, objects, optional_integer, within};
+use crate::v1::problem::Problem;
+
+/// One lease. Its token is a string because its two numbers do not fit one JSON number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Lease {
+    pub consumer: ConsumerId,
+    pub tag: Tag,
+}
+
+impl fmt::Display for Lease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}-{:x}", self.consumer.0, self.tag.0)
+    }
+}
+
+impl FromStr for Lease {
+    type Err = Problem;
+
+    fn from_str(text: &str) -> Result<Self, Problem> {
+        let number = |text: &str, digits_max| {
+            let is_hex = text.len() <= digits_max && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+            u64::from_str_radix(text, 16).ok().filter(|_| is_hex)
+        };
+        // A command with the tag 0 or `u64::MAX` would be malformed.
+        let parts = text.split_once('-').filter(|(_, tag)| !tag.starts_with('0'));
+        let lease = parts
+            .and_then(|(consumer, tag)| Some(Self { consumer: Id(number(consumer, 16)?), tag: Tag(number(tag, 15)?) }));
+        lease.ok_or_else(|| Problem::invalid("invalid lease token; pass the `lease` of a received message unchanged"))
+    }
+}
+
+/// The token of a lease.
+#[derive(Debug, Deserialize, ToSchema)]
+#[schema(value_type = String, pattern = "^[0-9a-f]{1,16}-[1-9a-f][0-9a-f]{0,14}$")]
+pub struct LeaseToken(pub String);
+
+/// A request to lease messages.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReceiveRequest {
+    /// Maximum number of messages. Defaults to 1. A response holds at most 1 MiB of payloads, or a single message.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 1, maximum = 1000)]
+    pub max_messages: Option<u64>,
+    /// The duration of the leases in milliseconds. Defaults to the queue's.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 1, maximum = 43_200_000)]
+    pub lease_ms: Option<u64>,
+}
+
+impl ReceiveRequest {
+    /// Validates the request. Returns the number of messages and the duration of the leases.
+    pub fn limits(&self) -> Result<(usize, Option<u64>), Problem> {
+        let max_messages = within("max_messages", self.max_messages, 1..=limits::HTTP_INBOX_MESSAGES_MAX as u64)?;
+        Ok((max_messages.unwrap_or(1) as usize, within("lease_ms", self.lease_ms, 1..=limits::LEASE_MS_MAX)?))
+    }
+}
+
+/// A leased message.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct LeasedMessage {
+    /// An opaque token that names this delivery in `/v1/leases`.
+    pub lease: String,
+    /// How long the lease lasts unless it is extended, in milliseconds.
+    pub lease_ms: u64,
+    #[serde(flatten)]
+    pub message: Message,
+}
+
+/// The result of a receive.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct LeasedMessages {
+    /// The leased messages. Empty if none was ready in time.
+    pub messages: Vec<LeasedMessage>,
+}
+
+/// Whether a lease is running, or how a delivery ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum LeaseStatus {
+    /// The lease is running.
+    Leased,
+    /// The message was acked.
+    Acked,
+    /// The message was released.
+    Released,
+    /// The message was nacked, and will be retried.
+    Retrying,
+    /// A nack moved the message to the dead-letter queue.
+    DeadLettered,
+    /// The deadline passed, or the queue was deleted.
+    Expired,
+    /// This cluster never granted the lease.
+    NotGranted,
+    /// The lease ended too long ago to tell how.
+    Forgotten,
+}
+
+impl From<queue::LeaseStatus> for LeaseStatus {
+    fn from(status: queue::LeaseStatus) -> Self {
+        match status {
+            queue::LeaseStatus::Leased => Self::Leased,
+            queue::LeaseStatus::Acked => Self::Acked,
+            queue::LeaseStatus::Released => Self::Released,
+            queue::LeaseStatus::Retrying => Self::Retrying,
+            queue::LeaseStatus::DeadLettered => Self::DeadLettered,
+            queue::LeaseStatus::Expired => Self::Expired,
+            queue::LeaseStatus::NotGranted => Self::NotGranted,
+            queue::LeaseStatus::Forgotten => Self::Forgotten,
+        }
+    }
+}
+
+/// The results to send with the ack of one delivery.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AckAndSendRequest {
+    /// The sender of the results: a registered client. Defaults to the owner of an inbox, or else to `anonymous`.
+    #[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)]
+    pub from: Option<String>,
+    /// Messages to send atomically with the ack. Together they may be as large as one message.
+    #[serde(default, deserialize_with = "objects")]
+    #[schema(value_type = Vec<PartSchema>, max_items = 32)]
+    pub(crate) send: Vec<SendRequest>,
+}
+
+/// The result of an ack, a nack, an extension or a commit.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Settled {
+    /// What became of the delivery.
+    pub status: LeaseStatus,
+    /// With `send`: the number of copies that inboxes and queues received. Missing if the delivery was acked before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inboxes: Option<u32>,
+    /// With `send`: the number of subscribers that were skipped because they were full.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub full: Option<u32>,
+    /// True if this request sent nothing, because an earlier one had acked the delivery.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub duplicate: Option<bool>,
+}
+
+impl From<queue::LeaseStatus> for Settled {
+    fn from(status: queue::LeaseStatus) -> Self {
+        Self { status: status.into(), inboxes: None, full: None, duplicate: None }
+    }
+}
+
+/// Leases to ack.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AckLeasesRequest {
+    /// The `lease` of each message.
+    #[schema(min_items = 1, max_items = 1000)]
+    pub leases: Vec<LeaseToken>,
+}
+
+/// The result of acking several leases.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct AckedLeases {
+    /// Number of the given leases that are acked, by this request or an earlier one.
+    pub acked: usize,
+    /// The status of each lease, in request order. Any other than `acked` means that the lease was stale.
+    pub statuses: Vec<LeaseStatus>,
+}
+
+/// What to do with a message that was not processed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum NackAction {
+    /// Make it available again at once, without counting the attempt.
+    Release,
+    /// Count the attempt. The message is delivered again, or dead-lettered if that was its last attempt.
+    Retry,
+    /// Count the attempt, and dead-letter the message now.
+    DeadLetter,
+}
+
+/// A nack.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NackRequest {
+    /// What to do with the message. Defaults to `retry`.
+    pub action: Option<NackAction>,
+    /// Only for `retry`: the delay in milliseconds, which replaces the backoff.
+    #[serde(default, deserialize_with = "optional_integer")]
+    pub delay_ms: Option<u64>,
+    /// Why the attempt failed. The first 256 bytes are stored with the message, unless it is released.
+    pub reason: Option<String>,
+}
+
+impl NackRequest {
+    /// Validates the nack.
+    pub fn nack(&self) -> Result<Nack, Problem> {
+        let reason = self.reason.clone();
+        match (self.action.unwrap_or(NackAction::Retry), self.delay_ms) {
+            (NackAction::Retry, delay_ms) => Ok(Nack::Retry { delay_ms, error: reason }),
+            (NackAction::Release, None) => Ok(Nack::Release),
+            (NackAction::DeadLetter, None) => {
+                Ok(Nack::DeadLetter { reason: reason.unwrap_or_else(|| "the consumer gave no reason".to_owned()) })
+            }
+            (_, Some(_)) => Err(Problem::invalid("`delay_ms` is only allowed with the action `retry`")),
+        }
+    }
+}
+
+/// A request to extend a lease.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExtendRequest {
+    /// The new deadline, in milliseconds from now. Defaults to the duration with which the message was received.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 1, maximum = 43_200_000)]
+    pub lease_ms: Option<u64>,
+}
+
+impl ExtendRequest {
+    /// Validates the duration.
+    pub fn lease_ms(&self) -> Result<Option<u64>, Problem> {
+        within("lease_ms", self.lease_ms, 1..=limits::LEASE_MS_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lease_token_round_trips() {
+        let lease = Lease { consumer: Id(u64::MAX), tag: Tag(1000) };
+        assert_eq!(lease.to_string().parse(), Ok(lease));
+        for invalid in ["", "1", "1-", "-1", "1-0", "1-01", "+1-1", "A-1", "1-1-1", "1-ffffffffffffffff"] {
+            assert!(invalid.parse::<Lease>().is_err(), "{invalid}");
+        }
+    }
+}

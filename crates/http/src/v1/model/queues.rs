@@ -1,0 +1,373 @@
+//! Queues, their settings and retry policies.
+
+use restante_proto::query::{self, ConsumerInfo, InboxInfo, QueueInfo};
+use restante_proto::queue::{self, QueueSetting, RetrySetting};
+use restante_proto::{Name, limits};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Destination, Message, Overflow, Stats, name, nullable_integer, optional_integer, present, within};
+use crate::v1::problem::Problem;
+use crate::v1::query::INTEGER_MAX;
+
+/// Settings for a queue. Omitted ones keep their value, which in a new queue is the default.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct QueueSettingsRequest {
+    /// How long a lease lasts unless the consumer asks for another duration, in milliseconds.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 1, maximum = 43_200_000)]
+    pub lease_ms: Option<u64>,
+    /// How long a native consumer keeps its leases after its server has failed, in milliseconds.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 0)]
+    pub grace_ms: Option<u64>,
+    /// A message is dead-lettered when this many attempts have failed. Null retries without limit.
+    #[serde(default, deserialize_with = "nullable_integer")]
+    #[schema(value_type = Option<u64>, minimum = 1, maximum = 2_147_483_647)]
+    pub max_attempts: Option<Option<u64>>,
+    /// The delay after the first failed attempt in milliseconds. It doubles with each further one.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 0)]
+    pub backoff_ms: Option<u64>,
+    /// The longest delay that the backoff reaches, in milliseconds.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 0)]
+    pub max_backoff_ms: Option<u64>,
+    /// An existing queue that takes the dead-lettered messages. Null for a default one, created when first needed.
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = Option<String>, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)]
+    pub dead_letter_queue: Option<Option<String>>,
+    /// A message expires this many milliseconds after it entered the queue. Null for never.
+    #[serde(default, deserialize_with = "nullable_integer")]
+    #[schema(value_type = Option<u64>, minimum = 1)]
+    pub ttl_ms: Option<Option<u64>>,
+    /// Maximum number of messages, including leased and delayed ones. Null for the cluster's quota.
+    #[serde(default, deserialize_with = "nullable_integer")]
+    #[schema(value_type = Option<u64>, minimum = 1)]
+    pub max_messages: Option<Option<u64>>,
+    /// Maximum size of the messages in bytes, each counting 256 more than its content. Null for the cluster's quota.
+    #[serde(default, deserialize_with = "nullable_integer")]
+    #[schema(value_type = Option<u64>, minimum = 1)]
+    pub max_bytes: Option<Option<u64>>,
+    /// What the queue does when it is full. Leased messages are never dropped.
+    pub overflow: Option<Overflow>,
+    /// A paused queue accepts messages but leases none.
+    pub paused: Option<bool>,
+}
+
+impl QueueSettingsRequest {
+    /// Validates the settings.
+    pub fn changes(self) -> Result<Vec<QueueSetting>, Problem> {
+        let Self { max_attempts, backoff_ms, max_backoff_ms, dead_letter_queue, .. } = self;
+        let retry = RetryPolicyRequest { max_attempts, backoff_ms, max_backoff_ms, dead_letter_queue }.changes()?;
+        let limit = |field, value: Option<_>| value.map(|value| within(field, value, 1..=INTEGER_MAX)).transpose();
+        let own = [
+            within("lease_ms", self.lease_ms, 1..=limits::LEASE_MS_MAX)?.map(QueueSetting::LeaseMs),
+            self.grace_ms.map(QueueSetting::GraceMs),
+            limit("ttl_ms", self.ttl_ms)?.map(QueueSetting::TtlMs),
+            limit("max_messages", self.max_messages)?.map(QueueSetting::MaxMessages),
+            limit("max_bytes", self.max_bytes)?.map(QueueSetting::MaxBytes),
+            self.overflow.map(|overflow| QueueSetting::Overflow(overflow.into())),
+            self.paused.map(QueueSetting::Paused),
+        ];
+        Ok(own.into_iter().flatten().chain(retry.into_iter().map(QueueSetting::Retry)).collect())
+    }
+}
+
+/// Changes to an inbox's retry policy. Omitted settings keep their value.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RetryPolicyRequest {
+    /// A message is dead-lettered when this many attempts have failed. Null retries without limit.
+    #[serde(default, deserialize_with = "nullable_integer")]
+    #[schema(value_type = Option<u64>, minimum = 1, maximum = 2_147_483_647)]
+    pub max_attempts: Option<Option<u64>>,
+    /// The delay after the first failed attempt in milliseconds. It doubles with each further one.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 0)]
+    pub backoff_ms: Option<u64>,
+    /// The longest delay that the backoff reaches, in milliseconds.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 0)]
+    pub max_backoff_ms: Option<u64>,
+    /// An existing queue that takes the dead-lettered messages. Null for a default one, created when first needed.
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = Option<String>, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)]
+    pub dead_letter_queue: Option<Option<String>>,
+}
+
+impl RetryPolicyRequest {
+    /// Validates the settings.
+    pub fn changes(self) -> Result<Vec<RetrySetting>, Problem> {
+        let attempts = self.max_attempts.map(|max| within("max_attempts", max, 1..=i32::MAX as u64)).transpose()?;
+        let queue = |queue: Option<String>| queue.map(|queue| name("dead_letter_queue", &queue)).transpose();
+        let changes = [
+            attempts.map(|max| RetrySetting::MaxAttempts(max.map(|max| max as u32))),
+            self.backoff_ms.map(RetrySetting::BackoffMs),
+            self.max_backoff_ms.map(RetrySetting::MaxBackoffMs),
+            self.dead_letter_queue.map(queue).transpose()?.map(RetrySetting::DeadLetterQueue),
+        ];
+        Ok(changes.into_iter().flatten().collect())
+    }
+}
+
+/// What happens to a message after a failed attempt.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct RetryPolicy {
+    /// A message is dead-lettered when this many attempts have failed. Null if there is no limit.
+    #[schema(value_type = Option<u64>)]
+    pub max_attempts: Option<u32>,
+    /// The delay after the first failed attempt in milliseconds. It doubles with each further one.
+    pub backoff_ms: u64,
+    /// The longest delay that the backoff reaches, in milliseconds.
+    pub max_backoff_ms: u64,
+    /// The chosen dead-letter queue, or null for the default one.
+    pub dead_letter_queue: Option<String>,
+}
+
+impl From<queue::RetryPolicy> for RetryPolicy {
+    fn from(policy: queue::RetryPolicy) -> Self {
+        let queue::RetryPolicy { max_attempts, backoff_ms, max_backoff_ms, dead_letter_queue } = policy;
+        let dead_letter_queue = dead_letter_queue.as_ref().map(Name::to_string);
+        Self { max_attempts, backoff_ms, max_backoff_ms, dead_letter_queue }
+    }
+}
+
+/// A queue's settings.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct QueueSettings {
+    /// How long a lease lasts unless the consumer asks for another duration, in milliseconds.
+    pub lease_ms: u64,
+    /// How long a native consumer keeps its leases after its server has failed, in milliseconds.
+    pub grace_ms: u64,
+    #[serde(flatten)]
+    pub retry: RetryPolicy,
+    /// A message expires this many milliseconds after it entered the queue. Null for never.
+    pub ttl_ms: Option<u64>,
+    /// Maximum number of messages, or null if the cluster's quota applies.
+    pub max_messages: Option<u64>,
+    /// Maximum size of the messages in bytes, or null if the cluster's quota applies.
+    pub max_bytes: Option<u64>,
+    /// What the queue does when it is full.
+    pub overflow: Overflow,
+    /// Whether the queue leases no messages.
+    pub paused: bool,
+}
+
+/// A queue.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Queue {
+    /// The queue's name.
+    pub name: String,
+    /// The queue's id. It changes if the queue is deleted and created again, or restored from a backup.
+    pub id: u64,
+    /// Its settings.
+    pub settings: QueueSettings,
+    /// The name of its dead-letter queue, which may not exist yet.
+    pub dead_letter_queue: String,
+    /// Its messages.
+    pub stats: Stats,
+}
+
+impl From<QueueInfo> for Queue {
+    fn from(info: QueueInfo) -> Self {
+        let queue::QueueSettings { lease_ms, grace_ms, retry, ttl_ms, max_messages, max_bytes, overflow, paused } =
+            info.settings;
+        let (retry, overflow) = (retry.into(), overflow.into());
+        Self {
+            name: info.name.to_string(),
+            id: info.id.0,
+            settings: QueueSettings { lease_ms, grace_ms, retry, ttl_ms, max_messages, max_bytes, overflow, paused },
+            dead_letter_queue: info.dead_letter_queue.to_string(),
+            stats: info.stats.into(),
+        }
+    }
+}
+
+/// A page of queues.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Queues {
+    /// The queues, in name order.
+    pub queues: Vec<Queue>,
+    /// Whether another page follows.
+    pub more: bool,
+}
+
+/// An inbox's retry policy and statistics.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct InboxDetails {
+    /// Its retry policy.
+    pub retry: RetryPolicy,
+    /// The name of its dead-letter queue, which may not exist yet.
+    pub dead_letter_queue: String,
+    /// Its messages.
+    pub stats: Stats,
+}
+
+impl From<InboxInfo> for InboxDetails {
+    fn from(info: InboxInfo) -> Self {
+        Self {
+            retry: info.retry.into(),
+            dead_letter_queue: info.dead_letter_queue.to_string(),
+            stats: info.stats.into(),
+        }
+    }
+}
+
+/// A consumer of a queue. A receive over HTTP counts as one while it holds leases.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct QueueConsumer {
+    /// The consumer's id.
+    pub id: u64,
+    /// The server that holds its connection. Null if it is disconnected or received over HTTP.
+    pub server: Option<String>,
+    /// Its limit of leases.
+    pub prefetch: u32,
+    /// Number of leases that it holds.
+    pub in_flight: u64,
+    /// Number of leases that it was granted in total.
+    pub delivered: u64,
+    /// How long it has held leases without acking or nacking one, in milliseconds.
+    pub stalled_ms: u64,
+}
+
+impl From<ConsumerInfo> for QueueConsumer {
+    fn from(info: ConsumerInfo) -> Self {
+        let ConsumerInfo { id, server, prefetch, in_flight, delivered, stalled_ms } = info;
+        Self { id: id.0, server: server.as_ref().map(Name::to_string), prefetch, in_flight, delivered, stalled_ms }
+    }
+}
+
+/// A page of a queue's consumers.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct QueueConsumers {
+    /// The consumers, oldest first.
+    pub consumers: Vec<QueueConsumer>,
+    /// Whether another page follows.
+    pub more: bool,
+}
+
+/// The state of a message in a queue.
+#[derive(Debug, Clone, Copy, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum MessageState {
+    /// It can be leased.
+    Ready,
+    /// It is leased.
+    InFlight,
+    /// It waits for an earlier message with the same key.
+    Blocked,
+    /// It waits for its next attempt.
+    Retrying,
+}
+
+/// A message in a queue, and its state.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct QueuedMessage {
+    /// Its state.
+    pub state: MessageState,
+    /// When a retrying message becomes ready, in RFC 3339.
+    #[schema(format = DateTime)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry_at: Option<String>,
+    #[serde(flatten)]
+    pub message: Message,
+}
+
+impl QueuedMessage {
+    pub fn new(state: query::MessageState, message: Message) -> Self {
+        let (state, retry_at) = match state {
+            query::MessageState::Ready => (MessageState::Ready, None),
+            query::MessageState::InFlight => (MessageState::InFlight, None),
+            query::MessageState::Blocked => (MessageState::Blocked, None),
+            query::MessageState::Retrying { at } => (MessageState::Retrying, Some(at.to_string())),
+        };
+        Self { state, retry_at, message }
+    }
+}
+
+/// A page of a queue's messages.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct QueuedMessages {
+    /// The id of the queue that the offsets belong to.
+    pub queue_id: u64,
+    /// The messages, in offset order.
+    pub messages: Vec<QueuedMessage>,
+    /// Whether another page follows.
+    pub more: bool,
+}
+
+/// Where a dead-lettered message came from, and why.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct DeadLetter {
+    /// The queue or the client in which the message failed.
+    pub origin: Destination,
+    /// Number of attempts that failed there.
+    pub attempts: u32,
+    /// Why the last attempt failed, if known.
+    pub error: Option<String>,
+    /// When the message was dead-lettered, in RFC 3339.
+    #[schema(format = DateTime)]
+    pub at: String,
+}
+
+impl From<&queue::DeadLetter> for DeadLetter {
+    fn from(dead: &queue::DeadLetter) -> Self {
+        Self {
+            origin: (&dead.origin).into(),
+            attempts: dead.attempts,
+            error: dead.error.clone(),
+            at: dead.at.to_string(),
+        }
+    }
+}
+
+/// Which messages to move out of a dead-letter queue, and where.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RedriveRequest {
+    /// The queue to move the messages to. By default each returns to its origin.
+    #[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)]
+    pub to: Option<String>,
+    /// The first offset to move. Defaults to the start of the queue.
+    #[serde(default, deserialize_with = "optional_integer")]
+    pub from: Option<u64>,
+    /// The last offset to move. Defaults to the current end of the queue.
+    #[serde(default, deserialize_with = "optional_integer")]
+    pub up_to: Option<u64>,
+}
+
+/// The result of a redrive.
+#[derive(Debug, Default, Serialize, ToSchema)]
+pub struct Redriven {
+    /// Number of messages that were moved.
+    pub moved: u64,
+    /// Number of messages that stay, because they have no origin or their destination is missing or full.
+    pub skipped: u64,
+}
+
+/// The result of a purge, a deletion or a cancellation.
+#[derive(Debug, Default, Serialize, ToSchema)]
+pub struct Removed {
+    /// Number of messages that were removed.
+    pub removed: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn null_removes_a_limit_and_omission_keeps_it() {
+        let changes = |json: &str| serde_json::from_str::<QueueSettingsRequest>(json).unwrap().changes();
+        assert_eq!(changes(r#"{"lease_ms": null}"#), Ok(Vec::new()));
+        assert_eq!(
+            changes(r#"{"ttl_ms": null, "dead_letter_queue": null}"#),
+            Ok(vec![QueueSetting::TtlMs(None), QueueSetting::Retry(RetrySetting::DeadLetterQueue(None))])
+        );
+        for invalid in [r#"{"lease_ms": 0}"#, r#"{"max_attempts": 4294967297}"#, r#"{"max_bytes": 0}"#] {
+            assert_eq!(changes(invalid).unwrap_err().status, 400, "{invalid}");
+        }
+    }
+}

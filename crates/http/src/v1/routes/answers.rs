@@ -1,0 +1,34 @@
+//! Typed access to the answers of queries and the outcomes of operations.
+
+use restante_broker::{Broker, Session};
+use restante_proto::operation::{Operation, Outcome};
+
+use crate::v1::model::Removed;
+use crate::v1::problem::Problem;
+
+/// Runs a query that has no messages, and evaluates to the value in its answer, which must be an `Answer::$variant`.
+/// The result is a `Result<_, Problem>`.
+macro_rules! ask {
+    ($session:expr, $variant:ident, $query:expr) => {
+        match $session.query(&$query, std::time::Duration::ZERO).await.map(|result| result.answer) {
+            Ok(restante_proto::query::Answer::$variant(value)) => Ok(value),
+            Ok(_) => Err(Problem::unexpected_answer()),
+            Err(failure) => Err(Problem::from(failure)),
+        }
+    };
+}
+pub(super) use ask;
+
+/// Applies an operation that removes messages in one step.
+pub(super) async fn remove(session: &Session, operation: Operation) -> Result<Removed, Problem> {
+    match session.operate(operation).await? {
+        Outcome::Removed { messages, .. } => Ok(Removed { removed: messages }),
+        _ => Err(Problem::unexpected_answer()),
+    }
+}
+
+/// Applies one step of an operation that takes several. Each step has a session, and so a timeout, of its own.
+pub(super) async fn step(broker: &Broker, operation: Operation, is_first: bool) -> Result<Outcome, Problem> {
+    let outcome = async { broker.connect()?.operate(operation).await }.await.map_err(Problem::from);
+    if is_first { outcome } else { outcome.map_err(Problem::after_partial_success) }
+}

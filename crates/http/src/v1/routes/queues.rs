@@ -1,0 +1,284 @@
+//! Managing queues and their messages.
+
+use std::time::Duration;
+
+use axum::Extension;
+use axum::http::StatusCode;
+use restante_broker::{Broker, Session};
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::query::{self, Answer};
+use restante_proto::sharing::Address;
+use restante_proto::{ErrorCode, Id, Name, Offset};
+
+use super::answers::{ask, remove, step};
+use crate::v1::extract::{Json, OffsetPath, OptionalJson, QueuePath};
+use crate::v1::model::{
+    Message, Queue, QueueConsumer, QueueConsumers, QueueSettingsRequest, QueuedMessage, QueuedMessages, Queues,
+    RedriveRequest, Redriven, Removed, name,
+};
+use crate::v1::problem::Problem;
+use crate::v1::query::Query;
+use crate::v1::reply::Reply;
+
+/// Lists queues in name order.
+#[utoipa::path(
+    get, path = "/v1/queues", tag = "queues", operation_id = "listQueues",
+    params(
+        ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 500),
+    ),
+    responses(
+        (status = 200, description = "A page of queues.", body = Queues),
+        (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn list(Extension(broker): Extension<Broker>, query: Query) -> Result<Reply, Problem> {
+    let (session, after, limit) = (broker.connect()?, query.name("after")?, query.listing_limit()?);
+    let page = ask!(session, Queues, query::Query::Queues { after, limit })?;
+    let queues = page.items.into_iter().map(Queue::from).collect();
+    Ok(Reply::json(StatusCode::OK, &Queues { queues, more: page.more }))
+}
+
+/// Creates a queue. Idempotent: it also succeeds if the queue exists and already has the given settings.
+#[utoipa::path(
+    put, path = "/v1/queues/{queue}", tag = "queues", operation_id = "createQueue",
+    params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    request_body(content = Option<QueueSettingsRequest>, content_type = "application/json"),
+    responses(
+        (status = 200, description = "The queue already existed.", body = Queue),
+        (status = 201, description = "The queue was created.", body = Queue),
+        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`invalid`: the queue's name is invalid; `no_such_queue`: it was deleted at once.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`queue_exists`: it has other settings; `no_such_dead_letter_queue`; `dead_letter_cycle`.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The request body, or a name in it, is too large.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_queues`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn create(
+    Extension(broker): Extension<Broker>,
+    QueuePath(queue): QueuePath,
+    OptionalJson(body, _permit): OptionalJson<QueueSettingsRequest>,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    let outcome = session.operate(Operation::CreateQueue { queue: queue.clone(), settings: body.changes()? }).await?;
+    let status = if outcome == Outcome::Created { StatusCode::CREATED } else { StatusCode::OK };
+    Ok(Reply::json(status, &describe(&session, queue).await.map_err(Problem::after_partial_success)?))
+}
+
+/// Returns a queue's settings and statistics.
+#[utoipa::path(
+    get, path = "/v1/queues/{queue}", tag = "queues", operation_id = "getQueue",
+    params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    responses(
+        (status = 200, description = "The queue.", body = Queue),
+        (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn get(Extension(broker): Extension<Broker>, QueuePath(queue): QueuePath) -> Result<Reply, Problem> {
+    Ok(Reply::json(StatusCode::OK, &describe(&broker.connect()?, queue).await?))
+}
+
+async fn describe(session: &Session, queue: Name) -> Result<Queue, Problem> {
+    ask!(session, Queue, query::Query::Queue(queue)).map(|info| Queue::from(*info))
+}
+
+/// Changes some of a queue's settings, or pauses or resumes it. The changes apply to the messages that it already
+/// holds. Idempotent.
+#[utoipa::path(
+    patch, path = "/v1/queues/{queue}", tag = "queues", operation_id = "updateQueue",
+    params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    request_body(content = QueueSettingsRequest, content_type = "application/json"),
+    responses(
+        (status = 200, description = "The changed queue.", body = Queue),
+        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`no_such_dead_letter_queue`, `dead_letter_cycle`", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The request body, or a name in it, is too large.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn update(
+    Extension(broker): Extension<Broker>,
+    QueuePath(queue): QueuePath,
+    Json(body, _permit): Json<QueueSettingsRequest>,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    session.operate(Operation::UpdateQueue { queue: queue.clone(), settings: body.changes()? }).await?;
+    Ok(Reply::json(StatusCode::OK, &describe(&session, queue).await.map_err(Problem::after_partial_success)?))
+}
+
+/// Deletes a queue with its messages, leases and subscriptions. Its dead-letter queue stays.
+#[utoipa::path(
+    delete, path = "/v1/queues/{queue}", tag = "queues", operation_id = "deleteQueue",
+    params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    responses(
+        (status = 200, description = "The queue was deleted.", body = Removed),
+        (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn delete(
+    Extension(broker): Extension<Broker>,
+    QueuePath(queue): QueuePath,
+) -> Result<Reply, Problem> {
+    Ok(Reply::json(StatusCode::OK, &remove(&broker.connect()?, Operation::DeleteQueue { queue }).await?))
+}
+
+/// Returns a queue's messages and their states, without leasing them. Large messages shorten the page.
+#[utoipa::path(
+    get, path = "/v1/queues/{queue}/messages", tag = "queues", operation_id = "peekQueue",
+    params(
+        ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("after" = Option<u64>, Query, description = "Return only messages after this offset.", minimum = 0),
+        ("queue_id" = Option<u64>, Query, description = "The id of the queue that `after` belongs to. If the queue has another id now, the request fails \
+             with 409 instead of applying to other messages.", minimum = 0),
+        ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 500),
+    ),
+    responses(
+        (status = 200, description = "A page of messages.", body = QueuedMessages),
+        (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`log_replaced`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn peek(
+    Extension(broker): Extension<Broker>,
+    QueuePath(queue): QueuePath,
+    query: Query,
+) -> Result<Reply, Problem> {
+    let (after, expected) = (Offset(query.integer("after")?.unwrap_or(0)), query.integer("queue_id")?);
+    let peek = query::Query::Peek { queue, after, limit: query.listing_limit()? };
+    let mut result = broker.connect()?.query(&peek, Duration::ZERO).await?;
+    let messages = result.take_messages();
+    let Answer::Peek { id, states } = result.answer else { return Err(Problem::unexpected_answer()) };
+    if expected.is_some_and(|expected| expected != id.0) {
+        return Err(ErrorCode::LogReplaced.into());
+    }
+    let messages = states.items.into_iter().zip(messages);
+    let messages =
+        messages.map(|(state, (delivery, content))| QueuedMessage::new(state, Message::new(&delivery, &content)));
+    let page = QueuedMessages { queue_id: id.0, messages: messages.collect(), more: states.more };
+    Ok(Reply::json(StatusCode::OK, &page).with_permit(result.permit))
+}
+
+/// Removes a queue's messages, except for leased and delayed ones.
+#[utoipa::path(
+    delete, path = "/v1/queues/{queue}/messages", tag = "queues", operation_id = "purgeQueue",
+    params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    responses(
+        (status = 200, description = "The messages were removed.", body = Removed),
+        (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn purge(Extension(broker): Extension<Broker>, QueuePath(queue): QueuePath) -> Result<Reply, Problem> {
+    Ok(Reply::json(StatusCode::OK, &remove(&broker.connect()?, Operation::Purge(Address::Queue(queue))).await?))
+}
+
+/// Removes one message that is not leased.
+#[utoipa::path(
+    delete, path = "/v1/queues/{queue}/messages/{offset}", tag = "queues", operation_id = "deleteMessage",
+    params(
+        ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("offset" = u64, Path, description = "The message's offset.", minimum = 0),
+        ("queue_id" = Option<u64>, Query, description = "The id of the queue that the offset belongs to. If the queue has another id now, the request fails \
+             with 409 instead of applying to other messages.", minimum = 0),
+    ),
+    responses(
+        (status = 204, description = "The message was removed."),
+        (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_queue`, `no_such_message`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`message_leased`, `log_replaced`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn delete_message(
+    Extension(broker): Extension<Broker>,
+    QueuePath(queue): QueuePath,
+    OffsetPath(offset): OffsetPath,
+    query: Query,
+) -> Result<Reply, Problem> {
+    let id = query.integer("queue_id")?.map(Id);
+    broker.connect()?.operate(Operation::DeleteMessage { queue, id, offset }).await?;
+    Ok(Reply::no_content())
+}
+
+/// Moves the messages of a dead-letter queue back to their origins, or to another queue, and resets their attempts.
+///
+/// Each message moves atomically. Leased messages stay, and so do those that arrive during the request. If the request
+/// fails midway, repeating it moves the rest.
+#[utoipa::path(
+    post, path = "/v1/queues/{queue}/redrive", tag = "queues", operation_id = "redrive",
+    params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    request_body(content = Option<RedriveRequest>, content_type = "application/json"),
+    responses(
+        (status = 200, description = "The redrive is complete.", body = Redriven),
+        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`redrive_into_itself`", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The request body, or a name in it, is too large.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Some of the messages may have been moved.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn redrive(
+    Extension(broker): Extension<Broker>,
+    QueuePath(queue): QueuePath,
+    OptionalJson(body, _permit): OptionalJson<RedriveRequest>,
+) -> Result<Reply, Problem> {
+    let to = body.to.as_deref().map(|to| name("to", to)).transpose()?;
+    if to.as_ref() == Some(&queue) {
+        return Err(Problem::conflict("redrive_into_itself", "`to` must be another queue than the one in the path"));
+    }
+    let (mut from, mut up_to) = (Offset(body.from.unwrap_or(0)), body.up_to.map(Offset));
+    let (mut total, mut is_first) = (Redriven::default(), true);
+    loop {
+        let operation = Operation::Redrive { queue: queue.clone(), to: to.clone(), from, up_to };
+        let Outcome::Redriven { moved, skipped, next } = step(&broker, operation, is_first).await? else {
+            return Err(Problem::unexpected_answer());
+        };
+        total.moved += moved;
+        total.skipped += skipped;
+        let Some(next) = next else { return Ok(Reply::json(StatusCode::OK, &total)) };
+        (from, up_to, is_first) = (next.0, Some(next.1), false);
+    }
+}
+
+/// Lists a queue's consumers, oldest first. A hung consumer stands out by its `stalled_ms`.
+#[utoipa::path(
+    get, path = "/v1/queues/{queue}/consumers", tag = "queues", operation_id = "listConsumers",
+    params(
+        ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("after" = Option<u64>, Query, description = "Continue after the consumer with this id.", minimum = 0),
+        ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 500),
+    ),
+    responses(
+        (status = 200, description = "A page of consumers.", body = QueueConsumers),
+        (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn consumers(
+    Extension(broker): Extension<Broker>,
+    QueuePath(queue): QueuePath,
+    query: Query,
+) -> Result<Reply, Problem> {
+    let (session, after, limit) = (broker.connect()?, query.integer("after")?.map(Id), query.listing_limit()?);
+    let page = ask!(session, Consumers, query::Query::Consumers { queue, after, limit })?;
+    let consumers = page.items.into_iter().map(QueueConsumer::from).collect();
+    Ok(Reply::json(StatusCode::OK, &QueueConsumers { consumers, more: page.more }))
+}

@@ -1,0 +1,283 @@
+//! Retained topics: their retention, and reading them in pages or as server-sent events.
+
+use std::time::Duration;
+
+use axum::Extension;
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use bytes::Bytes;
+use restante_broker::{Broker, PushPermit};
+use restante_proto::operation::Operation;
+use restante_proto::query::{self, Answer};
+use restante_proto::retention::{Bookmark, OpenCursor, Start};
+use restante_proto::sharing::Address;
+use restante_proto::{ErrorCode, Name, Offset, limits};
+use restante_runtime::WatchReceiver;
+use serde_json::json;
+use utoipa::IntoParams;
+
+use super::answers::{ask, remove};
+use super::events::{KEEPALIVE_INTERVAL, RETRY_FIELD, push_permit, write_event};
+use crate::transport::budget::BufferPermit;
+use crate::v1::extract::{OptionalJson, TopicPath};
+use crate::v1::model::{
+    Message, Removed, Retention, StartRequest, TopicDetails, TopicMessages, bookmark_text, parse_bookmark,
+};
+use crate::v1::problem::Problem;
+use crate::v1::query::Query;
+use crate::v1::reply::Reply;
+
+/// The query parameters that say where a read starts.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[allow(dead_code, reason = "only describes the parameters; they are parsed by `StartRequest::from_query`")]
+struct StartParams {
+    /// Start at the `earliest` retained message, which is the default, or after the `latest`. `start`, `offset`, `time`
+    /// and `bookmark` exclude each other.
+    #[param(pattern = "^(earliest|latest)$")]
+    start: Option<String>,
+    /// Start at this offset, which may be at most one past the last.
+    #[param(minimum = 0)]
+    offset: Option<u64>,
+    /// Start at the first message that was published at or after this instant, in RFC 3339.
+    #[param(format = DateTime)]
+    time: Option<String>,
+    /// Start where an earlier read ended.
+    #[param(pattern = "^[0-9]{1,19}:[0-9]{1,19}$")]
+    bookmark: Option<String>,
+}
+
+/// Makes a topic retained, or replaces its retention. The topic is created if it is missing. The limits apply to the
+/// messages that it already holds. Idempotent.
+#[utoipa::path(
+    put, path = "/v1/topics/{topic}/retention", tag = "replay", operation_id = "setRetention",
+    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
+    request_body(content = Option<Retention>, content_type = "application/json"),
+    responses(
+        (status = 200, description = "The retained topic.", body = TopicDetails),
+        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`invalid`: the topic's name is invalid; `no_such_topic`: it was deleted at once.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_topics`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn retain(
+    Extension(broker): Extension<Broker>,
+    TopicPath(topic): TopicPath,
+    OptionalJson(body, _permit): OptionalJson<Retention>,
+) -> Result<Reply, Problem> {
+    let session = broker.connect()?;
+    session.operate(Operation::SetRetention { topic: topic.clone(), retention: Some(body.retention()?) }).await?;
+    let details = ask!(session, Topic, query::Query::Topic(topic)).map_err(Problem::after_partial_success)?;
+    Ok(Reply::json(StatusCode::OK, &TopicDetails::from(*details)))
+}
+
+/// Ends a topic's retention, and deletes its retained messages and its cursors. Idempotent.
+#[utoipa::path(
+    delete, path = "/v1/topics/{topic}/retention", tag = "replay", operation_id = "deleteRetention",
+    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
+    responses(
+        (status = 204, description = "The topic is not retained."),
+        (status = 404, description = "`no_such_topic`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn stop_retaining(
+    Extension(broker): Extension<Broker>,
+    TopicPath(topic): TopicPath,
+) -> Result<Reply, Problem> {
+    broker.connect()?.operate(Operation::SetRetention { topic, retention: None }).await?;
+    Ok(Reply::no_content())
+}
+
+/// Removes a topic's retained messages. Its offsets continue, and readers are told how many messages they missed.
+#[utoipa::path(
+    delete, path = "/v1/topics/{topic}/messages", tag = "replay", operation_id = "purgeTopic",
+    params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
+    responses(
+        (status = 200, description = "The messages were removed.", body = Removed),
+        (status = 404, description = "`not_retained`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn purge(Extension(broker): Extension<Broker>, TopicPath(topic): TopicPath) -> Result<Reply, Problem> {
+    Ok(Reply::json(StatusCode::OK, &remove(&broker.connect()?, Operation::Purge(Address::Topic(topic))).await?))
+}
+
+/// Reads a retained topic. Reading changes nothing, and needs no subscription.
+///
+/// To continue with no gap and no duplicate, pass the response's `bookmark` to the next request, at any server. With
+/// `wait` this is a long poll.
+#[utoipa::path(
+    get, path = "/v1/topics/{topic}/messages", tag = "replay", operation_id = "readTopic",
+    params(
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        StartParams,
+        ("limit" = Option<u32>, Query, description = "Maximum number of messages. Defaults to 100. Large messages shorten the page.", minimum = 1, maximum = 1000),
+        ("wait" = Option<f64>, Query, description = "Seconds to wait for a message at the end of the topic. The wait ends after 30 at the latest.", minimum = 0, maximum = 60),
+    ),
+    responses(
+        (status = 200, description = "A page of messages.", body = TopicMessages),
+        (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`not_retained`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`offset_out_of_range`; `log_replaced`: the bookmark is from before a deletion or a restore.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn read(
+    Extension(broker): Extension<Broker>,
+    TopicPath(topic): TopicPath,
+    query: Query,
+) -> Result<Reply, Problem> {
+    let start = StartRequest::from_query(&query)?.start()?;
+    Ok(read_page(&broker, &topic, start, None, query.limit()?, query.wait()?).await?.into_reply())
+}
+
+/// A page of a retained topic.
+pub(super) struct Page {
+    messages: Vec<Message>,
+    next: Bookmark,
+    missed: u64,
+    end: Offset,
+    permit: BufferPermit,
+}
+
+impl Page {
+    pub fn into_reply(self) -> Reply {
+        let Self { messages, next, missed, end, permit } = self;
+        let page = TopicMessages { messages, bookmark: bookmark_text(next), up_to: next.after.0, missed, end: end.0 };
+        Reply::json(StatusCode::OK, &page).with_permit(permit)
+    }
+}
+
+/// Reads a retained topic as a new request.
+pub(super) async fn read_page(
+    broker: &Broker,
+    topic: &Name,
+    start: Start,
+    cursor: Option<OpenCursor>,
+    limit: usize,
+    wait: Duration,
+) -> Result<Page, Problem> {
+    let read = query::Query::Read { topic: topic.clone(), start, cursor, limit: limit as u32 };
+    let mut result = broker.connect()?.query(&read, wait).await?;
+    let Answer::Read { next, missed, end } = result.answer else { return Err(Problem::unexpected_answer()) };
+    let messages = result.take_messages().iter().map(|(delivery, content)| Message::new(delivery, content)).collect();
+    Ok(Page { messages, next, missed, end, permit: result.permit })
+}
+
+/// Streams a retained topic's past, and then its new messages.
+///
+/// Events: `message` for each message; `missed` with the number of offsets that retention removed before they were
+/// read; `bookmark` when the position changes without a message, as it does at the start; `end` with the reason when
+/// the stream ends. Event ids are bookmarks, so a reconnect to any server has no gap and no duplicate.
+#[utoipa::path(
+    get, path = "/v1/topics/{topic}/events", tag = "replay", operation_id = "watchTopic",
+    params(
+        ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
+        StartParams,
+        ("Last-Event-ID" = Option<String>, Header, description = "Resume after this event. Takes precedence over the query."),
+    ),
+    responses(
+        (status = 200, description = "A stream of server-sent events.", content_type = "text/event-stream", body = String),
+        (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`not_retained`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`offset_out_of_range`; `log_replaced`: the bookmark is from before a deletion or a restore.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn events(
+    Extension(broker): Extension<Broker>,
+    TopicPath(topic): TopicPath,
+    head: Parts,
+    query: Query,
+) -> Result<Reply, Problem> {
+    let mut start = StartRequest::from_query(&query)?.start()?;
+    if let Some(id) = head.headers.get("last-event-id").filter(|id| !id.is_empty()) {
+        start = Start::Bookmark(parse_bookmark("Last-Event-ID", id.to_str().unwrap_or_default())?);
+    }
+    let permit = push_permit(&broker)?;
+    // Read once before the stream starts, so that errors get a proper HTTP status.
+    let page = read_page(&broker, &topic, start, None, limits::HTTP_INBOX_MESSAGES_MAX, Duration::ZERO).await?;
+    let watcher = TopicWatcher {
+        shutdown: broker.stopping(),
+        broker,
+        topic,
+        position: page.next,
+        first: Some(page),
+        _buffer_permit: None,
+        ended: false,
+        _permit: permit,
+    };
+    Ok(Reply::events(futures::stream::unfold(watcher, TopicWatcher::next)))
+}
+
+struct TopicWatcher {
+    broker: Broker,
+    shutdown: WatchReceiver<bool>,
+    topic: Name,
+    /// Where the next read starts.
+    position: Bookmark,
+    first: Option<Page>,
+    /// Covers the previous chunk, which has been written by the time the next one is requested.
+    _buffer_permit: BufferPermit,
+    ended: bool,
+    _permit: PushPermit,
+}
+
+impl TopicWatcher {
+    async fn next(mut self) -> Option<(Bytes, Self)> {
+        self._buffer_permit = None;
+        if self.ended {
+            return None;
+        }
+        let mut text = String::new();
+        let reported = self.first.is_none().then_some(self.position);
+        let (start, limit) = (Start::Bookmark(self.position), limits::HTTP_INBOX_MESSAGES_MAX);
+        let page = match self.first.take() {
+            Some(page) => {
+                text.push_str(RETRY_FIELD);
+                Ok(page)
+            }
+            None => tokio::select! {
+                biased;
+                _ = self.shutdown.changed() => Err(Problem::from(ErrorCode::Stopping)),
+                page = read_page(&self.broker, &self.topic, start, None, limit, KEEPALIVE_INTERVAL) => page,
+            },
+        };
+        match page {
+            Ok(page) => {
+                write_events(&page, reported, &mut text);
+                (self.position, self._buffer_permit) = (page.next, page.permit);
+            }
+            Err(problem) => {
+                self.ended = true;
+                write_event(&mut text, "end", None, &problem);
+            }
+        }
+        Some((text.into(), self))
+    }
+}
+
+/// Appends the events of a page. `reported` is the id of the stream's last event.
+fn write_events(page: &Page, mut reported: Option<Bookmark>, text: &mut String) {
+    if page.missed > 0 {
+        write_event(text, "missed", None, &json!({ "missed": page.missed }));
+    }
+    for message in &page.messages {
+        let bookmark = reported.insert(Bookmark { after: Offset(message.offset), ..page.next });
+        write_event(text, "message", Some(&bookmark_text(*bookmark)), message);
+    }
+    if reported != Some(page.next) {
+        let bookmark = bookmark_text(page.next);
+        write_event(text, "bookmark", Some(&bookmark), &json!({ "bookmark": bookmark }));
+    }
+    if text.is_empty() {
+        text.push_str(": quiet\n\n");
+    }
+}

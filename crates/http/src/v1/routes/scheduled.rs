@@ -1,0 +1,90 @@
+//! Listing and cancelling delayed messages.
+
+use std::time::Duration;
+
+use axum::Extension;
+use axum::http::StatusCode;
+use restante_broker::Broker;
+use restante_proto::Id;
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::query::{self, Answer};
+
+use super::answers::step;
+use super::messages::DestinationParams;
+use crate::v1::model::{Message, Removed, ScheduledMessage, ScheduledMessages};
+use crate::v1::problem::Problem;
+use crate::v1::query::{Query, QueryError};
+use crate::v1::reply::Reply;
+
+/// Lists the delayed messages that are not due yet, for one destination or for all.
+#[utoipa::path(
+    get, path = "/v1/scheduled", tag = "messages", operation_id = "listScheduled",
+    params(
+        DestinationParams,
+        ("after" = Option<String>, Query, description = "The `next` of the previous page.", pattern = "^[0-9a-f]{32}$"),
+        ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 500),
+    ),
+    responses(
+        (status = 200, description = "A page of delayed messages.", body = ScheduledMessages),
+        (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`not_registered`, `no_such_queue`", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn list(Extension(broker): Extension<Broker>, query: Query) -> Result<Reply, Problem> {
+    let after = query.text("after")?.map(parse_page_token).transpose()?;
+    let list = query::Query::Scheduled { to: query.destination()?, after, limit: query.listing_limit()? };
+    let mut result = broker.connect()?.query(&list, Duration::ZERO).await?;
+    let messages = result.take_messages();
+    let Answer::Scheduled { items, next } = result.answer else { return Err(Problem::unexpected_answer()) };
+    let scheduled = items.iter().zip(messages).map(|(item, (delivery, content))| ScheduledMessage {
+        id: item.id.0,
+        to: (&item.to).into(),
+        deliver_at: item.due.to_string(),
+        message: Message::new(&delivery, &content),
+    });
+    let next = next.map(|(high, low)| format!("{high:016x}{low:016x}"));
+    let page = ScheduledMessages { scheduled: scheduled.collect(), next };
+    Ok(Reply::json(StatusCode::OK, &page).with_permit(result.permit))
+}
+
+fn parse_page_token(text: &str) -> Result<(u64, u64), Problem> {
+    let is_hex = text.len() == 32 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let token = u128::from_str_radix(text, 16).ok().filter(|_| is_hex);
+    let token = token.ok_or_else(|| Problem::invalid("`after` must be the `next` of the previous page"))?;
+    Ok(((token >> 64) as u64, token as u64))
+}
+
+/// Cancels one or all of a destination's delayed messages. The destination is required. Other recipients of the same
+/// message keep their copies.
+#[utoipa::path(
+    delete, path = "/v1/scheduled", tag = "messages", operation_id = "cancelScheduled",
+    params(
+        DestinationParams,
+        ("id" = Option<u64>, Query, description = "Cancel only the message with this id.", minimum = 0),
+    ),
+    responses(
+        (status = 200, description = "The messages were cancelled.", body = Removed),
+        (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`not_registered`, `no_such_queue`; `no_such_message`: it is due or cancelled already.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Some of the messages may have been cancelled.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn cancel(Extension(broker): Extension<Broker>, query: Query) -> Result<Reply, Problem> {
+    let (to, id) = (query.destination()?.ok_or(QueryError::Destination)?, query.integer("id")?.map(Id));
+    let (mut total, mut is_first) = (Removed::default(), true);
+    loop {
+        let operation = Operation::CancelScheduled { to: to.clone(), id };
+        let Outcome::Removed { messages, more } = step(&broker, operation, is_first).await? else {
+            return Err(Problem::unexpected_answer());
+        };
+        total.removed += messages;
+        if !more {
+            return Ok(Reply::json(StatusCode::OK, &total));
+        }
+        is_first = false;
+    }
+}
