@@ -36,12 +36,15 @@ use restante_bench::{self as bench, Cluster, Plan, Progress, Workload, report};
 ///   w4  backlog: messages accumulate for an offline recipient, which then consumes them
 ///   w5  failover: the leader is killed under the load of w3 (--local only)
 ///   w6  crash recovery: all servers are killed under load and restarted (--local only)
+///   w7  work queue: 16 senders to one queue, and 16 workers that ack each message
 ///   batch  throughput of send_batch: 4 senders to 4 recipients, each sender with 2 batches in flight
 ///
 /// Run only when named:
 ///
 ///   w8  deep backlog: fill rate, memory and disk; then all servers restart and it is drained (--local only)
 ///   names  many clients: registration rate, memory per client, restart time (--local only)
+///   replay  a retained topic is filled with the load of w4, and read from the start
+///   blocked-key  a deep backlog waits behind one key of a queue, while a message with another key passes
 #[derive(Debug, Args)]
 #[command(
     verbatim_doc_comment,
@@ -54,10 +57,10 @@ Examples:
   restante bench --local 3 names --names 1000000     register a million clients
   restante bench --local 3 --json | jq .             one JSON object per workload
 
-The benchmark registers clients whose names start with bench-, and deregisters them afterwards."
+The benchmark creates clients, queues and topics whose names start with bench-, and removes them afterwards."
 )]
 pub struct Bench {
-    /// Workloads to run: w1 to w6, w8, batch or names [default: those of w1 to w6 and batch that the cluster allows]
+    /// Workloads to run: w1 to w8, batch, names, replay or blocked-key [default: those of w1 to w7 and batch that the cluster allows]
     #[arg(value_name = "WORKLOADS", value_delimiter = ',')]
     workloads: Vec<Workload>,
     /// Start a temporary cluster with this many servers
@@ -79,7 +82,7 @@ pub struct Bench {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: u32,
 
-    /// Duration of w1, w3, w5 and batch, in seconds
+    /// Duration of w1, w3, w5, w7 and batch, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400),
           help_heading = "Load")]
     seconds: u64,
@@ -94,11 +97,11 @@ pub struct Bench {
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1_000_000),
           help_heading = "Load")]
     recipients: u32,
-    /// Maximum messages awaiting a publish ack, per sender, in w1, w4, w6 and w8
+    /// Maximum messages awaiting a publish ack, per sender, in all closed loops but batch
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=4096),
           help_heading = "Load")]
     max_in_flight: u32,
-    /// Stop w1 and batch after this many messages, even if time remains
+    /// Stop w1, w7 and batch after this many messages, even if time remains
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Load")]
     messages: Option<u64>,
     /// Number of messages in w2
@@ -109,7 +112,7 @@ pub struct Bench {
     #[arg(long, value_name = "N", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..=10_000_000),
           help_heading = "Load")]
     rate: u64,
-    /// Number of messages in w4 and w8 [default: 200000 in w4, 2000000 in w8]
+    /// Number of messages in w4 and replay [default: 200000], and in w8 and blocked-key [default: 2000000]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Load")]
     backlog: Option<u64>,
     /// Number of inboxes over which w8 interleaves its messages
@@ -119,6 +122,13 @@ pub struct Bench {
     /// Give each message of w8 this TTL, and so a timer. A message that expires counts as lost
     #[arg(long, value_name = "DURATION", value_parser = values::duration, help_heading = "Load")]
     ttl: Option<Duration>,
+    /// Give each message of w8 an idempotency key
+    #[arg(long, help_heading = "Load")]
+    idempotency_keys: bool,
+    /// Spread the messages of w7 over this many ordering keys, rounded up to a multiple of 16
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=10_000_000),
+          help_heading = "Load")]
+    keys: u64,
     /// Messages per call in the batch workload
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=100_000),
           help_heading = "Load")]
@@ -298,6 +308,8 @@ impl Bench {
             deep_backlog: self.backlog.unwrap_or(2_000_000),
             inboxes: self.inboxes as usize,
             ttl: self.ttl,
+            idempotency_keys: self.idempotency_keys,
+            keys: self.keys,
             batch_size: self.batch_size,
             prefetch: self.prefetch,
             names: self.names as usize,
@@ -469,9 +481,9 @@ mod tests {
             let Command::Bench(bench) = arguments.command else { unreachable!("parsed a bench command") };
             bench.workloads().unwrap()
         };
-        let [w1, w2, w3, w4, _, w6, batch] = Workload::DEFAULT;
+        let [w1, w2, w3, w4, _, w6, w7, batch] = Workload::DEFAULT;
         assert_eq!(workloads(&["--local", "3"]), Workload::DEFAULT);
-        assert_eq!(workloads(&["--local", "2"]), [w1, w2, w3, w4, w6, batch]);
-        assert_eq!(workloads(&[]), [w1, w2, w3, w4, batch]);
+        assert_eq!(workloads(&["--local", "2"]), [w1, w2, w3, w4, w6, w7, batch]);
+        assert_eq!(workloads(&[]), [w1, w2, w3, w4, w7, batch]);
     }
 }

@@ -50,6 +50,21 @@ fn backlog_is_filled_and_drained() {
 }
 
 #[test]
+fn work_queue_and_retained_topic_lose_nothing() {
+    let results = bench(&["w7", "replay", "--messages", "3000", "--keys", "32"]);
+    assert_eq!(results.len(), 2, "{results:?}");
+    results.iter().for_each(assert_clean);
+    assert_eq!(results[0]["empty"]["left"], 0, "{results:?}");
+}
+
+#[test]
+fn later_key_passes_a_blocked_one() {
+    let results = bench(&["blocked-key"]);
+    let [result] = &results[..] else { panic!("{results:?}") };
+    assert_eq!([&result["blocked"], &result["lost"], &result["disordered"]], [2999, 0, 0], "{result}");
+}
+
+#[test]
 fn many_registrations_survive_restart() {
     let results = bench(&["names", "--names", "3000"]);
     let [names] = &results[..] else { panic!("{results:?}") };

@@ -30,6 +30,7 @@ use futures::future::try_join_all;
 use parking_lot::Mutex;
 use restante_client::{self as client, Client, ClientSettings, Registration};
 use restante_proto::Name;
+use restante_proto::sharing::Address;
 use restante_runtime as runtime;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
@@ -73,20 +74,38 @@ pub enum Workload {
     W5,
     /// Power cut: all servers are killed under load and restarted.
     W6,
+    /// Maximum throughput of one queue whose workers ack each message.
+    W7,
     /// Maximum throughput with `send_batch` and `next_batch`.
     Batch,
     /// A deep backlog: memory, disk, and the time to restart and drain. Not run by default.
     W8,
     /// Registering many names and restarting with them. Not run by default.
     Names,
+    /// Filling a retained topic and reading it from the start. Not run by default.
+    Replay,
+    /// A deep backlog behind one key of a queue, and a message with another key. Not run by default.
+    BlockedKey,
 }
 
 impl Workload {
     /// The workloads run by default, in order.
-    pub const DEFAULT: [Self; 7] = [Self::W1, Self::W2, Self::W3, Self::W4, Self::W5, Self::W6, Self::Batch];
+    pub const DEFAULT: [Self; 8] = [Self::W1, Self::W2, Self::W3, Self::W4, Self::W5, Self::W6, Self::W7, Self::Batch];
     /// All workloads.
-    pub const ALL: [Self; 9] =
-        [Self::W1, Self::W2, Self::W3, Self::W4, Self::W5, Self::W6, Self::Batch, Self::W8, Self::Names];
+    pub const ALL: [Self; 12] = [
+        Self::W1,
+        Self::W2,
+        Self::W3,
+        Self::W4,
+        Self::W5,
+        Self::W6,
+        Self::W7,
+        Self::Batch,
+        Self::W8,
+        Self::Names,
+        Self::Replay,
+        Self::BlockedKey,
+    ];
 
     /// A short description.
     pub fn title(self) -> &'static str {
@@ -97,6 +116,9 @@ impl Workload {
             Self::W4 => "backlog",
             Self::W5 => "failover",
             Self::W6 => "power cut",
+            Self::W7 => "work queue",
+            Self::Replay => "retained topic",
+            Self::BlockedKey => "backlog behind one key",
             Self::W8 => "deep backlog",
             Self::Names => "many registrations",
         }
@@ -113,6 +135,8 @@ impl fmt::Display for Workload {
         match self {
             Self::Batch => write!(f, "batch"),
             Self::W8 => write!(f, "w8"),
+            Self::Replay => write!(f, "replay"),
+            Self::BlockedKey => write!(f, "blocked-key"),
             Self::Names => write!(f, "names"),
             numbered => write!(f, "w{}", *numbered as usize + 1),
         }
@@ -123,7 +147,7 @@ impl FromStr for Workload {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         let found = Self::ALL.into_iter().find(|workload| workload.to_string().eq_ignore_ascii_case(text));
-        found.ok_or_else(|| format!("unknown workload {text:?}: use w1 to w6, w8, batch or names"))
+        found.ok_or_else(|| format!("unknown workload {text:?}: use w1 to w8, batch, names, replay or blocked-key"))
     }
 }
 
@@ -138,22 +162,26 @@ pub struct Plan {
     pub recipients: usize,
     /// Maximum unacked sends per sender in W1, W4, W6 and W8.
     pub max_in_flight: usize,
-    /// Duration of W1, W3, W5 and the batch workload, in seconds.
+    /// Duration of W1, W3, W5, W7 and the batch workload, in seconds.
     pub seconds: u64,
-    /// Ends W1 and the batch workload early after this many sends.
+    /// Ends W1, W7 and the batch workload early after this many sends.
     pub messages: Option<u64>,
     /// Number of messages in W2.
     pub singles: u64,
     /// Messages per second in W3 and W5.
     pub rate: u64,
-    /// Number of messages in W4.
+    /// Number of messages in W4 and the replay workload.
     pub backlog: u64,
-    /// Number of messages in W8.
+    /// Number of messages in W8 and the blocked-key workload.
     pub deep_backlog: u64,
     /// Number of inboxes over which W8 interleaves its messages.
     pub inboxes: usize,
     /// The TTL of W8's messages, which gives each a timer. A message that expires counts as lost.
     pub ttl: Option<Duration>,
+    /// Whether each message of W8 has an idempotency key.
+    pub idempotency_keys: bool,
+    /// Number of keys over which W7 spreads its messages, or 0 for none.
+    pub keys: u64,
     /// Messages per call in the batch workload.
     pub batch_size: u64,
     /// Prefetch of each consumer, except in W4, W8 and the batch workload.
@@ -206,6 +234,8 @@ pub struct Bench<'a, C: Cluster> {
     registered: Vec<Registration>,
     /// Names with an outstanding registration request, which may also need cleanup.
     registering: Vec<Name>,
+    /// Queues and topics to delete during cleanup.
+    created: Vec<Address>,
     /// W1's throughput. W3 runs a second time at half of it.
     w1_throughput: Option<u64>,
     /// Timing of all senders' publish acks in the current workload.
@@ -226,6 +256,7 @@ impl<'a, C: Cluster> Bench<'a, C> {
             tag: runtime::unix_millis() << 16 | u64::from(std::process::id()) & 0xffff,
             registered: Vec::new(),
             registering: Vec::new(),
+            created: Vec::new(),
             w1_throughput: None,
             acks: Arc::default(),
             arrived: Arc::default(),
@@ -273,6 +304,9 @@ impl<'a, C: Cluster> Bench<'a, C> {
             Workload::W4 => Ok(vec![self.backlog().await?]),
             Workload::W5 => Ok(vec![self.failover().await?]),
             Workload::W6 => Ok(vec![self.power_cut().await?]),
+            Workload::W7 => Ok(vec![self.work_queue().await?]),
+            Workload::Replay => Ok(vec![self.replay().await?]),
+            Workload::BlockedKey => Ok(vec![self.blocked_key().await?]),
             Workload::Batch => Ok(vec![self.batches().await?]),
             Workload::W8 => Ok(vec![self.deep_backlog().await?]),
             Workload::Names => Ok(vec![self.names().await?]),
@@ -294,10 +328,14 @@ impl<'a, C: Cluster> Bench<'a, C> {
         Client::connect_with(settings).await
     }
 
+    /// A name that no other run or workload uses.
+    fn name(&self, suffix: &str) -> Result<Name, client::Error> {
+        Ok(Name::new(&format!("bench-{:x}-{suffix}", self.tag))?)
+    }
+
     /// Registers `count` names.
     async fn register(&mut self, role: &str, count: usize) -> Result<Vec<Name>, C::Error> {
-        let names = (0..count).map(|index| Name::new(&format!("bench-{:x}-{role}-{index}", self.tag)));
-        let names = names.collect::<Result<Vec<_>, _>>().map_err(client::Error::from)?;
+        let names = (0..count).map(|index| self.name(&format!("{role}-{index}"))).collect::<Result<Vec<_>, _>>()?;
         let client = self.connect(0).await?;
         for chunk in names.chunks(CONCURRENCY) {
             self.registering.extend_from_slice(chunk);
@@ -309,7 +347,7 @@ impl<'a, C: Cluster> Bench<'a, C> {
         Ok(names)
     }
 
-    /// Deregisters the benchmark's clients. Safe to call again after a cancellation.
+    /// Removes the benchmark's clients, queues and topics. Safe to call again after a cancellation.
     async fn clean_up(&mut self) -> Result<(), C::Error> {
         // Give the next workload new names, even if this cleanup fails.
         self.tag = self.tag.wrapping_add(1 << 40);
@@ -325,6 +363,14 @@ impl<'a, C: Cluster> Bench<'a, C> {
         }
         let deregistered = self.registering.iter().map(async |name| ignore_rejection(client.deregister(name).await));
         try_join_all(deregistered).await?;
+        for address in &self.created {
+            match address {
+                Address::Queue(name) => ignore_rejection(client.queue(name).delete().await.map(drop))?,
+                Address::Topic(name) => ignore_rejection(client.topic(name).delete().await)?,
+                Address::Inbox(_) | Address::Broadcast => {}
+            }
+        }
+        self.created.clear();
         self.registered.clear();
         self.registering.clear();
         client.close().await;
@@ -363,6 +409,6 @@ mod tests {
             assert_eq!(workload.to_string().parse(), Ok(workload));
             assert_eq!(workload.to_string().to_uppercase().parse(), Ok(workload));
         }
-        assert!("w7".parse::<Workload>().is_err() && "".parse::<Workload>().is_err());
+        assert!("w9".parse::<Workload>().is_err() && "".parse::<Workload>().is_err());
     }
 }

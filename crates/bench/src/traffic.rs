@@ -10,7 +10,8 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use restante_client::{
-    self as client, BatchError, Client, Consumer, Delivery, Message, Producer, PublishAck, PublishAckFuture, SendError,
+    self as client, BatchError, Client, Consumer, Message, Producer, PublishAck, PublishAckFuture, Recipients,
+    SendError,
 };
 use restante_proto::Name;
 use restante_runtime as runtime;
@@ -43,14 +44,20 @@ pub struct Common {
 }
 
 impl Common {
-    /// Verifies `messages` and enters them in `ledger`. Calls `on_message` with the scheduled time of each intact one.
-    pub fn verify(&self, messages: &[Delivery], ledger: &mut Ledger, mut on_message: impl FnMut(u64)) {
+    /// Verifies `payloads` and enters them in `ledger`. Calls `on_message` with the id and the scheduled time of each
+    /// intact one.
+    pub fn verify<'a>(
+        &self,
+        payloads: impl IntoIterator<Item = &'a [u8]>,
+        ledger: &mut Ledger,
+        mut on_message: impl FnMut(Id, u64),
+    ) {
         let before = ledger.delivered;
-        for message in messages {
-            match self.generator.read(&message.payload) {
+        for payload in payloads {
+            match self.generator.read(payload) {
                 Some((id, due)) => {
                     ledger.record(id);
-                    on_message(due);
+                    on_message(id, due);
                 }
                 None => ledger.altered += 1,
             }
@@ -147,7 +154,9 @@ async fn consume(
         let Received { ledger, latency, gap, error } = &mut *received.lock();
         match next {
             Some(Ok(batch)) => {
-                common.verify(&batch, ledger, |due| latency.record(due, now));
+                common.verify(batch.iter().map(|message| &message.payload[..]), ledger, |_, due| {
+                    latency.record(due, now)
+                });
                 gap.hit(now);
                 batch.ack();
                 common.arrived.notify_one();
@@ -198,6 +207,36 @@ impl Route {
     }
 }
 
+/// The keys of a sender's messages.
+#[derive(Debug, Clone, Copy)]
+pub enum Keys {
+    /// The messages have no keys.
+    None,
+    /// All senders use the same key.
+    One,
+    /// Each sender takes this many keys of its own in turn.
+    PerSender(u64),
+}
+
+/// What a sender's messages are like, apart from their payloads.
+#[derive(Debug, Clone, Copy)]
+pub struct Shape {
+    /// Makes a destination of a name in the sender's route.
+    pub to: fn(Name) -> Recipients,
+    /// The TTL of each message.
+    pub ttl: Option<Duration>,
+    /// Their keys.
+    pub keys: Keys,
+    /// Whether each has an idempotency key of its own.
+    pub idempotent: bool,
+}
+
+impl Default for Shape {
+    fn default() -> Self {
+        Self { to: Recipients::Client, ttl: None, keys: Keys::None, idempotent: false }
+    }
+}
+
 /// A sender's statistics.
 #[derive(Debug, Default)]
 pub struct Sent {
@@ -242,8 +281,7 @@ pub struct Sender {
     client: Client,
     producer: Producer,
     route: Route,
-    /// The TTL of each message.
-    ttl: Option<Duration>,
+    shape: Shape,
     common: Common,
     in_flight: VecDeque<InFlight>,
     sent: Sent,
@@ -270,12 +308,12 @@ impl Sender {
     ) -> Result<Self, client::Error> {
         let producer = client.open_producer(name).await?;
         let (in_flight, sent) = (VecDeque::new(), Sent::default());
-        Ok(Self { index, client, producer, route, ttl: None, common, in_flight, sent })
+        Ok(Self { index, client, producer, route, shape: Shape::default(), common, in_flight, sent })
     }
 
-    /// Gives each message this TTL.
-    pub fn with_ttl(self, ttl: Option<Duration>) -> Self {
-        Self { ttl, ..self }
+    /// Gives the messages of single sends this shape.
+    pub fn with_shape(self, shape: Shape) -> Self {
+        Self { shape, ..self }
     }
 
     /// Keeps `max_in_flight` sends in flight until time `until` (in nanoseconds) or `limit` sends, then waits for the
@@ -381,10 +419,19 @@ impl Sender {
         let (recipient, name, sequence) = self.route.of(self.sent.sent);
         let id = Id { sender: self.index as u16, sequence };
         let mut message = Message::new(self.common.generator.payload(id, due));
-        if let Some(ttl) = self.ttl {
+        if let Some(ttl) = self.shape.ttl {
             message = message.ttl(ttl);
         }
-        let ack = self.producer.send(name, message).await?;
+        message = match self.shape.keys {
+            Keys::None => message,
+            Keys::One => message.key("first"),
+            Keys::PerSender(keys) => message.key((self.index as u64 * keys + sequence % keys).to_string()),
+        };
+        if self.shape.idempotent {
+            // Keys are hashed, so the cluster sees these as random.
+            message = message.idempotency_key(self.sent.sent.to_string());
+        }
+        let ack = self.producer.send_to((self.shape.to)(name.clone()), message).await?;
         self.sent.sent += 1;
         self.in_flight.push_back(InFlight { recipient, id, due, ack });
         Ok(())

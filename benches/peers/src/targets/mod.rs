@@ -27,7 +27,7 @@ pub fn runs(target: &str, workload: Workload) -> bool {
     match (target.trim_end_matches("-tuned"), workload) {
         ("floor", _) => matches!(workload, Workload::Throughput | Workload::Latency | Workload::Batch),
         (name, Workload::Batch) => name == "restante",
-        ("restante" | "rabbitmq-stream" | "etcd" | "mosquitto", Workload::WorkQueue) => false,
+        ("rabbitmq-stream" | "etcd" | "mosquitto", Workload::WorkQueue) => false,
         _ => true,
     }
 }

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use async_trait::async_trait;
 use bytes::Bytes;
-use restante_client::Client;
+use restante_client::{Client, QueueOptions};
 
 use crate::cluster::{Cluster, SERVERS, port, retry, version};
 use crate::ledger::Sink;
 use crate::options::{Options, Workload};
-use crate::target::{Consumer, Description, PREFETCH, Producer, PublishAck, Recovery, Target};
+use crate::target::{Consumer, Description, PREFETCH, Producer, PublishAck, Recovery, Target, WORKER_PREFETCH};
 
 const PORT: u16 = 13_222;
 const NAMES: [&str; SERVERS] = ["a", "b", "c"];
@@ -23,6 +23,8 @@ pub struct Restante {
     program: String,
     flags: Vec<String>,
     prefetch: usize,
+    /// Whether the workload's only "inbox" is a queue.
+    is_queue: bool,
     admin: Client,
 }
 
@@ -66,8 +68,12 @@ impl Restante {
         for index in 1..SERVERS {
             retry(|| connect_when_ready(index)).await?;
         }
-        let prefetch = if options.workload == Workload::Batch { BATCH_PREFETCH } else { PREFETCH };
-        Ok(Self { cluster, program, flags, prefetch, admin })
+        let prefetch = match options.workload {
+            Workload::Batch => BATCH_PREFETCH,
+            Workload::WorkQueue => WORKER_PREFETCH,
+            _ => PREFETCH,
+        };
+        Ok(Self { cluster, program, flags, prefetch, is_queue: options.workload == Workload::WorkQueue, admin })
     }
 }
 
@@ -79,16 +85,22 @@ impl Target for Restante {
 
     fn describe(&self) -> Description {
         let flags = if self.flags.is_empty() { "defaults".into() } else { self.flags.join(" ") };
+        let acks =
+            if self.is_queue { "one ack for each message" } else { "one ack for the messages that arrive together" };
         Description {
             version: version(&self.program, "--version"),
             publish_ack_means: "synced on a majority",
-            settings: format!("{flags}; prefetch {}, one ack for the messages that arrive together", self.prefetch),
+            settings: format!("{flags}; prefetch {}, {acks}", self.prefetch),
         }
     }
 
     async fn create_inboxes(&self, inboxes: &[String]) -> Result<()> {
         for inbox in inboxes {
-            self.admin.ensure_registered(inbox).await?;
+            if self.is_queue {
+                self.admin.queue(inbox).create(QueueOptions::new()).await?;
+            } else {
+                self.admin.ensure_registered(inbox).await?;
+            }
         }
         Ok(())
     }
@@ -97,11 +109,20 @@ impl Target for Restante {
         let client = connect(index).await?;
         let name = format!("sender-{index:02}");
         client.ensure_registered(&name).await?;
-        Ok(Box::new(RestanteProducer(client.open_producer(&name).await?)))
+        Ok(Box::new(RestanteProducer { producer: client.open_producer(&name).await?, is_queue: self.is_queue }))
     }
 
     async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
         let prefetch = self.prefetch;
+        if self.is_queue {
+            let mut consumer = connect(index).await?.queue(inbox).consume(prefetch as u32).await?;
+            return Ok(Consumer::spawn(async move {
+                while let Some(Ok(job)) = consumer.next().await {
+                    sink.receive(&job.payload);
+                    drop(job.ack());
+                }
+            }));
+        }
         let mut consumer = connect(index).await?.consume(inbox, prefetch as u32).await?;
         Ok(Consumer::spawn(async move {
             while let Some(Ok(batch)) = consumer.next_batch(1024).await {
@@ -112,6 +133,9 @@ impl Target for Restante {
     }
 
     async fn backlog(&self, _inboxes: &[String]) -> Result<u64> {
+        if self.is_queue {
+            return Ok(self.admin.queues().await?.iter().map(|queue| queue.stats.held()).sum());
+        }
         Ok(self.admin.clients().await?.iter().map(|client| client.backlog).sum())
     }
 
@@ -121,17 +145,24 @@ impl Target for Restante {
     }
 }
 
-struct RestanteProducer(restante_client::Producer);
+struct RestanteProducer {
+    producer: restante_client::Producer,
+    is_queue: bool,
+}
 
 #[async_trait]
 impl Producer for RestanteProducer {
     async fn send(&mut self, inbox: &str, _id: u64, payload: Bytes) -> Result<PublishAck> {
-        let ack = self.0.send(inbox, payload).await?;
+        let ack = if self.is_queue {
+            self.producer.send_to_queue(inbox, payload).await?
+        } else {
+            self.producer.send(inbox, payload).await?
+        };
         Ok(Box::pin(async move { Ok(ack.await.map(drop)?) }))
     }
 
     async fn send_batch(&mut self, inbox: &str, payloads: Vec<Bytes>) -> Result<PublishAck> {
-        let acks = self.0.send_batch(inbox, payloads).await?;
+        let acks = self.producer.send_batch(inbox, payloads).await?;
         Ok(Box::pin(async move { Ok(acks.await.map(drop)?) }))
     }
 

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::super::ledger::Ledger;
 use super::super::meter::{self, Meter};
-use super::super::traffic::{BATCH_SIZE, Common, Gap, Route, Sent};
+use super::super::traffic::{BATCH_SIZE, Common, Gap, Route, Sent, Shape};
 use super::super::{Bench, Cluster};
 use super::{BULK_PREFETCH, Counts, IDLE_TIMEOUT, extend, merge_gaps, milliseconds, per_second, seconds, tenths};
 
@@ -34,7 +34,8 @@ impl<C: Cluster> Bench<'_, C> {
         // Each sender starts where the one before it ends, so all inboxes get the same number of messages.
         let (each, extra) = (plan.deep_backlog as usize / plan.senders, plan.deep_backlog as usize % plan.senders);
         let senders = self.open(&from, |index| Route::Spread(index * each + index.min(extra), Arc::clone(&to))).await?;
-        let senders = senders.into_iter().map(|sender| sender.with_ttl(plan.ttl)).collect();
+        let shape = Shape { ttl: plan.ttl, idempotent: plan.idempotency_keys, ..Shape::default() };
+        let senders = senders.into_iter().map(|sender| sender.with_shape(shape)).collect();
         let idle_rss_mb = meter::resident_mb(&self.cluster.pids());
 
         self.progress.phase("w8 deep backlog: filling");
@@ -122,7 +123,7 @@ impl Drain {
             let Ok(Some(batch)) = runtime::timeout(IDLE_TIMEOUT, consumer.next_batch(BATCH_SIZE)).await else { break };
             let batch = batch?;
             self.gap.hit(common.clock.now());
-            common.verify(&batch, &mut self.ledger, drop);
+            common.verify(batch.iter().map(|message| &message.payload[..]), &mut self.ledger, |_, _| {});
             batch.ack();
         }
         consumer.close().await

@@ -6,7 +6,9 @@ mod latency;
 mod names;
 mod open_loop;
 mod power_cut;
+mod replay;
 mod throughput;
+mod work_queue;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +24,7 @@ use serde_json::{Value, json};
 
 use super::latency::Latency;
 use super::ledger::Ledger;
-use super::traffic::{Common, Gap, Recipient, Route, Sender, Sent};
+use super::traffic::{Common, Gap, Received, Recipient, Route, Sender, Sent};
 use super::{Bench, CONCURRENCY, Cluster};
 
 /// Idle time between setup and measurement.
@@ -153,15 +155,18 @@ impl Counts {
             counts.acks = merge_gaps(counts.acks, one.gap);
         }
         for (index, recipient) in recipients.iter().enumerate() {
-            let received = recipient.received.lock();
-            counts.add_inbox(sent, index, &received.ledger);
-            if let Some(error) = &received.error {
-                counts.failed(error);
-            }
-            counts.delivery_latency.add(&received.latency);
-            counts.deliveries = merge_gaps(counts.deliveries, received.gap);
+            counts.add_recipient(sent, index, &recipient.received.lock());
         }
         counts
+    }
+
+    fn add_recipient(&mut self, sent: &[Sent], index: usize, received: &Received) {
+        self.add_inbox(sent, index, &received.ledger);
+        if let Some(error) = &received.error {
+            self.failed(error);
+        }
+        self.delivery_latency.add(&received.latency);
+        self.deliveries = merge_gaps(self.deliveries, received.gap);
     }
 
     /// Adds what the recipient at `index` received.
