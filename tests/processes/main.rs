@@ -29,6 +29,7 @@ mod membership;
 mod misbehaving_clients;
 mod observability;
 mod offline_backup;
+mod queue_failover;
 mod retention;
 mod runs;
 mod space;
