@@ -139,9 +139,9 @@ impl StateMachine {
         self.registry.resolve(address).map(|key| self.registry.get(key).id)
     }
 
-    /// Whether a `Receive` on the queue would lease a message now. `None` if the queue does not exist.
-    pub fn can_lease(&self, queue: &str) -> Option<bool> {
-        Some(self.leasable(self.registry.queue_key(queue)?).is_ok_and(|count| count > 0))
+    /// How many messages a `Receive` on the queue could lease now. `None` if the queue does not exist.
+    pub fn leasable_in(&self, queue: &str) -> Option<u64> {
+        self.leasable(self.registry.queue_key(queue)?).ok()
     }
 
     /// A queue consumer, unless it is unknown or forgotten.
