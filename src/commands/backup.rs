@@ -75,6 +75,8 @@ pub struct BackupInfo {
 struct StateSummary {
     clients: u64,
     producers: u64,
+    queues: u64,
+    cursors: u64,
     backlog: u64,
     backlog_bytes: u64,
     state_digest: String,
@@ -104,6 +106,8 @@ impl BackupInfo {
         let state = StateSummary {
             clients: totals.clients,
             producers: totals.producers,
+            queues: totals.queues,
+            cursors: totals.cursors,
             backlog: totals.backlog,
             backlog_bytes: totals.backlog_bytes,
             state_digest: format!("{state_digest:016x}"),
@@ -122,11 +126,15 @@ impl BackupInfo {
             self.server,
             self.digest
         );
-        if let Some(StateSummary { clients, producers, backlog, backlog_bytes, state_digest }) = &self.contents {
+        if let Some(StateSummary { clients, producers, queues, cursors, backlog, backlog_bytes, state_digest }) =
+            &self.contents
+        {
             text.push_str(&format!(
-                "verified: {}, {}, {} ({}); state digest {state_digest}\n",
+                "verified: {}, {}, {}, {}, {} ({}); state digest {state_digest}\n",
                 counted(*clients, "client"),
                 counted(*producers, "producer"),
+                counted(*queues, "queue"),
+                counted(*cursors, "cursor"),
                 counted(*backlog, "pending message"),
                 human_size(*backlog_bytes)
             ));

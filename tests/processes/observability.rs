@@ -56,6 +56,8 @@ fn register(address: &str, name: &str) {
 fn metrics_documentation_matches_endpoint() {
     let cluster = ready_cluster(3, &[]);
     let leader = cluster.wait_for_leader();
+    // The series of queues appear only once there is one.
+    ask(&cluster.address(leader), "PUT", "/v1/queues/jobs", Some("{}")).expect_status(201);
     let declared = families(&metrics_page(&cluster.address(leader)));
     assert!(declared.len() > 30, "{declared:?}");
     let document =

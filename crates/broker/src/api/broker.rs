@@ -194,7 +194,7 @@ impl Broker {
     pub async fn render_metrics(&self) -> String {
         let status = self.status(true).await;
         let node = self.0.process.node();
-        render_page(self.metrics(), node.as_ref().map(|node| &*node.replica), &status, &self.usage())
+        render_page(self.metrics(), node.as_ref().map(|node| (&*node.replica, &*node.registry)), &status, &self.usage())
     }
 }
 

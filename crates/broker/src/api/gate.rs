@@ -421,6 +421,8 @@ mod tests {
         assert!(error_for(attach("b")).is_some());
         for command in [
             Command::Tick,
+            Command::Receive { request_id: 1, queue: "jobs", max_messages: 1, max_bytes: 1, lease_ms: None },
+            Command::QueueConsumerLost { consumer: Id(1), connection: 1, closed_by_client: true },
             Command::DeclareFeatureLevel { supported: FeatureLevel(2) },
             Command::RaiseFeatureLevel { level: FeatureLevel(2) },
             Command::OpenProducer { request_id: RequestId::MAX, name: "bob" },

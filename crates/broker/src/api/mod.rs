@@ -20,6 +20,8 @@ pub(crate) mod send;
 pub(crate) mod session;
 pub(crate) mod streams;
 pub(crate) mod supervisor;
+#[cfg(test)]
+mod tests;
 pub(crate) mod topics;
 pub(crate) mod validate;
 pub(crate) mod watch;

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use restante_proto::client::Delivery;
 use restante_proto::command::Command;
-use restante_proto::query::{Answer, Query};
 use restante_proto::queue::{LeaseStatus, Nack, Settlement, Tags, check_lease};
 use restante_proto::sharing::Address;
 use restante_proto::{ConsumerId, ErrorCode, Id, Name, Tag, limits};
@@ -117,12 +116,6 @@ fn tags_of(run: &PendingRun) -> Tags {
     Tags { first: run.tag, last: Tag(run.tag.0 + run.deliveries.rest.len() as u64) }
 }
 
-/// Whether a queue has more than `claimed` ready messages, or that is unknown.
-fn has_more_than(state: &StateMachine, queue: &Name, claimed: u64) -> bool {
-    let answer = || state.answer(&Query::Queue(queue.clone()), state.time(), 0);
-    claimed == 0 || !matches!(answer(), Ok((Answer::Queue(info), _)) if info.stats.ready <= claimed)
-}
-
 impl Session {
     /// Leases messages that are ready, waiting for one if necessary. Returns `None` if there was none in time. A poll
     /// that finds no message writes nothing to the log.
@@ -139,8 +132,7 @@ impl Session {
             let (session, name) = (self.renew()?, queue.clone());
             let leasing = runtime::spawn(async move { session.lease(&name, claim, options.lease_ms).await });
             let leases = leasing.await.map_err(|_| RequestError::Unknown)??;
-            let session = self.with_new_deadline();
-            let received = session.load_leases(leases).await?;
+            let received = self.with_new_deadline().load_leases(leases).await?;
             if received.is_some() || self.must_answer(deadline) {
                 return Ok(received);
             }
@@ -165,7 +157,7 @@ impl Session {
                 // Watch first, because a claim ends without the state's lock.
                 let change = self.next_change(id);
                 let claimed = registry.lock().sessionless.receiving.get(&id).copied().unwrap_or(0);
-                if state.can_lease(queue) == Some(true) && (is_last || has_more_than(&state, queue, claimed)) {
+                if state.leasable_in(queue).unwrap_or(0) > if is_last { 0 } else { claimed } {
                     return Ok(Some(Claim::new(registry.clone(), id, wanted.min(max_messages) as u64)));
                 }
                 change

@@ -261,7 +261,7 @@ fn renewed_ids_keep_receipts_delayed_messages_and_subscriptions_connected() {
         run(&mut old, ORIGIN, &Command::SendWithOptions { producer, sequence, confirmed, to, options }, b"");
     }
     run(&mut old, ORIGIN, &Command::CreateTopic { request_id: 6, topic: "news" }, b"");
-    let change = ClientUpdate::Subscribe("news");
+    let change = ClientUpdate::Subscribe("news", Default::default());
     run(
         &mut old,
         ORIGIN,

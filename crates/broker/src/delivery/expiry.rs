@@ -1,4 +1,4 @@
-//! Sets the remaining TTL of messages, and keeps expired ones from an inbox's consumer until the log removes them.
+//! Sets the remaining TTL of messages, and keeps expired ones from an inbox's consumer.
 //!
 //! A message leaves its inbox with the first entry after its expiry, which may be some time away. Delivery stops at such
 //! a message instead of skipping it, because a cumulative ack of a later message could overtake the expiry, and a

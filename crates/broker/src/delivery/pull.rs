@@ -88,13 +88,14 @@ pub(crate) fn pull(source: &Source<'_>, registry: &mut RegistryState, id: Sessio
     pulled
 }
 
-/// How many messages a consumer may receive at most from `consumer.next` on. Also notes whether its prefetch
-/// limit is reached.
+/// How many messages a consumer may receive at most from `consumer.next` on. For an inbox, it also moves that
+/// past the ack floor and notes whether the prefetch limit is reached.
 fn credit(state: &StateMachine, key: Id, consumer: &mut LocalConsumer) -> io::Result<u64> {
     match consumer.attachment {
         Attachment::Inbox(epoch) => {
             let Some(inbox) = state.consumer(key).filter(|inbox| inbox.epoch == epoch) else { return Ok(0) };
-            let next = consumer.next.max(inbox.acked.0 + 1);
+            consumer.next = consumer.next.max(inbox.acked.0 + 1);
+            let next = consumer.next;
             let credit = u64::from(inbox.prefetch).saturating_sub(state.unacked(key, Offset(1), Offset(next - 1))?);
             consumer.full = credit == 0;
             Ok(if next > inbox.end.0 { 0 } else { credit })
@@ -118,8 +119,7 @@ pub(crate) fn position(attachment: Attachment, run: &PendingRun) -> u64 {
 fn next_frame(source: &Source<'_>, registry: &mut RegistryState, key: Id, stats: &mut DeliveryStats) -> Option<Step> {
     let (state, sizes) = (source.state, registry.session_limits());
     let consumer = registry.consumers.get_mut(&key).filter(|consumer| !consumer.fetching)?;
-    let (session, attachment, next) = (consumer.session, consumer.attachment, consumer.next);
-    let permit = consumer.reserved.take();
+    let (session, attachment, permit) = (consumer.session, consumer.attachment, consumer.reserved.take());
     let fetch = |registry: &mut RegistryState, need| {
         let consumer = registry.consumers.get_mut(&key)?;
         (consumer.fetching, consumer.has_lost_lease) = (true, false);
@@ -129,6 +129,7 @@ fn next_frame(source: &Source<'_>, registry: &mut RegistryState, key: Id, stats:
         Ok(credit) => sizes.frame_messages.min(credit as usize),
         Err(error) => return fetch(registry, Need::Index((source.record_error)(&error))),
     };
+    let next = consumer.next;
     let outbox = registry.session(session)?;
     if max_messages == 0 || outbox.ending {
         return None;

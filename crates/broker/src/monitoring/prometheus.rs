@@ -1,6 +1,7 @@
 //! The page that Prometheus scrapes.
 
 use prometheus_client::registry::Unit;
+use restante_proto::Offset;
 use restante_proto::client::Status;
 use restante_proto::query::{Answer, Counters, Query, QueueInfo};
 
@@ -8,14 +9,23 @@ use crate::metrics::Metrics;
 use crate::metrics::limits::Limit;
 use crate::metrics::page::MetricsPage;
 use crate::monitoring::usage::Usage;
+use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 
-/// Renders all metrics in the OpenMetrics text format. `replica` is `None` until the server belongs to a cluster.
-pub(crate) fn render_page(metrics: &Metrics, replica: Option<&Replica>, status: &Status, usage: &Usage) -> String {
+/// Renders all metrics in the OpenMetrics text format. `member` is `None` until the server belongs to a cluster.
+pub(crate) fn render_page(
+    metrics: &Metrics,
+    member: Option<(&Replica, &SessionRegistry)>,
+    status: &Status,
+    usage: &Usage,
+) -> String {
     let mut page = MetricsPage::default();
-    put_messages(&mut page, metrics, replica);
-    if let Some(replica) = replica {
+    put_messages(&mut page, metrics, member.map(|(replica, _)| replica));
+    if let Some((replica, registry)) = member {
         put_queues(&mut page, replica);
+        let help = "Age of the oldest unacked message in the inboxes whose consumers are connected to this server.";
+        let age = oldest_unacked_ms(replica, registry) as f64 / 1000.0;
+        page.float_gauges("oldest_unacked_age", help, Some(Unit::Seconds), [(Vec::new(), age)]);
     }
     put_server(&mut page, status, usage);
     put_network(&mut page, metrics, status, usage);
@@ -94,6 +104,16 @@ fn put_queues(page: &mut MetricsPage, replica: &Replica) {
     let ended = queues()
         .flat_map(|(queue, stats)| endings(stats.counters).map(|(reason, count)| (vec![queue.clone(), reason], count)));
     page.counters("queue_messages_ended", "Messages that have left a queue, by reason.", None, ended);
+}
+
+/// Shows a consumer that is connected but hangs. Scanning every inbox would take too long.
+fn oldest_unacked_ms(replica: &Replica, registry: &SessionRegistry) -> u64 {
+    let inboxes = registry.lock().connected_inboxes();
+    let oldest = inboxes.into_iter().filter_map(|inbox| {
+        let runs = replica.store.state_machine.lock().backlog(inbox, Offset(1), 1, 0).ok()?;
+        Some(runs.first()?.visible_since)
+    });
+    oldest.min().map_or(0, |since| replica.clock.recent_utc().0.saturating_sub(since.0))
 }
 
 fn put_network(page: &mut MetricsPage, metrics: &Metrics, status: &Status, usage: &Usage) {

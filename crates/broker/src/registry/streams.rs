@@ -7,6 +7,7 @@
 use restante_proto::command::Command;
 use restante_proto::{Epoch, RegistrationId};
 
+use crate::registry::consumers::Attachment;
 use crate::registry::{RegistryState, SessionRegistry};
 
 impl SessionRegistry {
@@ -38,6 +39,13 @@ impl RegistryState {
     /// Whether a consumer of the inbox has a session or a stream here.
     pub(super) fn is_connected(&self, registration: RegistrationId) -> bool {
         self.consumers.contains_key(&registration) || self.newest_stream(registration).is_some()
+    }
+
+    /// The inboxes whose consumers have a session or a stream here.
+    pub fn connected_inboxes(&self) -> Vec<RegistrationId> {
+        let sessions =
+            self.consumers.iter().filter(|(_, consumer)| matches!(consumer.attachment, Attachment::Inbox(_)));
+        sessions.map(|(inbox, _)| *inbox).chain(self.streams.keys().map(|(inbox, _)| *inbox)).collect()
     }
 
     /// Handles the state taking a client offline. The state ignores the report if the consumer is no longer attached.

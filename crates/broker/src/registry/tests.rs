@@ -1,9 +1,12 @@
 use restante_proto::client::{OutcomeRun, SendFailure};
-use restante_proto::{Epoch, Id, Offset, SendOutcome, Sequence, frame};
-use restante_state::{Effect, StateMachine};
+use restante_proto::command::Command;
+use restante_proto::queue::Tags;
+use restante_proto::{Epoch, Id, Offset, SendOutcome, Sequence, Tag, frame};
+use restante_state::{BatchOutcome, Effect, StateMachine};
 
 use super::*;
 use crate::message::OutgoingMessage;
+use crate::registry::consumers::Attachment;
 use crate::registry::sessionless::PooledSend;
 
 const ORIGIN: Origin = Origin { replica_id: 1, boot: 1 };
@@ -151,14 +154,14 @@ fn stale_attach_does_not_take_the_inbox_from_a_newer_session() {
 fn fetch_for_an_older_session_is_discarded() {
     let (registry, old) = attaching_session();
     registry.effect(&attached(ORIGIN, 1));
-    assert!(registry.lock().consumer_on(INBOX, old, Epoch(1)).is_some());
+    assert!(registry.lock().consumer_on(INBOX, old, Attachment::Inbox(Epoch(1))).is_some());
     // The connection died before the client read the answer. It retries and gets the same epoch.
     let (new, _) = registry.open_session(ClusterId(1)).expect("server is available");
     registry.lock().route_request(REQUEST_ID, new);
     registry.effect(&attached(ORIGIN, 1));
-    assert!(registry.lock().consumer_on(INBOX, old, Epoch(1)).is_none());
-    assert!(registry.lock().consumer_on(INBOX, new, Epoch(1)).is_some());
-    assert!(registry.lock().consumer_on(INBOX, new, Epoch(2)).is_none());
+    assert!(registry.lock().consumer_on(INBOX, old, Attachment::Inbox(Epoch(1))).is_none());
+    assert!(registry.lock().consumer_on(INBOX, new, Attachment::Inbox(Epoch(1))).is_some());
+    assert!(registry.lock().consumer_on(INBOX, new, Attachment::Inbox(Epoch(2))).is_none());
 }
 
 #[test]
@@ -286,4 +289,77 @@ fn pooled_producer_is_closed_after_a_failed_send() {
         "{commands:?}"
     );
     assert!(matches!(send(), PooledSend::Opening(_)), "the next send opens a new producer");
+}
+
+const CONSUMER: Id = Id(11);
+
+/// Submits a copy of one consumer's `Consume` command on a new session.
+fn consuming_session(registry: &SessionRegistry, connection: u32) -> SessionId {
+    let (id, _) = registry.open_session(ClusterId(1)).expect("server is available");
+    replies(registry, id);
+    let (request_id, queue, server, resumes, lease_ms) = (6, "jobs", "a", None, None);
+    let command = Command::Consume {
+        request_id,
+        queue,
+        server,
+        connection,
+        resumes,
+        prefetch: 1,
+        lease_ms,
+        reports_starts: true,
+    };
+    registry.lock().submit(id, &(command.clone(), &frame::encode(&command)), &mut None);
+    id
+}
+
+/// Applies the first batch, with an answer to each of its `copies` of a `Consume` command.
+fn answer_consumes(registry: &SessionRegistry, copies: usize) {
+    assert_eq!(proposed(registry).len(), copies);
+    registry.effect(&Effect::Batch { origin: ORIGIN, sequence: 1, outcome: BatchOutcome::Applied });
+    for _ in 0..copies {
+        let response = Response::Consuming { consumer: CONSUMER, lease_ms: 1 };
+        registry.effect(&Effect::Responded { origin: ORIGIN, request_id: 6, response });
+    }
+}
+
+fn lost(connection: u32, closed_by_client: bool) -> String {
+    format!("{:?}", Command::QueueConsumerLost { consumer: CONSUMER, connection, closed_by_client })
+}
+
+#[test]
+fn each_copy_of_a_consume_attaches_its_own_connection() {
+    let (registry, _) = attaching_session();
+    let [old, new] = [1, 2].map(|connection| consuming_session(&registry, connection));
+    answer_consumes(&registry, 2);
+    for session in [old, new] {
+        assert!(matches!(replies(&registry, session)[..], [Reply::Consuming { consumer: CONSUMER, .. }]));
+    }
+    registry.effect(&Effect::ConsumerDetached { consumer: CONSUMER, connection: 1, server: name("a") });
+    registry.close_session(old);
+    assert_eq!((replies(&registry, new), proposed(&registry)), (vec![], vec![]));
+    registry.close_session(new);
+    assert_eq!(proposed(&registry), [lost(2, false)]);
+}
+
+#[test]
+fn queue_consumer_added_after_its_client_left_is_reported_lost() {
+    let (registry, _) = attaching_session();
+    let id = consuming_session(&registry, 1);
+    registry.lock().session(id).expect("it is open").closed_by_client = true;
+    registry.close_session(id);
+    answer_consumes(&registry, 1);
+    assert_eq!(proposed(&registry), [lost(1, true)]);
+}
+
+#[test]
+fn only_delivered_leases_get_a_notice_of_their_expiry() {
+    let (registry, _) = attaching_session();
+    let id = consuming_session(&registry, 1);
+    answer_consumes(&registry, 1);
+    replies(&registry, id);
+    registry.lock().consumers.get_mut(&CONSUMER).expect("it is attached").next = 2;
+    for tag in [1, 2] {
+        registry.effect(&Effect::LeasesExpired { consumer: CONSUMER, tags: Tag(tag).into() });
+    }
+    assert_eq!(replies(&registry, id), [Reply::LeasesExpired { consumer: CONSUMER, tags: Tags::from(Tag(1)) }]);
 }

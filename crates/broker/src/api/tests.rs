@@ -1,0 +1,247 @@
+//! Tests of the API on a cluster of one server, which has a disk in memory and no listener.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use restante_proto::client::Reply;
+use restante_proto::command::Command;
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::query::{Answer, Query, Stats};
+use restante_proto::queue::{LeaseStatus, Settlement, Tags};
+use restante_proto::retention::{Retention, Start};
+use restante_proto::sharing::{AckAndSend, Address, Delivered, Recipients, ResultHeader, SendOptions};
+use restante_proto::{ConsumerId, ErrorCode, Name, Offset, ServerAddress, Tag, frame};
+use restante_runtime as runtime;
+use restante_runtime::{Host, RealNetwork};
+use restante_storage::testing::{FaultDisk, TestRuntime};
+
+use crate::task::AbortOnDrop;
+use crate::{
+    Broker, OutgoingMessage, Pipeline, Placement, ReceiveOptions, Received, RequestError, Sent, Session, Settings,
+    anonymous,
+};
+
+const LONG: Duration = Duration::from_secs(20);
+
+fn name(text: &str) -> Name {
+    Name::new(text).unwrap()
+}
+
+fn jobs() -> Recipients {
+    Recipients::Queue(name("jobs"))
+}
+
+fn message(to: Recipients, payload: &str) -> OutgoingMessage {
+    OutgoingMessage { to, options: SendOptions::default(), content: [b"\0", payload.as_bytes()].concat().into() }
+}
+
+/// A server with the queue `jobs`.
+struct Server {
+    broker: Broker,
+    _running: AbortOnDrop<()>,
+}
+
+impl Server {
+    async fn start() -> Self {
+        TestRuntime::install(1);
+        let address = ServerAddress { name: name("a"), address: "127.0.0.1:1".to_owned() };
+        let mut settings = Settings::new(name("a"), address.address.clone(), vec![address]);
+        settings.disk_reserve_bytes = 0;
+        let host = Host { network: Arc::new(RealNetwork), disk: Some(Arc::new(FaultDisk::new())) };
+        let (broker, supervisor) = Broker::open(settings, host).await.unwrap();
+        let running = runtime::spawn(async { supervisor.run(std::future::pending(), async {}).await.unwrap() });
+        let server = Self { broker, _running: AbortOnDrop(running) };
+        until(async || server.broker.readiness().is_ok()).await;
+        let create = Operation::CreateQueue { queue: name("jobs"), settings: Vec::new() };
+        assert_eq!(server.session().operate(create).await, Ok(Outcome::Created));
+        server
+    }
+
+    fn session(&self) -> Session {
+        self.broker.connect().unwrap()
+    }
+
+    async fn send(&self, message: OutgoingMessage) -> Sent {
+        self.session().send_pooled(&anonymous(), &message).await.unwrap()
+    }
+
+    async fn receive(&self, wait: Duration) -> Result<Option<Received>, RequestError> {
+        self.session().receive(&name("jobs"), ReceiveOptions { max_messages: 1, lease_ms: None, wait }).await
+    }
+
+    async fn stats(&self) -> Stats {
+        match self.session().query(&Query::Queue(name("jobs")), Duration::ZERO).await.unwrap().answer {
+            Answer::Queue(info) => info.stats,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    async fn checkpoint(&self) {
+        self.session().node.replica.store.checkpoint().await.unwrap();
+    }
+
+    /// Waits until a long poll is waiting.
+    async fn polled(&self) {
+        until(async || self.session().node.registry.lock().sessionless.watched() > 0).await;
+    }
+
+    async fn consume(&self, connection: u32) -> (Pipeline, ConsumerId) {
+        let pipeline = self.broker.open_pipeline(None).unwrap();
+        pipeline.take_events();
+        let (queue, server, resumes, lease_ms, reports_starts) = ("jobs", "a", None, None, true);
+        let consume = Command::Consume {
+            request_id: 7,
+            queue,
+            server,
+            connection,
+            resumes,
+            prefetch: 2,
+            lease_ms,
+            reports_starts,
+        };
+        pipeline.submit(&[Bytes::copy_from_slice(&frame::encode(&consume))]).await.unwrap();
+        let attached = || self.session().state().queue_consumers_at("a", None).find(|(_, at)| *at == connection);
+        until(async || attached().is_some()).await;
+        (pipeline, attached().unwrap().0)
+    }
+}
+
+async fn until(condition: impl AsyncFn() -> bool) {
+    let met = async {
+        while !condition().await {
+            runtime::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    runtime::timeout(LONG, met).await.expect("the condition was never met");
+}
+
+/// The tags and the contents of the next leases that a pipeline delivers.
+async fn next_leases(pipeline: &Pipeline) -> (Vec<u64>, Vec<u8>) {
+    loop {
+        for event in std::mem::take(&mut pipeline.take_events().events) {
+            if let Reply::Leased { deliveries, .. } = event.reply {
+                let tags = deliveries.iter().flat_map(|(tag, run)| tag.0..tag.0 + run.count() as u64);
+                return (tags.collect(), event.contents.concat());
+            }
+        }
+        runtime::timeout(LONG, pipeline.woken()).await.expect("no lease was delivered");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn consumer_gets_leases_within_its_prefetch_and_again_after_resuming() {
+    let server = Server::start().await;
+    let sends = ["a", "b", "c"].map(|payload| message(jobs(), payload));
+    assert!(server.session().send_batch(&anonymous(), &sends).await.unwrap().iter().all(Result::is_ok));
+    let (pipeline, consumer) = server.consume(1).await;
+    assert_eq!(next_leases(&pipeline).await, (vec![1, 2], b"\0a\0b".to_vec()));
+    server.session().settle(consumer, vec![(Tag(1).into(), Settlement::Ack)]).await.unwrap();
+    assert_eq!(next_leases(&pipeline).await, (vec![3], b"\0c".to_vec()));
+    drop(pipeline);
+    server.checkpoint().await;
+    let (pipeline, resumed) = server.consume(2).await;
+    assert_eq!((resumed, next_leases(&pipeline).await), (consumer, (vec![2, 3], b"\0b\0c".to_vec())));
+    pipeline.closed_by_client();
+    drop(pipeline);
+    let received = server.receive(LONG).await.unwrap().expect("the consumer's messages return");
+    assert_eq!((received.messages[0].1.offset, received.messages[0].1.attempt()), (Offset(2), 1));
+    assert_eq!(server.broker.metrics().acked.get(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_receives_write_one_command_per_message() {
+    let server = Server::start().await;
+    let polls = futures::future::join_all((0..8).map(|_| server.receive(LONG)));
+    let (received, _) = tokio::join!(polls, async {
+        server.polled().await;
+        server.send(message(jobs(), "a")).await
+    });
+    let received: Vec<_> = received.into_iter().filter_map(Result::unwrap).collect();
+    assert!(matches!(&received[..], [one] if one.messages[0].2 == b"\0a"[..]), "{received:?}");
+    let session = server.session();
+    let next = restante_proto::Id(received[0].consumer.0 + 1);
+    assert_eq!(session.state().queue_consumer(next), None, "no other receive was proposed with it");
+    assert_eq!(session.node.registry.lock().sessionless.watched(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_receive_releases_its_messages() {
+    let server = Server::start().await;
+    server.send(message(jobs(), "a")).await;
+    let session = server.session();
+    let mut receive = Box::pin(server.receive(Duration::ZERO));
+    while session.node.registry.lock().sessionless.receiving.is_empty() {
+        assert!(futures::poll!(&mut receive).is_pending());
+        if session.node.registry.lock().sessionless.receiving.is_empty() {
+            runtime::sleep(Duration::from_millis(1)).await;
+        }
+    }
+    drop(receive);
+    until(async || session.node.registry.lock().sessionless.receiving.is_empty()).await;
+    let received = server.receive(LONG).await.unwrap().expect("the lease was released before its deadline");
+    assert_eq!((received.messages[0].1.delivery_count(), received.messages[0].1.attempt()), (2, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_receive_fails_when_its_queue_is_deleted() {
+    let server = Server::start().await;
+    let (received, _) = tokio::join!(server.receive(LONG), async {
+        server.polled().await;
+        server.session().operate(Operation::DeleteQueue { queue: name("jobs") }).await.unwrap()
+    });
+    assert_eq!(received.unwrap_err(), RequestError::Rejected(ErrorCode::NoSuchQueue));
+}
+
+#[tokio::test(start_paused = true)]
+async fn ack_and_send_with_a_key_takes_effect_once() {
+    let server = Server::start().await;
+    server.send(message(jobs(), "a")).await;
+    let consumer = server.receive(LONG).await.unwrap().unwrap().consumer;
+    let result = ResultHeader { to: Address::Queue(name("jobs")), options: SendOptions::default(), content_bytes: 2 };
+    let operation = AckAndSend { ack: Delivered::Lease { consumer, tag: Tag(1) }, results: vec![result] };
+    let mut send = message(Recipients::AckAndSend(Arc::new(operation)), "b");
+    send.options.idempotency_key = Some(1);
+    let placement = Placement::In { inboxes: 1, full: 0 };
+    for duplicate in [false, true] {
+        assert_eq!(server.send(send.clone()).await, Sent { placement, duplicate });
+    }
+    let settled = server.session().settle(consumer, vec![(Tag(1).into(), Settlement::Ack)]).await.unwrap();
+    assert_eq!(settled.statuses, [(Tags::from(Tag(1)), LeaseStatus::Acked)]);
+    let stats = server.stats().await;
+    assert_eq!((stats.ready, stats.counters.acked, server.broker.metrics().acked.get()), (1, 1, 1));
+    let page = server.broker.render_metrics().await;
+    assert!(page.contains("restante_queue_messages_ended_total{queue=\"jobs\",reason=\"acked\"} 1\n"), "{page}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn malformed_commands_are_rejected_before_the_log() {
+    let server = Server::start().await;
+    let mut send = message(jobs(), "a");
+    send.options.priority = u8::MAX;
+    let sent = server.session().send_pooled(&anonymous(), &send).await;
+    assert!(matches!(sent, Err(RequestError::Rejected(ErrorCode::Malformed(_)))), "{sent:?}");
+    let settled = server.session().settle(restante_proto::Id(1), vec![(Tag(0).into(), Settlement::Ack)]).await;
+    assert!(matches!(settled, Err(RequestError::Rejected(ErrorCode::Malformed(_)))), "{settled:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_from_the_latest_offset_waits_for_the_next_publish() {
+    let server = Server::start().await;
+    let retain = Operation::SetRetention { topic: name("news"), retention: Some(Retention::default()) };
+    server.session().operate(retain).await.unwrap();
+    let publish = async |payload| server.send(message(Recipients::Topic(name("news")), payload)).await;
+    let read = async |start| {
+        let query = Query::Read { topic: name("news"), start, cursor: None, limit: 10 };
+        let messages = server.session().query(&query, LONG).await.unwrap().take_messages();
+        messages.into_iter().flat_map(|(_, content)| content).collect::<Vec<_>>()
+    };
+    assert_eq!(publish("a").await.placement, Placement::Retained { offset: Offset(1), inboxes: 0, full: 0 });
+    let (live, _) = tokio::join!(read(Start::Latest), async {
+        server.polled().await;
+        publish("b").await
+    });
+    assert_eq!(live, b"\0b");
+    server.checkpoint().await;
+    assert_eq!(read(Start::Earliest).await, b"\0a\0b");
+}
