@@ -510,17 +510,16 @@ impl Session {
             self.requests.add(pending);
             return self.drop_link(now, error_code.to_string());
         }
-        // Internal requests, detaches and barriers are retried until they get a definite answer.
-        if is_transient(&error_code)
-            && (pending.token.is_none()
-                || matches!(
-                    pending.kind,
-                    RequestKind::Detach { .. }
-                        | RequestKind::Barrier { .. }
-                        | RequestKind::Nack { .. }
-                        | RequestKind::CloseConsumer { .. }
-                ))
-        {
+        let is_retried = match pending.kind {
+            RequestKind::QueryState { .. } => error_code == ErrorCode::Busy,
+            // These and internal requests are retried until they get a definite answer.
+            RequestKind::Detach { .. }
+            | RequestKind::Barrier { .. }
+            | RequestKind::Nack { .. }
+            | RequestKind::CloseConsumer { .. } => is_transient(&error_code),
+            _ => is_transient(&error_code) && pending.token.is_none(),
+        };
+        if is_retried {
             pending.retry = Some(now + RETRY_DELAY);
             pending.sent = false;
             self.requests.add(pending);

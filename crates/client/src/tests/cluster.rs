@@ -8,11 +8,11 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::{OutcomeRun, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure};
 use restante_proto::command::{self, Command};
 use restante_proto::{
-    CLIENT_MAGIC, ClusterId, Epoch, ErrorCode, Name, Offset, Origin, ProducerId, RegistrationId, ServerAddress, Time,
-    frame, limits,
+    CLIENT_MAGIC, ClusterId, ConsumerId, Epoch, ErrorCode, Name, Offset, Origin, ProducerId, RegistrationId,
+    ServerAddress, Tag, Time, frame, limits,
 };
 use restante_runtime::{Connection, JoinHandle, Network, RealNetwork, WatchSender, watch};
-use restante_state::{ConsumerView, Content, Effect, PendingRun, Response, StateMachine};
+use restante_state::{ConsumerView, Content, Effect, PendingRun, RequestError, Response, StateMachine};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 const CLUSTER: ClusterId = ClusterId(7);
@@ -72,6 +72,9 @@ fn reply_for(effect: Effect<'_>) -> Option<Reply> {
             }
             Response::Detached => Reply::Detached { request_id },
             Response::Clock(time) => Reply::Clock { request_id, time },
+            Response::Operated(outcome) => Reply::Operated { request_id, outcome },
+            Response::Consuming { consumer, lease_ms } => Reply::Consuming { request_id, consumer, lease_ms },
+            Response::Settled { lease_ms, statuses } => Reply::Settled { request_id, lease_ms, statuses },
             Response::Rejected(error_code) => Reply::Rejected { request_id: Some(request_id), error_code },
             _ => Reply::Done { request_id },
         },
@@ -83,6 +86,11 @@ fn reply_for(effect: Effect<'_>) -> Option<Reply> {
 fn content(message: &PendingRun) -> &Bytes {
     let Content::Memory(content) = &message.content else { panic!("nothing is checkpointed") };
     content
+}
+
+/// The concatenated contents of `runs`.
+fn contents(runs: &[PendingRun]) -> Vec<u8> {
+    runs.iter().flat_map(content).copied().collect()
 }
 
 /// The faults of one server.
@@ -131,6 +139,7 @@ impl Cluster {
                 name: server.address.name.clone(),
                 servers: addresses.clone(),
                 consumers: Vec::new(),
+                queue_consumers: Vec::new(),
                 out: BytesMut::new(),
                 closed: false,
             };
@@ -200,6 +209,8 @@ struct Handler {
     servers: Vec<ServerAddress>,
     /// The attached consumers, each with the last offset delivered to it.
     consumers: Vec<(RegistrationId, Epoch, Offset)>,
+    /// The queue consumers, each with its `connection` and the next tag to deliver.
+    queue_consumers: Vec<(ConsumerId, u32, Tag)>,
     out: BytesMut,
     closed: bool,
 }
@@ -237,6 +248,7 @@ impl Handler {
                 self.reply(&Reply::Redirect { reason: ErrorCode::Stopping });
             }
             self.deliver();
+            self.deliver_leases();
             if self.closed || writer.write_all(&self.out.split()).await.is_err() {
                 return;
             }
@@ -281,6 +293,20 @@ impl Handler {
             Request::Status { request_id, .. } => {
                 Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::Malformed("unsupported".into()) }
             }
+            Request::Query { request_id, query, .. } => {
+                let answered = self.replica.lock().machine.answer(&query, Time(0), limits::QUERY_BYTES_MAX);
+                match answered {
+                    Ok((answer, runs)) => {
+                        let messages = runs.iter().map(|run| run.deliveries.clone()).collect();
+                        let reply = Reply::Answer { request_id, answer: Box::new(answer), messages };
+                        return frame::put(&mut self.out, REPLY_KIND, &reply, &contents(&runs));
+                    }
+                    Err(RequestError::Rejected(error_code)) => {
+                        Reply::Rejected { request_id: Some(request_id), error_code }
+                    }
+                    Err(error) => panic!("{error}"),
+                }
+            }
             Request::Flush => return,
             Request::Goodbye => return self.closed = true,
             other => panic!("unsupported request: {other:?}"),
@@ -315,12 +341,36 @@ impl Handler {
         for reply in replica.apply(command, content) {
             match reply {
                 Reply::ProducerOpened { producer, .. } => replica.producers.push(producer),
+                Reply::Consuming { consumer, .. } => {
+                    let Command::Consume { connection, .. } = *command else { panic!("{command:?}") };
+                    self.queue_consumers.push((consumer, connection, Tag(1)));
+                }
                 Reply::Attached { registration, epoch, acked, .. } => self.consumers.push((registration, epoch, acked)),
                 _ => {}
             }
             self.reply(&reply);
         }
         self.changed.send_if_modified(|()| true);
+    }
+
+    /// Detaches the queue consumers that have left this connection, and delivers the new leases of the others.
+    fn deliver_leases(&mut self) {
+        let machine = &self.replica.lock().machine;
+        self.queue_consumers.retain_mut(|&mut (consumer, connection, ref mut next)| {
+            let view = machine.queue_consumer(consumer).unwrap();
+            if view.connection != Some((self.name.clone(), connection)) {
+                frame::put(&mut self.out, REPLY_KIND, &Reply::ConsumerDetached { consumer, connection }, &[]);
+                return false;
+            }
+            let runs = machine.leased(consumer, *next, usize::MAX, usize::MAX).unwrap();
+            *next = Tag(view.last_tag.0 + 1);
+            if !runs.is_empty() {
+                let deliveries = runs.iter().map(|run| (run.tag, run.deliveries.clone())).collect();
+                let leased = Reply::Leased { consumer, lease_ms: view.lease_ms, deliveries };
+                frame::put(&mut self.out, REPLY_KIND, &leased, &contents(&runs));
+            }
+            true
+        });
     }
 
     /// Fences consumers with an old epoch, and delivers to the others up to their prefetch.

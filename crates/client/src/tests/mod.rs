@@ -2,6 +2,7 @@
 
 mod batches;
 mod cluster;
+mod queues;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -267,7 +267,7 @@ impl Checker {
             Step::SendBatch(n, count) => {
                 let (token, messages) = (harness.token(), vec![Message::from("x"); count]);
                 if let Some(key) = pick(&self.producers, n)
-                    && harness.session.send_batch(now, key, &name("bob"), &messages, token).is_ok()
+                    && harness.session.send_batch(now, key, name("bob"), &messages, token).is_ok()
                 {
                     self.waiting.insert(token);
                 }

@@ -3,6 +3,7 @@
 mod arbitrary;
 mod flushes;
 mod link;
+mod queues;
 mod rules;
 mod runs;
 
@@ -37,6 +38,10 @@ enum Sent {
     Collect { producer: u64, up_to: u64 },
     Attach { request_id: RequestId, expected: u64, resumes: Option<RegistrationId> },
     Detach { request_id: RequestId, epoch: u64, delivered: Option<u64> },
+    Consume { request_id: RequestId, connection: u32, resumes: Option<ConsumerId> },
+    Settle { request_id: RequestId, consumer: ConsumerId, started: u64, ranges: Vec<(u64, u64, queue::Settlement)> },
+    CloseConsumer { request_id: RequestId, started: u64 },
+    Query { request_id: RequestId, wait_ms: u32 },
     Other { request_id: RequestId, what: &'static str },
     Hello(Option<ClusterId>),
     Ping,
@@ -273,6 +278,8 @@ fn delivery(offset: u64, content_bytes: u32) -> client::Delivery {
         topic: None,
         receipt: None,
         ttl_ms: None,
+        priority: 0,
+        history: None,
     }
 }
 
@@ -284,6 +291,9 @@ fn read_all(frame: &Frame) -> Vec<Sent> {
     {
         assert!(sizes.len() <= limits::RUN_MESSAGES_MAX && contents.len() <= limits::RUN_BYTES_MAX);
         assert_eq!(sizes.iter().sum::<u32>() as usize, contents.len());
+        let (sharing::Target::Client(to) | sharing::Target::Queue(to) | sharing::Target::Topic(to)) = to else {
+            panic!("a run for {to:?}")
+        };
         let send = |(sequence, size): (u64, u32)| Sent::Send {
             producer: producer.0,
             sequence,
@@ -300,6 +310,8 @@ fn read(frame: &Frame) -> Sent {
     match frame.kind {
         command::KIND => {
             let (command, content) = Command::decode(&frame.payload).unwrap();
+            restante_state::check_command(frame.kind, &frame.payload).unwrap();
+            assert!(frame.payload.len() - content.len() <= limits::COMMAND_HEADER_BYTES_MAX);
             match command {
                 Command::Send { producer, sequence, confirmed, to } => Sent::Send {
                     producer: producer.0,
@@ -332,6 +344,17 @@ fn read(frame: &Frame) -> Sent {
                 Command::Deregister { request_id, .. } => Sent::Other { request_id, what: "Deregister" },
                 Command::OpenProducer { request_id, .. } => Sent::Other { request_id, what: "OpenProducer" },
                 Command::CloseProducer { request_id, .. } => Sent::Other { request_id, what: "CloseProducer" },
+                Command::Operate { request_id, .. } => Sent::Other { request_id, what: "Operate" },
+                Command::Consume { request_id, connection, resumes, .. } => {
+                    Sent::Consume { request_id, connection, resumes }
+                }
+                Command::Settle { request_id, consumer, started, settlements } => {
+                    let ranges = settlements.into_iter().map(|(tags, how)| (tags.first.0, tags.last.0, how)).collect();
+                    Sent::Settle { request_id, consumer, started: started.0, ranges }
+                }
+                Command::CloseConsumer { request_id, started, .. } => {
+                    Sent::CloseConsumer { request_id, started: started.0 }
+                }
                 Command::SendBatch { .. } => unreachable!("`read_all` decodes runs"),
                 Command::Join { .. }
                 | Command::SetQuotas(_)
@@ -339,6 +362,8 @@ fn read(frame: &Frame) -> Sent {
                 | Command::DeclareFeatureLevel { .. }
                 | Command::RaiseFeatureLevel { .. }
                 | Command::Tick
+                | Command::Receive { .. }
+                | Command::QueueConsumerLost { .. }
                 | Command::ConsumerLost { .. }
                 | Command::StreamOpened { .. }
                 | Command::ReadClock { .. }
@@ -372,6 +397,7 @@ fn read(frame: &Frame) -> Sent {
             Request::Peek { request_id, .. } => Sent::Other { request_id, what: "Peek" },
             Request::Inbox { request_id, .. } => Sent::Other { request_id, what: "Inbox" },
             Request::Presence { request_id, .. } => Sent::Other { request_id, what: "Presence" },
+            Request::Query { request_id, wait_ms, .. } => Sent::Query { request_id, wait_ms },
             Request::Goodbye => Sent::Goodbye,
         },
         kind => panic!("a frame of kind {kind}"),

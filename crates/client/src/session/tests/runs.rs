@@ -11,7 +11,7 @@ fn runs(harness: &mut Harness) -> Vec<usize> {
 
 fn send_batch(harness: &mut Harness, producer: usize, messages: &[Message]) -> Result<usize, SendAttempt> {
     let token = harness.token();
-    harness.session.send_batch(harness.now, producer, &name("bob"), messages, token).map(|(_, count)| count)
+    harness.session.send_batch(harness.now, producer, name("bob"), messages, token).map(|(_, count)| count)
 }
 
 /// Takes the offset or error of each message of the completed batches.
@@ -38,6 +38,21 @@ fn waiting_sends_to_one_recipient_form_a_run_and_resends_are_regrouped() {
     harness.publish_acks(5, 6..=6);
     harness.reconnect();
     assert_eq!(runs(&mut harness), [3, 1, 1, 1, 1], "a run does not span an answered send");
+}
+
+#[test]
+fn keyed_sends_to_one_queue_or_topic_form_a_run() {
+    let mut harness = Harness::up(settings());
+    let producer = harness.producer(5);
+    for kind in [DestinationKind::Queue, DestinationKind::Topic, DestinationKind::Client] {
+        for key in ["a", "b", "c"] {
+            harness.session.send_plain(harness.now, producer, kind, "same", &Message::from("x").key(key), 0);
+        }
+    }
+    assert_eq!(runs(&mut harness), [3, 3, 3], "queues, topics and clients have separate names");
+    let large = Message::new(vec![0; limits::RUN_BYTES_MAX]);
+    harness.session.send_plain(harness.now, producer, DestinationKind::Queue, "same", &large, 0);
+    assert!(matches!(harness.commands()[..], [Sent::SendWithOptions { sequence: 10, .. }]));
 }
 
 #[test]
