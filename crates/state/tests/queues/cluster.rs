@@ -1,0 +1,229 @@
+//! Two state machines that apply the same log and must agree. One keeps everything in memory. The other is flushed,
+//! loses flushes and restarts.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::{Bytes, BytesMut};
+use restante_proto::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::client::Delivery;
+use restante_proto::command::Command;
+use restante_proto::query::{Answer, Query};
+use restante_proto::{ConsumerId, ErrorCode, IdBase, Origin, Tag, Time};
+use restante_state::{
+    Change, Content, Effect, IdRenewal, MemoryStore, PendingRun, RecordStore, RecordVisitor, RequestError,
+    StateMachine, content_key, last_catalog_key, restored_record,
+};
+
+pub type Effects = Vec<Effect<'static>>;
+/// Messages with their contents.
+pub type Messages = Vec<(Delivery, Bytes)>;
+
+/// A checkpoint that counts the records that are read from it.
+#[derive(Debug, Default)]
+pub struct Disk {
+    pub records: MemoryStore,
+    pub reads: AtomicU64,
+}
+
+impl RecordStore for Disk {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.records.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: RecordVisitor<'_>) -> io::Result<()> {
+        self.records.scan(from, to, &mut |key, value| {
+            self.reads.fetch_add(1, Ordering::Relaxed);
+            visit(key, value)
+        })
+    }
+}
+
+pub struct Cluster {
+    /// The state machine that is flushed.
+    pub state: StateMachine,
+    pub disk: Arc<Disk>,
+    unflushed: StateMachine,
+    /// The checkpoint from which `unflushed` started.
+    backup: Arc<MemoryStore>,
+    log: Vec<(u64, Bytes)>,
+    flushing: Option<Vec<Change>>,
+    /// The time of the next entry, on both clocks.
+    pub time: u64,
+}
+
+impl Cluster {
+    pub fn new(id_base: IdBase) -> Self {
+        let mut cluster = Self::from_backup(MemoryStore::default(), 0);
+        cluster.state.init_id_base(id_base);
+        cluster.unflushed.init_id_base(id_base);
+        cluster
+    }
+
+    fn from_backup(backup: MemoryStore, time: u64) -> Self {
+        let disk = Arc::new(Disk { records: backup.records().into_iter().collect(), ..Disk::default() });
+        let backup = Arc::new(backup);
+        let state = StateMachine::load(disk.clone()).expect("a consistent backup");
+        let unflushed = StateMachine::load(backup.clone()).expect("a consistent backup");
+        Self { state, disk, unflushed, backup, log: Vec::new(), flushing: None, time }
+    }
+
+    /// Applies commands with their contents as one entry.
+    pub fn apply(&mut self, commands: &[(Command<'_>, Bytes)]) -> Effects {
+        let mut frames = BytesMut::new();
+        commands.iter().for_each(|(command, content)| command.put(&mut frames, content));
+        let (origin, index) = (Origin { replica_id: 1, boot: 1 }, self.state.applied() + 1);
+        let header = BatchHeader {
+            scope: Default::default(),
+            origin,
+            sequence: self.state.last_sequence(origin) + 1,
+            bytes: frames.len() as u32,
+            commands: commands.iter().map(|(command, _)| command.id_count()).sum(),
+        };
+        let entry = encode_entry(Time(self.time), &[Batch { header, frames: frames.freeze() }]);
+        let [effects, others] = [&mut self.state, &mut self.unflushed].map(|state| {
+            let mut effects = Effects::new();
+            state.apply_entry(index, &entry, &mut |effect| effects.extend(owned(effect))).expect("a good entry");
+            effects
+        });
+        assert!(effects == others, "the state machines disagree:\n{effects:?}\n{others:?}");
+        self.log.push((index, entry));
+        effects
+    }
+
+    /// Applies an entry without commands, `millis` later.
+    pub fn advance(&mut self, millis: u64) -> Effects {
+        self.time += millis;
+        self.apply(&[])
+    }
+
+    pub fn assert_agreement(&self) {
+        assert_eq!(self.state.digest(), self.unflushed.digest(), "the digests differ");
+        assert_eq!(self.state.next_due(), self.unflushed.next_due());
+    }
+
+    pub fn query(&self, query: &Query) -> Result<(Answer, Messages), ErrorCode> {
+        let ask = |state: &StateMachine, store: &MemoryStore| match state.answer(query, Time(self.time), 1 << 20) {
+            Ok((answer, runs)) => Ok((answer, messages(&runs, store))),
+            Err(RequestError::Rejected(code)) => Err(code),
+            Err(RequestError::Read(error)) => panic!("{query:?}: {error}"),
+        };
+        let answer = ask(&self.state, &self.disk.records);
+        assert_eq!(answer, ask(&self.unflushed, &self.backup), "{query:?}");
+        answer
+    }
+
+    /// The messages that a consumer holds, with their tags.
+    pub fn leased(&self, consumer: ConsumerId) -> Vec<(u64, Delivery)> {
+        let runs = self.state.leased(consumer, Tag(0), usize::MAX, usize::MAX).expect("a readable checkpoint");
+        runs.iter().flat_map(|run| (run.tag.0..).zip(run.deliveries.iter())).collect()
+    }
+
+    /// The pending messages of an inbox.
+    pub fn inbox(&self, name: &str) -> Messages {
+        let inbox = self.state.inbox_of(name).expect("a client");
+        let runs = self.state.backlog(inbox, Default::default(), usize::MAX, usize::MAX);
+        messages(&runs.expect("a readable checkpoint"), &self.disk.records)
+    }
+
+    pub fn start_flush(&mut self) {
+        self.flushing = Some(self.state.take_changes().expect("a usable state"));
+    }
+
+    /// Ends the flush, if one has started. One that is not `durable` may still be `effective`.
+    pub fn finish_flush(&mut self, durable: bool, effective: bool) {
+        let Some(changes) = self.flushing.take() else { return };
+        if durable || effective {
+            self.disk.records.apply(&changes);
+            let verified = StateMachine::verify(self.disk.records.records().into_iter());
+            let verified = verified.expect("a consistent checkpoint");
+            assert!(verified.applied() < self.state.applied() || verified.digest() == self.state.digest());
+        }
+        if durable { self.state.changes_durable() } else { self.state.changes_lost() }
+    }
+
+    pub fn flush(&mut self) {
+        self.start_flush();
+        self.finish_flush(true, true);
+    }
+
+    /// Loads the checkpoint and replays the log.
+    pub fn restart(&mut self) {
+        self.flushing = None;
+        self.state = StateMachine::load(self.disk.clone()).expect("a checkpoint of our own");
+        self.state.init_id_base(self.unflushed.id_base());
+        let applied = self.state.applied();
+        for (index, entry) in self.log.iter().filter(|(index, _)| *index > applied) {
+            self.state.apply_entry(*index, entry, &mut |_| {}).expect("an entry of our own");
+        }
+        self.assert_agreement();
+    }
+
+    /// Replaces the cluster by one that is restored from a backup of it.
+    pub fn restore(&mut self, id_base: IdBase) {
+        self.flush();
+        let (backup, applied) = (MemoryStore::default(), self.state.applied() + 10);
+        for (key, value) in self.disk.records.records() {
+            backup.apply(restored_record(&key, &value, applied).expect("a record").as_slice());
+        }
+        let mut renewal = IdRenewal::new(id_base);
+        backup.records().iter().for_each(|(key, value)| renewal.record(key, value).expect("a record"));
+        backup.apply(&renewal.finish());
+        StateMachine::verify(backup.records().into_iter()).expect("a consistent backup");
+        *self = Self::from_backup(backup, self.time);
+    }
+
+    /// Lets all remembered results expire, and checks that nothing but the catalog is left.
+    pub fn assert_no_message_state(&mut self) {
+        self.advance(48 * 60 * 60 * 1000);
+        while self.state.is_timer_due(self.state.stamp()) {
+            self.apply(&[(Command::Tick, Bytes::new())]);
+        }
+        self.flush();
+        self.assert_agreement();
+        assert_eq!(self.disk.records.records().into_keys().next_back(), Some(last_catalog_key()));
+        let totals = self.state.totals();
+        assert_eq!([totals.backlog, totals.backlog_bytes, totals.messages, totals.content_bytes], [0; 4]);
+        assert_eq!([totals.tracked, totals.scheduled, totals.queue_consumers, totals.cursors], [0; 4]);
+    }
+}
+
+fn messages(runs: &[PendingRun], store: &MemoryStore) -> Messages {
+    let mut messages = Messages::new();
+    for PendingRun { deliveries, content, .. } in runs {
+        let mut contents = match content {
+            Content::Memory(contents) => contents.clone(),
+            Content::Stored { run, range } => {
+                store.get(&content_key(*run)).ok().flatten().expect("stored contents").slice(range.clone())
+            }
+        };
+        messages.extend(deliveries.iter().zip(deliveries.sizes().map(|size| contents.split_to(size as usize))));
+    }
+    messages
+}
+
+/// Converts an effect to one that borrows nothing, unless it is of no interest here.
+fn owned(effect: Effect<'_>) -> Option<Effect<'static>> {
+    Some(match effect {
+        Effect::Sent { origin, producer, sequence, count, result, duplicate } => {
+            Effect::Sent { origin, producer, sequence, count, result, duplicate }
+        }
+        Effect::Responded { origin, request_id, response } => Effect::Responded { origin, request_id, response },
+        Effect::Appended { registration, offset, count } => Effect::Appended { registration, offset, count },
+        Effect::Acked { registration, epoch, up_to } => Effect::Acked { registration, epoch, up_to },
+        Effect::Withdrawn { registration, offset, dropped } => Effect::Withdrawn { registration, offset, dropped },
+        Effect::DeliveryReceipt { producer, receipt_index, sequence, outcome } => {
+            Effect::DeliveryReceipt { producer, receipt_index, sequence, outcome }
+        }
+        Effect::Leased { consumer, tags, queue, offset } => Effect::Leased { consumer, tags, queue, offset },
+        Effect::LeasesExpired { consumer, tags } => Effect::LeasesExpired { consumer, tags },
+        Effect::ConsumerDetached { consumer, connection, server } => {
+            Effect::ConsumerDetached { consumer, connection, server }
+        }
+        Effect::Changed { id } => Effect::Changed { id },
+        Effect::Skipped { reason, .. } => panic!("a command was skipped: {reason}"),
+        _ => return None,
+    })
+}
