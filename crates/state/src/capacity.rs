@@ -92,9 +92,8 @@ impl StateMachine {
             let (before, after) = (*before.get_or_insert(used(self, 0, 0)), used(self, 1 + extra_slots, bytes));
             let has_dropped_enough =
                 self.entry.dropped >= DROPPED_PER_ENTRY_MAX && after.0 <= before.0 && after.1 <= before.1;
-            if has_dropped_enough || !self.withdraw(key, (0, u64::MAX), ReleaseReason::Dropped, emit)? {
-                break;
-            }
+            let Some(oldest) = self.oldest_unleased(key)?.filter(|_| !has_dropped_enough) else { break };
+            self.withdraw(key, oldest.first, ReleaseReason::Dropped, emit)?;
             self.entry.dropped += 1;
             self.issue_due_receipts(emit);
         }

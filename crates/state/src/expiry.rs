@@ -51,7 +51,7 @@ impl StateMachine {
             work += 1 + slots.len();
             for (log, offset) in slots {
                 if let Some(key) = self.owner_of(log) {
-                    self.withdraw(key, (offset, offset), ReleaseReason::Expired, emit)?;
+                    self.withdraw(key, offset, ReleaseReason::Expired, emit)?;
                 }
             }
             self.issue_due_receipts(emit);

@@ -16,6 +16,7 @@ use super::deadline::Deadline;
 use super::effect::Effect;
 use super::log::{CopyKind, Span};
 use super::receipts::{DueReceipt, ReleaseReason};
+use super::registry::Role;
 use super::runs::{Extra, Run, Sizes, Tracked};
 use super::send::Arrival;
 
@@ -236,6 +237,14 @@ impl StateMachine {
         }
     }
 
+    /// What it takes to append a run along `route`. A queue links each message of a run with keys, so there every one of
+    /// those `keyed` messages counts as a copy.
+    pub(super) fn fanout_work(&self, route: &Route, keyed: usize) -> usize {
+        let is_queue = |key: &&u32| self.registry.get(**key).role == Role::Queue;
+        let links = if keyed > 1 { (keyed - 1) * route.recipients.iter().filter(is_queue).count() } else { 0 };
+        route.recipients.len() + links
+    }
+
     /// Stores a run and appends it along its route, or schedules it. Returns the outcome of its first message. Call
     /// [`Self::issue_due_receipts`] afterwards.
     pub(super) fn store(
@@ -256,7 +265,7 @@ impl StateMachine {
             self.schedule(send, route, keys.first().copied().flatten(), due)?;
             return Ok(SendOutcome::Scheduled(due.to_utc(self.stamp())));
         }
-        self.entry.fanout += route.recipients.len();
+        self.entry.fanout += self.fanout_work(route, keys.len());
         let (inboxes, full) = (route.recipients.len() as u32, route.skipped.len() as u32);
         let expires_at = self.store_run(send, inboxes, route.log.is_some());
         let span = Span { count: send.sizes.len() as u16, ..Span::single(id) };

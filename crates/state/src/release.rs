@@ -87,16 +87,16 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Removes the first message within `from..=to` that is not leased. Returns whether there was one.
+    /// Removes the message at `offset` unless it is leased. Returns whether it did.
     pub(super) fn withdraw(
         &mut self,
         key: u32,
-        (from, to): (u64, u64),
+        offset: u64,
         reason: ReleaseReason,
         emit: EffectSink<'_>,
     ) -> io::Result<bool> {
-        let Some(found) = self.first_unleased(key, from, to)? else { return Ok(false) };
-        let Located { first, .. } = self.unready(key, found.head())?;
+        let Some(found) = self.first_unleased(key, offset, offset)? else { return Ok(false) };
+        let Located { first, .. } = self.unready(key, found)?;
         self.remove_first(key, first, first, Some(reason))?;
         let Destination { id: registration, role, .. } = *self.registry.get(key);
         if role.is_inbox() {

@@ -165,9 +165,8 @@ impl StateMachine {
         if max_age_ms.is_none() {
             self.set_age_check(key, None)?;
         }
-        let mut from = 0;
         while (max_age_ms.is_some() || self.excess(key) != (0, 0))
-            && let Some(found) = self.first_unleased(key, from, u64::MAX)?
+            && let Some(found) = self.oldest_unleased(key)?
         {
             let entered_at = self.entered_at(self.registry.get(key), found)?;
             let expires_at = max_age_ms.map(|age_ms| Time(entered_at.0.saturating_add(age_ms)));
@@ -183,7 +182,7 @@ impl StateMachine {
             if !self.has_budget() {
                 return Ok(false);
             }
-            from = self.trim(key, found, reason)?.last() + 1;
+            self.trim(key, found, reason)?;
         }
         Ok(true)
     }

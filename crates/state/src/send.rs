@@ -3,6 +3,7 @@
 use std::io;
 
 use restante_proto::client::SendFailure;
+use restante_proto::limits::FANOUT_ENTRY_MAX;
 use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{Id, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -113,7 +114,12 @@ impl StateMachine {
                     let lookups = self.entry.lookups;
                     let route = self.route(&sends.outgoing(context, sender, 0), sends.smallest(), &Claims::default());
                     self.entry.lookups = lookups;
-                    route.is_ok_and(|route| route.recipients.into_iter().all(|key| fits(self, key)))
+                    route.is_ok_and(|route| {
+                        let is_affordable =
+                            |keyed| self.entry.fanout + self.fanout_work(&route, keyed) <= FANOUT_ENTRY_MAX;
+                        route.recipients.iter().all(|key| fits(self, *key))
+                            && (is_affordable(sends.sizes.len()) || key_hashes(sends.sizes, sends.contents).is_empty())
+                    })
                 }
                 to => self.recipient(to).is_ok_and(|key| fits(self, key)),
             }

@@ -59,9 +59,9 @@ pub(super) struct Table<const N: usize, V> {
     summary: Summary,
     /// Number of changed rows that are not removed. If that is all rows, no read needs the store.
     in_memory: u64,
-    /// For each range that [`Table::first_in`] has searched since the last flush, by its start: no row that is only in
-    /// the store precedes this key. `None` if there is no such row.
-    stored_from: FxHashMap<[u64; N], Option<[u64; N]>>,
+    /// For each range that [`Table::first_in`] has searched since the last flush: no row in it that is only in the
+    /// store precedes this key. `None` if there is no such row.
+    stored_from: FxHashMap<[[u64; N]; 2], Option<[u64; N]>>,
 }
 
 impl<const N: usize, V> Default for Table<N, V> {
@@ -187,11 +187,11 @@ impl<const N: usize, V: Row> Table<N, V> {
     pub fn first_in(&mut self, from: [u64; N], to: [u64; N]) -> io::Result<Option<([u64; N], V)>> {
         let changed = self.order.range(from..=to).next().copied();
         if !self.is_all_in_memory()
-            && let Some(start) = self.stored_from.get(&from).copied().unwrap_or(Some(from))
+            && let Some(start) = self.stored_from.get(&[from, to]).copied().unwrap_or(Some(from))
             && changed.is_none_or(|changed| start < changed)
         {
             let stored = self.first_stored(start, to)?;
-            self.stored_from.insert(from, stored.as_ref().map(|(key, _)| *key));
+            self.stored_from.insert([from, to], stored.as_ref().map(|(key, _)| *key));
             if stored.as_ref().is_some_and(|(key, _)| changed.is_none_or(|changed| *key < changed)) {
                 return Ok(stored);
             }
@@ -314,6 +314,7 @@ mod tests {
                 }
                 let first = table.first_in([1], [4]).unwrap().map(|([key], value)| (key, value));
                 assert_eq!(first, map.range(1..=4).next().map(|(key, value)| (*key, *value)));
+                assert_eq!(table.first_in([1], [2]).unwrap().map(|([key], _)| key), map.range(1..=2).next().map(|(key, _)| *key));
                 let mut fresh = Table::<1, u8>::default();
                 map.iter().for_each(|(key, value)| fresh.insert([*key], *value));
                 assert_eq!(table.summary(), fresh.summary());

@@ -331,10 +331,14 @@ impl StateMachine {
             let queue = self.queue_mut(key)?;
             queue.leased.remove(offsets.clone());
             queue.in_flight = queue.in_flight.saturating_sub(count);
+            if !matches!(ending, Ending::Ack) {
+                queue.unleased_from = queue.unleased_from.min(offsets.start);
+            }
             while !offsets.is_empty() {
                 let (count, status) = self.end_first(key, offsets.clone(), ending, emit)?;
                 let tag = offsets.start.wrapping_sub(lease.shift);
-                if status != LeaseStatus::Acked {
+                // Only above `forgotten` does a missing ending stand for an ack.
+                if status != LeaseStatus::Acked || tag <= consumer.forgotten {
                     consumer.endings.insert(tag..tag + count, status);
                 }
                 offsets.start += count;

@@ -116,7 +116,7 @@ impl StateMachine {
         if self.queue(key)?.leased.contains(&offset) {
             return Err(ErrorCode::MessageLeased.into());
         }
-        if !self.withdraw(key, (offset, offset), ReleaseReason::Purged, emit)? {
+        if !self.withdraw(key, offset, ReleaseReason::Purged, emit)? {
             return Err(ErrorCode::NoSuchMessage.into());
         }
         self.issue_due_receipts(emit);

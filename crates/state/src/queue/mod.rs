@@ -52,6 +52,9 @@ pub(crate) struct Queue {
     pub leased: RangeSet<u64>,
     #[serde(skip)]
     pub in_flight: u64,
+    /// Every message below this offset is leased. It shortens searches and has no influence on their results.
+    #[serde(skip)]
+    pub unleased_from: u64,
 }
 
 impl Destination {
@@ -128,6 +131,18 @@ impl StateMachine {
             }
         }
         Ok(None)
+    }
+
+    /// The oldest messages that are not leased. While an older one is leased, the log's floor stays below it, so the
+    /// search resumes where the last one ended instead of passing over the removed messages again.
+    pub(crate) fn oldest_unleased(&mut self, key: u32) -> io::Result<Option<Located>> {
+        let from = self.registry.get(key).queue().map_or(0, |queue| queue.unleased_from);
+        let found = self.first_unleased(key, from, u64::MAX)?;
+        let Destination { inbox, details, .. } = self.registry.get_mut(key);
+        if let Some(queue) = details.as_mut().and_then(|details| details.queue.as_mut()) {
+            queue.unleased_from = found.map_or(inbox.end() + 1, |found| found.first);
+        }
+        Ok(found)
     }
 
     /// Prepares the removal of the first messages of `found`, which are not leased, and returns those messages.

@@ -50,7 +50,7 @@ impl ReadySet<'_> {
     pub fn insert(&mut self, offsets: Range<u64>) {
         if offsets.start == self.own.tail.end {
             self.own.tail.end = offsets.end;
-        } else if offsets.start > self.own.tail.end {
+        } else if offsets.end > self.own.tail.end {
             let earlier = std::mem::replace(&mut self.own.tail, offsets);
             self.insert_row(earlier);
         } else {
@@ -64,7 +64,7 @@ impl ReadySet<'_> {
             return Ok(Some(self.own.tail.clone()).filter(|tail| !tail.is_empty()));
         }
         match self.table.first_in(self.key(0), self.key(u64::MAX))? {
-            Some(([.., last], ReadyRange(first))) if first <= last => Ok(Some(first..last.saturating_add(1))),
+            Some(([.., last], ReadyRange(first))) if first <= last && last < u64::MAX => Ok(Some(first..last + 1)),
             _ => Err(missing()),
         }
     }

@@ -240,7 +240,7 @@ impl Run {
             [MessageState::Ready, MessageState::InFlight, MessageState::Blocked].map(count)
         );
         assert_eq!(info.settings, log.settings);
-        assert_eq!(self.cluster.state.can_lease(queue), Some(log.next_to_lease().is_some()));
+        assert_eq!(self.cluster.state.leasable_in(queue), Some(if log.settings.paused { 0 } else { ready }));
         (info.stats, messages)
     }
 
