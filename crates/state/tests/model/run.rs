@@ -365,17 +365,14 @@ impl Run {
             }
             let some = self.backlog(*id, 2, 2, 14);
             let mut bytes = 0;
-            let expected: Vec<u64> = backlog
-                .iter()
-                .filter(|(p, _)| *p >= 2)
-                .take(2)
-                .enumerate()
-                .take_while(|(i, (_, message))| {
-                    bytes += message.content.len();
-                    *i == 0 || bytes <= 14
-                })
-                .map(|(_, (p, _))| *p)
-                .collect();
+            let fits = |(index, (delivery, content)): &(usize, &(Delivery, Bytes))| {
+                // A history counts too. It is larger than the limit, which the first message may exceed.
+                bytes += content.len() + delivery.history.as_ref().map_or(0, |_| 14 + index);
+                *index == 0 || bytes <= 14
+            };
+            let expected =
+                seen.iter().filter(|(delivery, _)| delivery.offset.0 >= 2).take(2).enumerate().take_while(fits);
+            let expected: Vec<u64> = expected.map(|(_, (delivery, _))| delivery.offset.0).collect();
             assert_eq!(some.iter().map(|(delivery, _)| delivery.offset.0).collect::<Vec<_>>(), expected);
         }
     }
