@@ -1,4 +1,4 @@
-//! Checks that a cluster rejects the cursors and ids that clients obtained from an earlier one.
+//! Checks that a cluster rejects the cursors, bookmarks, leases and ids that clients obtained from an earlier one.
 //!
 //! The clients of the earlier cluster are assumed to have made progress that the new one lacks, so accepting one of
 //! their acks or sends would delete or duplicate a message.
@@ -9,11 +9,23 @@ use bytes::BytesMut;
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
-use restante_proto::{Epoch, ErrorCode, Name, Offset, Origin, ProducerId, RegistrationId, Sequence};
-use restante_state::{Effect, Response, StateMachine};
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::query::Query;
+use restante_proto::queue::{LeaseStatus, Settlement};
+use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
+use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::{
+    ConsumerId, Epoch, ErrorCode, Id, Name, Offset, Origin, ProducerId, RegistrationId, Sequence, Tag,
+};
+use restante_state::{Effect, RequestError, Response, StateMachine};
+
+use super::listings;
 
 /// No server has this replica id, so its batches are never taken for duplicates.
 const ORIGIN: Origin = Origin { replica_id: 999, boot: 1 };
+
+/// The name of the client, queue, topic and cursor that are added after the backup.
+const LATE: &str = "late";
 
 /// What the clients of one cluster hold.
 #[derive(Debug)]
@@ -22,18 +34,29 @@ pub(crate) struct Held {
     cursors: Vec<(Name, RegistrationId, Epoch, Offset)>,
     /// Each producer of a pending message, if it is open.
     producers: BTreeSet<ProducerId>,
+    /// Each queue's name and id.
+    queues: Vec<(Name, Id)>,
+    /// The last lease of each queue consumer.
+    leases: Vec<(ConsumerId, Tag)>,
+    /// An open cursor of each retained topic, with its bookmark.
+    readers: Vec<(OpenCursor, Bookmark)>,
 }
 
 impl Held {
-    /// Registers a client and opens a producer in `state`, as may happen after a backup, and collects all cursors.
+    /// Adds one of everything to `state`, as may happen after a backup, and collects what clients can hold.
     pub(crate) fn after_progress(state: &mut StateMachine) -> Self {
-        apply(state, &Command::Register { request_id: 1, name: "late", server: "a" });
+        apply(state, &Command::Register { request_id: 1, name: LATE, server: "a" });
         let mut producers = BTreeSet::new();
         if let Some(Ok(Response::ProducerOpened { producer, .. })) =
-            apply(state, &Command::OpenProducer { request_id: 2, name: "late" })
+            apply(state, &Command::OpenProducer { request_id: 2, name: LATE })
         {
             producers.insert(producer);
+            lease_a_message(state, producer);
         }
+        let readers = open_cursors(state);
+        let queues: Vec<_> = listings::queues(state).into_iter().map(|queue| (queue.name, queue.id)).collect();
+        let consumers = queues.iter().flat_map(|(name, _)| listings::consumers(state, name));
+        let leases = consumers.map(|consumer| (consumer.id, Tag(consumer.delivered.max(1)))).collect();
         let mut cursors = Vec::new();
         for client in state.list_clients(None, usize::MAX).0 {
             let Some(inbox) = state.consumer(client.registration) else { continue };
@@ -43,10 +66,10 @@ impl Held {
             cursors.push((client.name, client.registration, inbox.epoch, inbox.end));
         }
         producers.retain(|producer| state.producer(*producer).is_some());
-        Self { cursors, producers }
+        Self { cursors, producers, queues, leases, readers }
     }
 
-    /// Presents every cursor and producer id to `state`.
+    /// Presents everything to `state`.
     ///
     /// # Errors
     /// Describes the first one that is not rejected with the documented error.
@@ -59,13 +82,85 @@ impl Held {
             }
         }
         for &producer in &self.producers {
-            let send = Command::Send { producer, sequence: Sequence(1), confirmed: Sequence(0), to: "late" };
+            let send = Command::Send { producer, sequence: Sequence(1), confirmed: Sequence(0), to: LATE };
             if apply(state, &send) != Some(Err(SendFailure::ProducerClosed)) {
                 return Err(format!("producer {producer} of an earlier cluster is still open"));
             }
         }
+        self.check_queues(state)?;
+        self.check_readers(state)
+    }
+
+    fn check_queues(&self, state: &mut StateMachine) -> Result<(), String> {
+        for &(consumer, tag) in &self.leases {
+            let settlements = vec![(tag.into(), Settlement::Ack)];
+            match apply(state, &Command::Settle { request_id: 5, consumer, started: tag, settlements }) {
+                Some(Ok(Response::Settled { statuses, .. }))
+                    if matches!(statuses[..], [(_, LeaseStatus::NotGranted | LeaseStatus::Forgotten)]) => {}
+                other => return Err(format!("an ack of a lease from an earlier cluster got {other:?}")),
+            }
+        }
+        for (queue, id) in &self.queues {
+            match operate(state, Operation::DeleteMessage { queue: queue.clone(), id: Some(*id), offset: Offset(1) }) {
+                Some(Response::Rejected(ErrorCode::LogReplaced | ErrorCode::NoSuchQueue)) => {}
+                other => return Err(format!("an offset of the queue {queue} in an earlier cluster got {other:?}")),
+            }
+        }
         Ok(())
     }
+
+    fn check_readers(&self, state: &mut StateMachine) -> Result<(), String> {
+        for (cursor, bookmark) in &self.readers {
+            let topic = &cursor.topic;
+            let read = Query::Read { topic: topic.clone(), start: Start::Bookmark(*bookmark), cursor: None, limit: 1 };
+            match state.answer(&read, state.stamp().elapsed, usize::MAX) {
+                Err(RequestError::Rejected(ErrorCode::LogReplaced)) => {}
+                other => return Err(format!("a bookmark of {topic} from an earlier cluster got {other:?}")),
+            }
+            match operate(
+                state,
+                Operation::CommitCursor { cursor: cursor.clone(), up_to: bookmark.after, close: false },
+            ) {
+                Some(Response::Rejected(ErrorCode::CursorTaken | ErrorCode::CursorMoved)) => {}
+                other => return Err(format!("a commit for a cursor of {topic} in an earlier cluster got {other:?}")),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn late() -> Name {
+    Name::new(LATE).expect("it is a valid name")
+}
+
+/// Creates a queue, sends it a message and leases that.
+fn lease_a_message(state: &mut StateMachine, producer: ProducerId) {
+    operate(state, Operation::CreateQueue { queue: late(), settings: Vec::new() });
+    let (to, options) = (Target::Queue(LATE), SendOptions::default());
+    apply(state, &Command::SendWithOptions { producer, sequence: Sequence(1), confirmed: Sequence(0), to, options });
+    apply(state, &Command::Receive { request_id: 4, queue: LATE, max_messages: 1, max_bytes: 1, lease_ms: None });
+}
+
+/// Retains another topic, and opens a cursor of every retained topic.
+fn open_cursors(state: &mut StateMachine) -> Vec<(OpenCursor, Bookmark)> {
+    operate(state, Operation::SetRetention { topic: late(), retention: Some(Retention::default()) });
+    let retained = state.list_topics(None, usize::MAX).0.into_iter().filter(|topic| topic.retained.is_some());
+    let open = |topic: Name| match operate(
+        state,
+        Operation::OpenCursor { topic: topic.clone(), name: late(), start: Start::Latest },
+    )? {
+        Response::Operated(Outcome::Cursor { epoch, bookmark }) => {
+            Some((OpenCursor { topic, name: late(), epoch }, bookmark))
+        }
+        _ => None,
+    };
+    retained.map(|topic| topic.name).filter_map(open).collect()
+}
+
+/// Applies `operation` under a new request id.
+fn operate(state: &mut StateMachine, operation: Operation) -> Option<Response> {
+    let request_id = u128::from(state.applied()) << 64;
+    apply(state, &Command::Operate { request_id, operation })?.ok()
 }
 
 /// Applies `command` as the next entry. Returns its response, or the failure of a send.
@@ -106,5 +201,11 @@ mod tests {
         assert!(held.check_rejected_by(&mut cluster(7).0).is_err_and(|why| why.contains("an ack for late")));
         held.cursors.clear();
         assert!(held.check_rejected_by(&mut cluster(7).0).is_err_and(|why| why.contains("is still open")));
+        held.producers.clear();
+        assert!(held.check_rejected_by(&mut cluster(7).0).is_err_and(|why| why.contains("an ack of a lease")));
+        held.leases.clear();
+        assert!(held.check_rejected_by(&mut cluster(7).0).is_err_and(|why| why.contains("an offset of the queue")));
+        held.queues.clear();
+        assert!(held.check_rejected_by(&mut cluster(7).0).is_err_and(|why| why.contains("a bookmark")));
     }
 }

@@ -78,7 +78,6 @@ struct Check<'a> {
     names: NameHistory<'a>,
     subscription_changes: BTreeMap<&'a str, Vec<SubscriptionChange<'a>>>,
     requests: BTreeMap<(&'a str, u64), usize>,
-    created: BTreeMap<&'a str, usize>,
     publications: BTreeMap<&'a SendKey, Publication<'a>>,
     /// The offsets and sends of the fan-out deliveries to each attachment.
     delivered: BTreeMap<u64, Vec<(u64, &'a SendKey)>>,
@@ -119,7 +118,6 @@ impl<'a> Check<'a> {
 
     fn read(&mut self, order: usize, what: &'a Observation) {
         match what {
-            Observation::TopicCreated { topic } => drop(self.created.entry(topic).or_insert(order)),
             Observation::Deregistering { .. } => self.endings = true,
             Observation::Updating { name, request, change } => {
                 let all = self.subscription_changes.entry(name).or_default();
@@ -280,15 +278,26 @@ impl<'a> Check<'a> {
                     self.report(Guarantee::Honest, text);
                 }
             }
-            (Some(FanoutRejection::NoSuchTopic), Recipients::Topic(topic)) => {
-                let there = self.created.get(topic.as_str()).is_some_and(|created| *created < from);
-                let text = format!("{send} was rejected for the unknown topic {topic}, but the topic exists");
-                there.then(|| self.report(Guarantee::Honest, text));
+            (Some(FanoutRejection::NoSubscribers), Recipients::Topic(topic)) => {
+                // A deregistration ends subscriptions without an update.
+                let mut names = self.subscription_changes.keys().filter(|_| !self.endings);
+                if let Some(name) = names.find(|name| self.gets(name, topic, from, to)) {
+                    let text = format!("{send} was rejected for lack of subscribers, but {name} subscribes to {topic}");
+                    self.report(Guarantee::Honest, text);
+                }
             }
-            (Some(FanoutRejection::NoSuchTopic), _) => {
+            (Some(FanoutRejection::SubscriberFull), Recipients::Topic(topic)) => {
+                if !self.subscription_changes.keys().any(|name| self.may_get(name, topic, from, to)) {
+                    self.report(
+                        Guarantee::Honest,
+                        format!("{send} was rejected by a subscriber, but {topic} has none"),
+                    );
+                }
+            }
+            (Some(why @ (FanoutRejection::NoSubscribers | FanoutRejection::SubscriberFull)), _) => {
                 self.report(
                     Guarantee::Honest,
-                    format!("{send} was rejected for an unknown topic, but was not sent to a topic"),
+                    format!("{send} was rejected with {why:?}, but was not sent to a topic"),
                 );
             }
             (Some(FanoutRejection::Other(why)), _) => {
@@ -465,8 +474,7 @@ mod tests {
     }
 
     fn both_subscribed() -> Vec<Observation> {
-        let there =
-            vec![registered("client2"), registered("client3"), Observation::TopicCreated { topic: "news".into() }];
+        let there = vec![registered("client2"), registered("client3")];
         [there, subscribe("client2", 1).to_vec(), subscribe("client3", 1).to_vec()].concat()
     }
 
@@ -535,11 +543,17 @@ mod tests {
         assert_violation(vec![to_both(1), rejected(full), two], Guarantee::Honest, "rejected but delivered to client2");
         let unknown = FanoutRejection::BadRecipients { unknown: vec!["client3".into()], full: vec![] };
         assert_violation(vec![to_both(1), rejected(unknown)], Guarantee::Honest, "were not registered, but they were");
-        assert_violation(
-            vec![to_topic(1), rejected(FanoutRejection::NoSuchTopic)],
-            Guarantee::Honest,
-            "the topic exists",
-        );
+    }
+
+    #[test]
+    fn rejection_of_a_publish_agrees_with_the_subscriptions() {
+        let rejected = |topic: &str, reason| {
+            vec![posted(1, Recipients::Topic(topic.into())), Observation::FanoutRejected { send: key(1), reason }]
+        };
+        passes(rejected("other", FanoutRejection::NoSubscribers));
+        passes(rejected("news", FanoutRejection::SubscriberFull));
+        assert_violation(rejected("news", FanoutRejection::NoSubscribers), Guarantee::Honest, "client2 subscribes");
+        assert_violation(rejected("other", FanoutRejection::SubscriberFull), Guarantee::Honest, "other has none");
     }
 
     #[test]

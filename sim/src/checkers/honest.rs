@@ -115,6 +115,8 @@ fn false_rejection(
         }
         // `InboxFull` is checked by `responses::inbox_full`. For `NotSent`, `check` verifies that nothing was delivered.
         RejectReason::InboxFull | RejectReason::NotSent => None,
+        // The model checker verifies the keys.
+        RejectReason::KeyUnusable => None,
         RejectReason::Other(other) => Some(format!("unexpected error: {other}")),
     }
 }

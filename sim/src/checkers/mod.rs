@@ -24,6 +24,7 @@ mod honest;
 mod idle;
 pub(crate) mod isolated;
 mod linearizable;
+pub(crate) mod listings;
 mod membership;
 mod names;
 mod oracle;

@@ -189,6 +189,7 @@ impl<'a> Check<'a> {
                 (!ended).then(|| format!("producer closed, but {} was never deregistered", key.sender))
             }
             RejectReason::NotSent => None,
+            RejectReason::KeyUnusable => Some("unusable idempotency key, but it has none".to_owned()),
             RejectReason::Other(other) => Some(format!("unexpected error: {other}")),
         };
         if let Some(problem) = problem {

@@ -41,8 +41,10 @@ pub enum FanoutRejection {
         /// Names whose inboxes are full.
         full: Vec<String>,
     },
-    /// The topic does not exist.
-    NoSuchTopic,
+    /// A mandatory publish matched no subscription.
+    NoSubscribers,
+    /// A subscriber that rejects publishes when it is full was full.
+    SubscriberFull,
     /// The sender's inbox has no capacity for the delivery receipt.
     ReceiptInboxFull,
     /// The send never left the client's process, or its producer was closed.

@@ -49,6 +49,8 @@ pub enum RejectReason {
     InboxFull,
     /// The producer was closed because the sender deregistered.
     ProducerClosed,
+    /// The idempotency key belongs to another message, or the sender has too many keys.
+    KeyUnusable,
     /// The send never left the client's process.
     NotSent,
     /// Any other error, with its message.
@@ -180,11 +182,6 @@ pub enum Observation {
         receipt: Option<(u32, u32)>,
         /// The message's timestamp in Unix milliseconds, or 0 if the broker has none.
         time: u64,
-    },
-    /// A topic is known to exist.
-    TopicCreated {
-        /// The topic name.
-        topic: String,
     },
     /// The client requested a change to its subscriptions or inbox settings.
     Updating {
@@ -452,7 +449,6 @@ impl Observation {
             Self::Skipped { .. } => "client.passed",
             Self::Detached { .. } => "client.detached",
             Self::Ended { .. } => "client.ended",
-            Self::TopicCreated { .. } => "client.created",
             Self::Updating { .. } => "client.updating",
             Self::Updated { .. } => "client.updated",
             Self::FanoutInvoked { .. } => "client.posted",

@@ -12,7 +12,7 @@ mod tap;
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-pub use self::native::command_samples;
+pub use self::native::{command_samples, request_samples};
 pub use self::tap::tap;
 use crate::trace::coverage::Coverage;
 
@@ -47,6 +47,8 @@ mod tests {
             "native RemoveServer.force.false",
             "native RemoveServer.force.true",
             "native SendWithOptions.options.SendOptions.receipt.true",
+            "native SendWithOptions.options.SendOptions.priority",
+            "native SendWithOptions.to.AckAndSend.AckAndSend.results.ResultHeader.options.SendOptions.mandatory.true",
             "native SendWithOptions.to.Broadcast",
             "native UpdateClient.change.SetInbox.InboxSettings.overflow.DropOldest",
             "POST /v1/backups",

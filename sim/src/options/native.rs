@@ -1,10 +1,10 @@
 //! The options of the native protocol.
 //!
-//! A serde deserializer makes up a sample of every form that a request or command can take. The options of a value,
+//! A serde deserializer makes up samples in which every field of a request or command takes every form. The options of a value,
 //! whether sampled or sent, are the leaves of its `Debug` text, which also names the fields of types that have a
 //! hand-written encoding.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Debug;
 
 use restante_proto::client::{REQUEST_KIND, Request};
@@ -17,13 +17,18 @@ use serde::de::{self, Deserialize, DeserializeSeed, Deserializer, Visitor};
 pub(super) fn all() -> BTreeSet<String> {
     let mut options = BTreeSet::new();
     let mut add = |option: &str| _ = options.insert(option.to_owned());
-    samples::<Request>().iter().for_each(|request| leaves(request, &mut add));
+    request_samples().iter().for_each(|request| leaves(request, &mut add));
     command_samples().iter().for_each(|command| leaves(command, &mut add));
     options
 }
 
-/// A sample of every form of every command. Numbers are 1, strings are `a`, and lists have one element.
+/// Commands that together have every option. Numbers are 1, strings are `a`, and lists have one element.
 pub fn command_samples() -> Vec<Command<'static>> {
+    samples()
+}
+
+/// Like [`command_samples`], for requests.
+pub fn request_samples() -> Vec<Request> {
     samples()
 }
 
@@ -81,34 +86,49 @@ fn quoted_len(text: &str) -> usize {
     end.map_or(text.len(), |end| end + 1)
 }
 
-/// Deserializes a `T` for every combination of choices. Combinations that `T` rejects are left out.
-fn samples<T: Deserialize<'static>>() -> Vec<T> {
-    let (mut samples, mut sampler) = (Vec::new(), Sampler::default());
+/// Deserializes a `T` for every alternative of every choice, and keeps those that have a new option. Alternatives that
+/// `T` rejects are left out.
+///
+/// The choices are not combined: their product is too large.
+fn samples<T: Deserialize<'static> + Debug>() -> Vec<T> {
+    let (mut samples, mut options, mut sampler) = (Vec::new(), BTreeSet::new(), Sampler::default());
     loop {
-        samples.extend(T::deserialize(&mut sampler).ok());
-        // Count up like an odometer, whose later digits depend on the earlier ones.
-        sampler.next = 0;
-        while sampler.choices.pop_if(|(taken, count)| *taken + 1 >= *count).is_some() {}
-        let Some((taken, _)) = sampler.choices.last_mut() else { return samples };
-        *taken += 1;
+        if let Ok(sample) = T::deserialize(&mut sampler) {
+            let known = options.len();
+            leaves(&sample, &mut |option| _ = options.insert(option.to_owned()));
+            samples.extend((options.len() > known).then_some(sample));
+        }
+        let Some(choices) = sampler.pending.pop_front() else { return samples };
+        sampler = Sampler { choices, next: 0, path: Vec::new(), ..sampler };
     }
 }
 
-/// A deserializer without input. It follows a list of choices wherever a type has alternatives.
+/// A deserializer without input. It follows a list of choices wherever a type has alternatives, and takes the first
+/// alternative after the end of that list.
 #[derive(Default)]
 struct Sampler {
-    /// For each choice, the alternative to take and the number of alternatives.
-    choices: Vec<(usize, usize)>,
+    choices: Vec<usize>,
     next: usize,
+    /// The fields and alternatives that lead to the current value.
+    path: Vec<usize>,
+    /// The paths of the choices that have come up.
+    seen: BTreeSet<Vec<usize>>,
+    /// The lists of choices that lead to their other alternatives.
+    pending: VecDeque<Vec<usize>>,
 }
 
 impl Sampler {
     fn choose(&mut self, count: usize) -> usize {
         if self.next == self.choices.len() {
-            self.choices.push((0, count));
+            if self.seen.insert(self.path.clone()) {
+                self.pending.extend((1..count).map(|other| [&self.choices[..], &[other]].concat()));
+            }
+            self.choices.push(0);
         }
+        let taken = self.choices[self.next];
         self.next += 1;
-        self.choices[self.next - 1].0
+        self.path.push(taken);
+        taken
     }
 }
 
@@ -187,7 +207,11 @@ impl<'de> de::SeqAccess<'de> for Elements<'_> {
     fn next_element_seed<T: DeserializeSeed<'de>>(&mut self, seed: T) -> Result<Option<T::Value>, Error> {
         let Some(left) = self.1.checked_sub(1) else { return Ok(None) };
         self.1 = left;
-        seed.deserialize(&mut *self.0).map(Some)
+        let depth = self.0.path.len();
+        self.0.path.push(left);
+        let element = seed.deserialize(&mut *self.0);
+        self.0.path.truncate(depth);
+        element.map(Some)
     }
 }
 

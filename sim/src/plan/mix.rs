@@ -61,8 +61,12 @@ pub struct Mix {
     pub fanout: u64,
     /// Percentage of clients that use request/reply.
     pub request_reply: u64,
+    /// Percentage of clients that also send under idempotency keys through the client library.
+    pub keyed_sends: u64,
     /// Percentage of clients that also send arbitrary valid and invalid commands, under separate names.
     pub fuzz: u64,
+    /// If 1, those commands include the ones for queues and retained topics, which end the model checker's part in a run.
+    pub fuzz_queues: u64,
     /// Percentage of clients that use the console's routes on an inbox without a consumer.
     pub console: u64,
     /// If 1, the clients run only the API tour, which draws every option of every operation.
@@ -88,6 +92,8 @@ pub struct Mix {
     pub max_in_flight: u64,
     /// Time after which the cluster closes an idle producer.
     pub producer_idle_ms: u64,
+    /// Time for which an idempotency key deduplicates. A short one needs `http` to be 0.
+    pub idempotency_window_ms: u64,
     /// Maximum bytes of uncommitted client commands per server.
     pub max_pending_bytes: u64,
     /// Maximum number of commands per batch.
@@ -151,7 +157,9 @@ impl Default for Mix {
             http_batches: 0,
             fanout: 0,
             request_reply: 0,
+            keyed_sends: 0,
             fuzz: 0,
+            fuzz_queues: 0,
             console: 0,
             api_tour: 0,
             backup: 0,
@@ -164,6 +172,7 @@ impl Default for Mix {
             inbox_messages: limits::INBOX_MESSAGES_DEFAULT,
             max_in_flight: u64::from(limits::PRODUCER_IN_FLIGHT_DEFAULT),
             producer_idle_ms: limits::PRODUCER_IDLE_MS_DEFAULT,
+            idempotency_window_ms: limits::IDEMPOTENCY_WINDOW_MS_DEFAULT,
             max_pending_bytes: limits::PENDING_BYTES_DEFAULT as u64,
             max_batch: limits::BATCH_COMMANDS_MAX as u64,
             max_connections: limits::CONNECTIONS_DEFAULT as u64,
@@ -188,7 +197,7 @@ impl Default for Mix {
 }
 
 /// The keyword, field accessor and valid range of each numeric setting.
-type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 52];
+type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 55];
 
 const NUMERIC_SETTINGS: NumericSettings = [
     ("producers", |mix| &mut mix.producers, 1..=8),
@@ -212,7 +221,9 @@ const NUMERIC_SETTINGS: NumericSettings = [
     ("http-batches", |mix| &mut mix.http_batches, 0..=100),
     ("fanout", |mix| &mut mix.fanout, 0..=100),
     ("request-reply", |mix| &mut mix.request_reply, 0..=100),
+    ("keyed-sends", |mix| &mut mix.keyed_sends, 0..=100),
     ("fuzz", |mix| &mut mix.fuzz, 0..=100),
+    ("fuzz-queues", |mix| &mut mix.fuzz_queues, 0..=1),
     ("console", |mix| &mut mix.console, 0..=100),
     ("api-tour", |mix| &mut mix.api_tour, 0..=1),
     ("backup", |mix| &mut mix.backup, 0..=100),
@@ -226,6 +237,7 @@ const NUMERIC_SETTINGS: NumericSettings = [
     // At least 2, because the client stays slightly below the limit.
     ("max-in-flight", |mix| &mut mix.max_in_flight, 2..=u32::MAX as u64),
     ("producer-idle-ms", |mix| &mut mix.producer_idle_ms, 1..=u64::MAX),
+    ("idempotency-window-ms", |mix| &mut mix.idempotency_window_ms, 1..=u64::MAX),
     ("max-pending-bytes", |mix| &mut mix.max_pending_bytes, 1..=u64::MAX),
     ("max-batch", |mix| &mut mix.max_batch, 1..=limits::BATCH_COMMANDS_MAX as u64),
     ("max-connections", |mix| &mut mix.max_connections, 1..=u64::MAX),
@@ -323,6 +335,11 @@ impl Mix {
     /// Whether idle producers are closed during the run, so that sends continue on a new producer with new sequences.
     pub fn producers_expire(&self) -> bool {
         self.producer_idle_ms < limits::PRODUCER_IDLE_MS_DEFAULT
+    }
+
+    /// Whether idempotency keys are forgotten during the run, so that a repeated send may be stored again.
+    pub fn keys_expire(&self) -> bool {
+        self.idempotency_window_ms < limits::IDEMPOTENCY_WINDOW_MS_DEFAULT
     }
 
     /// Whether requesters send back to back and responders reply immediately.

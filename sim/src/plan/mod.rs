@@ -210,6 +210,7 @@ impl Plan {
             producer_max_in_flight: u32::try_from(mix.max_in_flight).unwrap_or(u32::MAX),
             clients: (u64::from(self.clients) * mix.inboxes + mix.spare_clients).min(Quotas::default().clients),
             producer_idle_ms: mix.producer_idle_ms,
+            idempotency_window_ms: mix.idempotency_window_ms,
         }
     }
 

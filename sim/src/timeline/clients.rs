@@ -45,7 +45,6 @@ fn describe(what: &Observation) -> (Kind, String, Option<&SendKey>) {
             let text = format!("receives {what} at offset {offset} of {inbox} (session {session}){redelivery}");
             (Kind::Delivered, text, send.as_ref())
         }
-        Observation::TopicCreated { topic } => (Kind::Client, format!("sees that topic {topic} exists"), None),
         Observation::Updating { change, .. } => (Kind::Client, format!("requests {change:?}"), None),
         Observation::Updated { .. } => (Kind::Client, "its update is applied".to_owned(), None),
         Observation::FanoutInvoked { send, to, .. } => (Kind::Sent, format!("sends {send} to {to:?}"), Some(send)),
@@ -139,6 +138,7 @@ fn describe_rejection(cause: &RejectReason) -> String {
         RejectReason::NoSuchClient => "no such client".to_owned(),
         RejectReason::InboxFull => "the inbox is full".to_owned(),
         RejectReason::ProducerClosed => "the producer is closed".to_owned(),
+        RejectReason::KeyUnusable => "the idempotency key cannot be used".to_owned(),
         RejectReason::NotSent => "it was never sent".to_owned(),
         RejectReason::Other(text) => text.clone(),
     }

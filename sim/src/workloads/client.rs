@@ -59,6 +59,8 @@ pub(super) struct Profile {
     pub(super) fans_out: bool,
     /// Runs the requesting side of the request/reply workload.
     pub(super) sends_requests: bool,
+    /// Runs the keyed sends workload.
+    pub(super) sends_keyed: bool,
     /// Passes received requests to the replier task.
     request_tx: UnboundedSender<Delivery>,
     registration: Mutex<Option<Registration>>,
@@ -91,12 +93,15 @@ impl Profile {
             views_inbox: draw(mix.console) && mix.fanout == 0,
             checks_health: ctx.plan.client_names().first() == Some(&ctx.process.client),
             takes_backups: draw(mix.backup),
+            sends_keyed: draw(mix.keyed_sends),
             request_tx: asked,
             registration: Mutex::default(),
         };
         // `/v1` does not expose the message id, which the fan-out checker needs to match copies in different inboxes.
         profile.consumes_v1 = profile.sends_v1 && mix.fanout == 0;
         profile.uses_websockets &= profile.consumes_v1;
+        // An idempotency key is scoped to one registration.
+        profile.sends_keyed &= !profile.reregisters;
         Ok((profile, request_rx))
     }
 

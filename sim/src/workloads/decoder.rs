@@ -9,6 +9,8 @@ use restante_proto::client::{Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request}
 use restante_proto::command::{self, Command, decode_content};
 use restante_proto::frame::{self, Frame};
 use restante_proto::peer::{self, Bootstrap, BootstrapReply, Hello, HelloReply};
+use restante_proto::queue::Tags;
+use restante_proto::sharing::Target;
 use restante_proto::{
     CLIENT_MAGIC, Offset, PEER_MAGIC, ProducerId, RegistrationId, ReplicaId, RequestId, SendOutcome, Sequence,
 };
@@ -104,6 +106,7 @@ impl FrameInterpreter {
                     let one = rest.split_to(rest.len().min(size as usize));
                     again = again.max(self.record_send(producer, last, &one, sends));
                 }
+                let to = if let Target::Client(name) = to { name.to_owned() } else { format!("{to:?}") };
                 format!("Send #{sequence}..{last} to {to} ({} B){again}", content.len())
             }
             Command::Ack { registration, epoch, up_to, ranges } => {
@@ -177,6 +180,21 @@ impl FrameInterpreter {
                 format!("{change:?} for {name}, after {expected} changes")
             }
             Command::SetInboxQuota { quota, .. } => format!("Set {quota:?}"),
+            Command::Operate { operation, .. } => format!("{operation:?}"),
+            Command::Consume { queue, server, connection, resumes, prefetch, .. } => {
+                let how = resumes.map_or("new".to_owned(), |consumer| format!("resumes {consumer}"));
+                format!("Consume {queue} at {server}, connection {connection}, {how}, prefetch {prefetch}")
+            }
+            Command::Receive { queue, max_messages, .. } => format!("Receive up to {max_messages} from {queue}"),
+            Command::Settle { consumer, started, settlements, .. } => {
+                format!("Settle for consumer {consumer}, started up to {started}: {}", by_tags(&settlements))
+            }
+            Command::CloseConsumer { consumer, started, .. } => {
+                format!("Close consumer {consumer}, started up to {started}")
+            }
+            Command::QueueConsumerLost { consumer, connection, .. } => {
+                format!("Consumer {consumer} lost its connection {connection}")
+            }
             Command::SetQuotas(_) => "Set quotas".to_owned(),
             Command::Tick => "Tick".to_owned(),
         })
@@ -221,6 +239,7 @@ impl FrameInterpreter {
             Request::TransferLeadership { server, .. } => {
                 FrameSummary::new(Traffic::Client, format!("Transfer leadership to {server}"))
             }
+            Request::Query { query, .. } => FrameSummary::new(Traffic::Client, format!("Query {query:?}")),
             Request::Backup { .. } => FrameSummary::new(Traffic::Client, "Start a backup"),
             Request::ReadBackup { offset, .. } => {
                 FrameSummary::new(Traffic::Client, format!("Read the backup from byte {offset}"))
@@ -240,7 +259,7 @@ impl FrameInterpreter {
             }
             Reply::DeliveryReceipt { producer, sequence, outcome, .. } => {
                 let sends = self.sends.get(&(producer, sequence)).cloned().into_iter().collect();
-                let (acked, ended) = (outcome.acked, outcome.ended + outcome.expired + outcome.dropped);
+                let (acked, ended) = super::fanout::outcome_counts(outcome);
                 let text = format!("Delivery receipt for send #{sequence}: {acked} acked, {ended} discarded");
                 FrameSummary { traffic: Traffic::Client, text, sends }
             }
@@ -306,6 +325,26 @@ impl FrameInterpreter {
             Reply::Redirect { reason } => client(format!("Redirect: {reason}")),
             Reply::Clients { clients, .. } => client(format!("{} clients", clients.len())),
             Reply::Status { .. } => client("Status".to_owned()),
+            Reply::Operated { outcome, .. } => client(format!("{outcome:?}")),
+            Reply::Answer { messages, .. } => {
+                client(format!("Answer with {} messages", messages.iter().map(|run| run.count()).sum::<usize>()))
+            }
+            Reply::Consuming { consumer, lease_ms, .. } => {
+                client(format!("Consuming as {consumer}, with leases of {lease_ms} ms"))
+            }
+            Reply::Leased { consumer, deliveries, .. } => {
+                let runs = deliveries
+                    .iter()
+                    .map(|(tag, run)| format!("offsets {}..{} from tag {tag}", run.first.offset, run.last_offset()));
+                client(format!("Lease to consumer {consumer}: {}", shortened(&runs.collect::<Vec<_>>())))
+            }
+            Reply::Settled { statuses, .. } => client(format!("Settled: {}", by_tags(&statuses))),
+            Reply::LeasesExpired { consumer, tags } => {
+                client(format!("Leases {}..{} of consumer {consumer} expired", tags.first, tags.last))
+            }
+            Reply::ConsumerDetached { consumer, connection } => {
+                client(format!("Consumer {consumer} left its connection {connection}"))
+            }
         })
     }
 
@@ -319,6 +358,9 @@ impl FrameInterpreter {
                 SendOutcome::Accepted(offset) => format!("{sequence} at {offset}"),
                 SendOutcome::Rejected(why) => format!("{sequence}: {why}"),
                 SendOutcome::Reached { inboxes, full } => format!("{sequence} in {inboxes} inboxes, {full} were full"),
+                SendOutcome::Retained { offset, inboxes, full } => {
+                    format!("{sequence} retained at {offset} and in {inboxes} inboxes, {full} were full")
+                }
                 SendOutcome::Scheduled(time) => format!("{sequence} delayed until {time}"),
             })
             .collect();
@@ -514,6 +556,11 @@ fn describe_bootstrap_reply(reply: &BootstrapReply) -> String {
         BootstrapReply::Retired => "Replica is retired".to_owned(),
         BootstrapReply::Rejected(why) => format!("Rejected: {why}"),
     }
+}
+
+/// Describes what applies to each range of tags.
+fn by_tags(ranges: &[(Tags, impl std::fmt::Debug)]) -> String {
+    shortened(&ranges.iter().map(|(tags, what)| format!("{}..{} {what:?}", tags.first, tags.last)).collect::<Vec<_>>())
 }
 
 /// Joins the first few items and counts the rest.

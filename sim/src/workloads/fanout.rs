@@ -11,6 +11,7 @@ use restante_client::{
     SendError, TrackedSend,
 };
 use restante_proto::client::SendFailure;
+use restante_proto::sharing::WhenFull;
 use restante_proto::{ErrorCode, Name, SendRejection, Timestamp};
 use restante_runtime as runtime;
 use restante_runtime::JoinHandle;
@@ -24,7 +25,7 @@ use crate::scenario::{ClientContext, Stage};
 /// A topic with an escape, a space and characters outside ASCII.
 const WIDE_TOPIC: &str = "café%2Etalk / 東京";
 const TOPICS: [&str; 3] = ["news", "news.eu", WIDE_TOPIC];
-const FILTERS: [&str; 6] = ["news.*", "news.>", ">", WIDE_TOPIC, "*.eu", "*"];
+const FILTERS: [&str; 5] = ["news.*", "news.>", ">", "*.eu", "*"];
 /// Number of actions during the fault stage.
 const STEP_COUNT: u32 = 40;
 /// A delayed message arrives within this time after it is due, unless clocks are wrong.
@@ -46,9 +47,6 @@ pub(super) async fn run(
     let stages = ctx.stages.clone();
     let mut workload =
         FanoutWorkload { ctx, client, profile, open: None, receipts: Vec::new(), last_due: runtime::now() };
-    for topic in TOPICS {
-        workload.create(topic).await?;
-    }
     // Enable retention in two thirds of the plans, and drop-oldest overflow in some of those.
     let (share, tenths) = (workload.ctx.plan.mix.fanout, workload.ctx.plan.mix.fanout / 10);
     if share % 3 < 2 {
@@ -116,17 +114,9 @@ struct FanoutWorkload {
 }
 
 impl FanoutWorkload {
-    async fn create(&mut self, topic: &str) -> Result<(), String> {
-        let name = named(topic)?;
-        loop {
-            match self.client.create_topic(&name).await {
-                Ok(()) | Err(Error::Rejected(ErrorCode::TopicExists)) => {
-                    self.write(Observation::TopicCreated { topic: topic.to_owned() });
-                    return Ok(());
-                }
-                Err(error) => backoff_or_fail("creating a topic", error).await?,
-            }
-        }
+    /// The policy of this plan's subscriptions.
+    fn when_full(&self) -> WhenFull {
+        if self.ctx.plan.mix.fanout % 5 < 2 { WhenFull::Reject } else { WhenFull::Skip }
     }
 
     /// Adds or removes a random subscription.
@@ -148,17 +138,24 @@ impl FanoutWorkload {
         let request = self.ctx.journal.next_request();
         let name = self.profile.name.to_string();
         self.write(Observation::Updating { name: name.clone(), request, change: change.clone() });
+        let (client, owner) = (&self.client, &self.profile.name);
         let answer = match &change {
-            ClientChange::Subscribe(topic) => self.client.subscribe(&self.profile.name, &named(topic)?).await,
-            ClientChange::Unsubscribe(topic) => self.client.unsubscribe(&self.profile.name, &named(topic)?).await,
-            ClientChange::SetInbox { drop_oldest: drops, retain: retains } => {
-                self.client.set_inbox(&self.profile.name, settings(*drops, *retains)).await
+            ClientChange::Subscribe(filter) | ClientChange::SubscribeFilter(filter) => {
+                client.subscribe_with(owner, &named(filter)?, self.when_full()).await
             }
-            ClientChange::SubscribeFilter(filter) => self.client.subscribe_filter(&self.profile.name, filter).await,
-            ClientChange::UnsubscribeFilter(filter) => self.client.unsubscribe_filter(&self.profile.name, filter).await,
+            ClientChange::Unsubscribe(filter) | ClientChange::UnsubscribeFilter(filter) => {
+                client.unsubscribe(owner, &named(filter)?).await
+            }
+            ClientChange::SetInbox { drop_oldest, retain } => {
+                client.set_inbox(owner, settings(*drop_oldest, *retain)).await
+            }
         };
         match answer {
             Ok(()) => self.write(Observation::Updated { name, request }),
+            // A topic exists only from its first subscription on.
+            Err(Error::Rejected(ErrorCode::NoSuchTopic)) if matches!(change, ClientChange::Unsubscribe(_)) => {
+                self.write(Observation::Updated { name, request });
+            }
             // The outcome is unknown: the command may still be applied at any time.
             Err(Error::TimedOut { .. } | Error::Unreachable { .. } | Error::Unknown { .. }) => {}
             Err(error) if self.profile.expects(&error) => {}
@@ -218,6 +215,8 @@ impl FanoutWorkload {
             _ if chance(&mut self.ctx.rng, 50) => message.delay(Duration::from_millis(delay)),
             _ => message.deliver_at(Timestamp(runtime::unix_millis() + delay).into()),
         };
+        let is_mandatory = matches!(to, Target::Topic(_)) && chance(&mut self.ctx.rng, 30);
+        let message = if is_mandatory { message.mandatory() } else { message };
         let submitted = match receipt {
             true => producer.send_with_receipt(recipients, message).await.map(|sent| {
                 let TrackedSend { ack: accepted, receipt: delivered } = sent;
@@ -252,6 +251,9 @@ impl FanoutWorkload {
                     }
                     None => {
                         let (inboxes, full) = (receipt.inboxes, receipt.skipped_full);
+                        if is_mandatory && inboxes + full == 0 {
+                            return Err(format!("the mandatory publish {send} was accepted without a subscriber"));
+                        }
                         self.write(Observation::FanoutAccepted { send: send.clone(), inboxes, full });
                     }
                 }
@@ -270,7 +272,13 @@ impl FanoutWorkload {
                 self.write(Observation::FanoutUnknown { send });
             }
             Err(SendError::Rejected(error_code)) => {
-                let why = rejection_reason(&to, error_code);
+                let why = match error_code {
+                    SendRejection::NoSubscribers if is_mandatory => FanoutRejection::NoSubscribers,
+                    SendRejection::SubscriberFull if self.when_full() == WhenFull::Reject => {
+                        FanoutRejection::SubscriberFull
+                    }
+                    other => rejection_reason(&to, other),
+                };
                 self.write(Observation::FanoutRejected { send, reason: why });
             }
             Err(SendError::NotSent(_) | SendError::Failed(SendFailure::ProducerClosed)) => {
@@ -397,7 +405,7 @@ fn settings(drops: bool, retains: u32) -> InboxSettings {
 /// Returns the number of acked and of discarded copies. An outcome that claims full delivery counts as all acked, so
 /// the checker also tests `is_delivered`.
 pub(super) fn outcome_counts(outcome: DeliveryOutcome) -> (u32, u32) {
-    let never = outcome.ended + outcome.expired + outcome.dropped;
+    let never = outcome.ended + outcome.expired + outcome.dropped + outcome.dead_lettered;
     if outcome.is_delivered() { (outcome.acked + never, 0) } else { (outcome.acked, never) }
 }
 
@@ -410,7 +418,6 @@ fn rejection_reason(to: &Target, error_code: SendRejection) -> FanoutRejection {
             };
             FanoutRejection::BadRecipients { unknown: named(unreached.unknown), full: named(unreached.full) }
         }
-        (SendRejection::NoSuchTopic, _) => FanoutRejection::NoSuchTopic,
         (SendRejection::NoCapacityForReceipt, _) => FanoutRejection::ReceiptInboxFull,
         (other, _) => FanoutRejection::Other(other.to_string()),
     }

@@ -1,6 +1,7 @@
 //! Operations of the HTTP workloads that exist only under `/v1`: idempotency keys, batches, request/reply and range
 //! acks.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::{Either, select};
@@ -16,40 +17,95 @@ use crate::scenario::Stage;
 use restante_runtime as runtime;
 
 impl HttpSender {
-    /// Sends under an idempotency key, retrying until there is a response, then repeats the request up to twice. Every
-    /// response must equal the first.
+    /// Sends one message under an idempotency key.
     pub(super) async fn send_with_key(&mut self) -> Result<(), String> {
-        let (sender, key) = (self.profile.name.to_string(), next_request_id(&self.http.ctx));
         let send = self.next_unsequenced();
-        let (to, text, digest) = self.message(&send);
+        let mut body = self.invoke(&send);
+        body["from"] = self.profile.name.as_str().into();
+        self.send_keyed("/v1/messages", &body, &[send], REQUEST_TIMEOUT).await
+    }
+
+    /// Records that `send` may take effect from now on, and returns its message.
+    fn invoke(&mut self, send: &SendKey) -> Value {
+        let (to, text, digest) = self.message(send);
         self.http.write(Observation::Invoked { send: send.clone(), to: to.clone(), digest });
-        let body = json!({ "from": sender, "to": to, "payload": text });
-        let (mut answers, wanted) = (0, 1 + self.http.ctx.rng.random_range(0..=2));
-        while answers < wanted {
-            if answers > 0 {
-                self.http.write(Observation::Resent { send: send.clone() });
+        json!({ "to": to, "payload": text })
+    }
+
+    /// Posts `body` once, and returns a journal record for each of its messages.
+    async fn post(
+        &mut self,
+        target: &str,
+        body: &Value,
+        sends: &[SendKey],
+        timeout: Duration,
+    ) -> Result<Vec<Observation>, String> {
+        let parts: Vec<Value> = match self.http.request("POST", target, Some(body), timeout).await {
+            Some((200, answer)) => answer["outcomes"].as_array().cloned().unwrap_or_default(),
+            Some((201, publish_ack)) => vec![publish_ack],
+            Some((_, problem)) => vec![json!({ "problem": problem }); sends.len()],
+            None => vec![json!({ "problem": { "outcome": "unknown" } }); sends.len()],
+        };
+        if parts.len() != sends.len() {
+            return Err(format!("a request with {} messages returned {} outcomes", sends.len(), parts.len()));
+        }
+        Ok(sends.iter().zip(&parts).map(|(send, part)| self.outcome(send, part)).collect())
+    }
+
+    /// Posts `body` under a new idempotency key until every message has an outcome. If all were accepted, it repeats the
+    /// request up to twice, which must give the same outcomes.
+    ///
+    /// A rejection leaves the key unused. It is therefore final only if no copy of the request can still be applied.
+    async fn send_keyed(
+        &mut self,
+        target: &str,
+        body: &Value,
+        sends: &[SendKey],
+        timeout: Duration,
+    ) -> Result<(), String> {
+        let (key, mut repeats) = (next_request_id(&self.http.ctx), self.http.ctx.rng.random_range(0..=2));
+        let (mut accepted, mut uncertain) = (BTreeSet::new(), BTreeSet::new());
+        loop {
+            if !self.http.ensure_connected().await {
+                runtime::sleep(RETRY_INTERVAL).await;
+                continue;
             }
             self.http.idempotency_key = Some(key.clone());
-            let (status, answer) = self.http.request_with_retry("POST", "/v1/messages", &body).await;
+            let outcomes = self.post(target, body, sends, timeout).await?;
             self.http.idempotency_key = None;
-            let rejected = |why| Observation::Rejected { send: send.clone(), reason: why };
-            let what = match (status, answer["code"].as_str()) {
-                (201, _) => {
-                    Observation::Accepted { send: send.clone(), offset: answer["offset"].as_u64().unwrap_or(0) }
+            let (mut is_open, mut rejections) = (false, Vec::new());
+            for (send, outcome) in sends.iter().zip(outcomes) {
+                match outcome {
+                    Observation::Unknown { .. } => {
+                        uncertain.insert(send);
+                        is_open = true;
+                    }
+                    Observation::Rejected { reason: RejectReason::NotSent, .. } => is_open = true,
+                    Observation::Rejected { reason: RejectReason::Other(_), .. } => self.http.write(outcome),
+                    Observation::Rejected { .. } if !accepted.contains(send) => rejections.push((send, outcome)),
+                    // The checkers report a rejection that follows a publish ack.
+                    _ => {
+                        accepted.insert(send);
+                        self.http.write(outcome);
+                    }
                 }
-                (_, Some("no_such_client")) => rejected(RejectReason::NoSuchClient),
-                (_, Some("inbox_full")) => rejected(RejectReason::InboxFull),
-                // The server did nothing, so retry with the same key.
-                (429, _) => {
-                    runtime::sleep(RETRY_INTERVAL).await;
-                    continue;
+            }
+            if is_open {
+                runtime::sleep(RETRY_INTERVAL).await;
+            } else if repeats > 0 && accepted.len() == sends.len() {
+                repeats -= 1;
+            } else {
+                for (send, rejection) in rejections {
+                    self.http.write(if uncertain.contains(send) {
+                        Observation::Unknown { send: send.clone() }
+                    } else {
+                        rejection
+                    });
                 }
-                _ => rejected(RejectReason::Other(format!("{status} {answer}"))),
-            };
-            self.http.write(what);
-            answers += 1;
+                return Ok(());
+            }
+            sends.iter().for_each(|send| self.http.write(Observation::Resent { send: send.clone() }));
         }
-        Ok(())
     }
 
     /// Sends once, without a key or sequence. The client cannot retry, so the outcome that the server reports must be
@@ -59,16 +115,10 @@ impl HttpSender {
             return Ok(());
         }
         let send = self.next_unsequenced();
-        let (to, text, digest) = self.message(&send);
-        self.http.write(Observation::Invoked { send: send.clone(), to: to.clone(), digest });
-        let body = json!({ "from": self.profile.name.as_str(), "to": to, "payload": text });
-        let part = match self.http.request("POST", "/v1/messages", Some(&body), SINGLE_ATTEMPT_TIMEOUT).await {
-            Some((201, receipt)) => receipt,
-            Some((_, problem)) => json!({ "problem": problem }),
-            None => json!({ "problem": { "outcome": "unknown" } }),
-        };
-        let what = self.batch_item_outcome(&send, &part);
-        self.http.write(what);
+        let mut body = self.invoke(&send);
+        body["from"] = self.profile.name.as_str().into();
+        let outcomes = self.post("/v1/messages", &body, &[send], SINGLE_ATTEMPT_TIMEOUT).await?;
+        outcomes.into_iter().for_each(|outcome| self.http.write(outcome));
         Ok(())
     }
 
@@ -78,59 +128,28 @@ impl HttpSender {
         if !self.http.ensure_connected().await {
             return Ok(());
         }
-        let (sender, producer) = (self.profile.name.to_string(), self.http.ctx.journal.next_producer());
-        let mut sends = Vec::new();
-        let mut messages = Vec::new();
-        let max_batch_size = self.http.ctx.plan.mix.max_in_flight.min(8);
-        for sequence in 1..=self.http.ctx.rng.random_range(1..=max_batch_size) {
-            let send = SendKey { sender: sender.clone(), producer, sequence };
-            let (to, text, digest) = self.message(&send);
-            self.http.write(Observation::Invoked { send: send.clone(), to: to.clone(), digest });
-            messages.push(json!({ "to": to, "payload": text }));
-            sends.push(send);
-        }
-        let body = json!({ "from": sender, "messages": messages });
         // An idempotency key is scoped to one registration, so clients that re-register use none.
-        let key =
-            (!self.profile.reregisters && self.http.ctx.rng.random_bool(0.6)).then(|| next_request_id(&self.http.ctx));
-        let (mut answers, wanted) = (0, 1 + self.http.ctx.rng.random_range(0..=1));
-        loop {
-            self.http.idempotency_key = key.clone();
-            let answer = self.http.request("POST", "/v1/messages/batch", Some(&body), SINGLE_ATTEMPT_TIMEOUT).await;
-            self.http.idempotency_key = None;
-            let parts: Vec<Value> = match &answer {
-                Some((200, answer)) => answer["outcomes"].as_array().cloned().unwrap_or_default(),
-                Some((_, problem)) => vec![json!({ "problem": problem }); sends.len()],
-                None => vec![json!({ "problem": { "outcome": "unknown" } }); sends.len()],
-            };
-            if parts.len() != sends.len() {
-                return Err(format!("a batch of {} messages returned {} outcomes", sends.len(), parts.len()));
-            }
-            let mut open = false;
-            for (send, part) in sends.iter().zip(&parts) {
-                let what = self.batch_item_outcome(send, part);
-                let is_open = matches!(
-                    what,
-                    Observation::Unknown { .. } | Observation::Rejected { reason: RejectReason::NotSent, .. }
-                );
-                open |= is_open;
-                if key.is_none() || !is_open {
-                    self.http.write(what);
-                }
-            }
-            answers += u32::from(!open);
-            if key.is_none() || answers >= wanted {
-                return Ok(());
-            }
-            if open {
-                runtime::sleep(RETRY_INTERVAL).await;
-            }
-            sends.iter().for_each(|send| self.http.write(Observation::Resent { send: send.clone() }));
+        let is_keyed = !self.profile.reregisters && self.http.ctx.rng.random_bool(0.6);
+        let (sender, producer) = (self.profile.name.to_string(), self.http.ctx.journal.next_producer());
+        let max_batch_size = self.http.ctx.plan.mix.max_in_flight.min(8);
+        // A retry may store a message that was rejected after those that follow it, so a keyed batch has no order.
+        let sends: Vec<SendKey> = (1..=self.http.ctx.rng.random_range(1..=max_batch_size))
+            .map(|sequence| {
+                if is_keyed { self.next_unsequenced() } else { SendKey { sender: sender.clone(), producer, sequence } }
+            })
+            .collect();
+        let messages: Vec<Value> = sends.iter().map(|send| self.invoke(send)).collect();
+        let (target, body) = ("/v1/messages/batch", json!({ "from": sender, "messages": messages }));
+        if is_keyed {
+            return self.send_keyed(target, &body, &sends, SINGLE_ATTEMPT_TIMEOUT).await;
         }
+        let outcomes = self.post(target, &body, &sends, SINGLE_ATTEMPT_TIMEOUT).await?;
+        outcomes.into_iter().for_each(|outcome| self.http.write(outcome));
+        Ok(())
     }
 
-    /// Converts one item of a batch response into a journal record.
-    fn batch_item_outcome(&self, send: &SendKey, part: &Value) -> Observation {
+    /// Converts a publish ack, or an object with a `problem`, into a journal record.
+    fn outcome(&self, send: &SendKey, part: &Value) -> Observation {
         let (send, problem) = (send.clone(), &part["problem"]);
         let rejected = |why| Observation::Rejected { send: send.clone(), reason: why };
         match (problem["code"].as_str(), problem["outcome"].as_str()) {
@@ -138,6 +157,7 @@ impl HttpSender {
             (_, Some("unknown")) => Observation::Unknown { send },
             (Some("no_such_client"), _) => rejected(RejectReason::NoSuchClient),
             (Some("inbox_full"), _) => rejected(RejectReason::InboxFull),
+            (Some("too_many_keys"), _) => rejected(RejectReason::KeyUnusable),
             // The server's pooled producer was closed when the registration ended.
             (Some("not_registered" | "registration_ended" | "producer_closed"), _) if self.profile.reregisters => {
                 rejected(RejectReason::NotSent)

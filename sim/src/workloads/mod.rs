@@ -16,6 +16,7 @@ mod http;
 mod http_consumer;
 mod http_v1;
 mod inbox_viewer;
+mod keyed_sends;
 mod operator;
 mod presence;
 mod process;

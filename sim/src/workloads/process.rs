@@ -9,8 +9,8 @@ use restante_runtime::BoxFuture;
 
 use super::client::{IdleTracker, Profile, connect, fork_context};
 use super::{
-    backups, consumer, failover, fanout, fuzz, health, http, http_consumer, inbox_viewer, presence, producer, queries,
-    raw_protocol, read_your_writes, request_reply, reregister, slow_clients,
+    backups, consumer, failover, fanout, fuzz, health, http, http_consumer, inbox_viewer, keyed_sends, presence,
+    producer, queries, raw_protocol, read_your_writes, request_reply, reregister, slow_clients,
 };
 use crate::scenario::ClientContext;
 
@@ -30,6 +30,7 @@ async fn run(mut ctx: ClientContext) -> Result<(), String> {
     let others = [
         has_slow_clients,
         profile.sends_raw,
+        profile.sends_keyed,
         profile.uses_http,
         profile.fans_out,
         profile.sends_requests,
@@ -68,6 +69,9 @@ async fn run(mut ctx: ClientContext) -> Result<(), String> {
     }
     if profile.sends_raw {
         tasks.push(boxed(raw_protocol::run(fork_context(&mut ctx), profile.clone(), idle.clone())));
+    }
+    if profile.sends_keyed {
+        tasks.push(boxed(keyed_sends::run(fork_context(&mut ctx), client.clone(), profile.clone(), idle.clone())));
     }
     if profile.fuzzes {
         tasks.push(boxed(fuzz::run(fork_context(&mut ctx), idle.clone())));

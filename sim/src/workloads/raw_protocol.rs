@@ -12,6 +12,7 @@ use rand::{Rng, RngExt};
 use restante_proto::client::{Reply, SendFailure};
 use restante_proto::command::{Command, encode_content};
 use restante_proto::limits::RUN_BYTES_MAX;
+use restante_proto::sharing::Target;
 use restante_proto::{ErrorCode, Id, ProducerId, SendOutcome, SendRejection, Sequence};
 use restante_runtime as runtime;
 
@@ -217,6 +218,7 @@ impl RawProducer {
         let (mut frame, mut received) = (BytesMut::new(), BTreeMap::new());
         let sequences = sequence..sequence + contents.len() as u64;
         let (confirmed, sizes) = (Sequence(producer.last), contents.iter().map(|one| one.len() as u32).collect());
+        let to = Target::Client(to);
         Command::SendBatch { producer: producer.id, sequence: Sequence(sequence), confirmed, to, sizes }
             .put(&mut frame, &contents.concat());
         let result = self.call::<_>(frame, |reply| match reply {

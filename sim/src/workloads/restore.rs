@@ -10,14 +10,16 @@ use restante_broker::{self as broker, Settings};
 use restante_proto::backup::{Header, Parser, Part};
 use restante_proto::client::{ClientInfo, Delivery};
 use restante_proto::peer::{BootstrapMember, BootstrapRecord};
-use restante_proto::{ClusterId, Id, Offset, ServerAddress};
+use restante_proto::query::{Query, QueueInfo, Scheduled, Stats};
+use restante_proto::{ClusterId, Id, Offset, ServerAddress, Time};
 use restante_runtime as runtime;
 use restante_runtime::{Disk as _, File, OpenMode};
-use restante_state::{ConsumerKind, MemoryStore, StateMachine};
+use restante_state::{ConsumerKind, MemoryStore, PendingRun, StateMachine};
 use restante_storage::{DataDirectory, Identity, Wal, WalSettings};
 
 use super::recovery::{contents, quarantine, verify};
 use crate::checkers::cursors::Held;
+use crate::checkers::listings;
 use crate::env::disk::Drive;
 use crate::scenario::{Restored, StoredMessage};
 
@@ -144,7 +146,9 @@ fn bootstrap_cluster(directory: &mut DataDirectory, settings: &Settings) -> std:
 /// flagged as redelivered.
 fn compare(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
     expect_equal("the last stamp", &before.stamp(), &after.stamp())?;
-    expect_equal("next timer", &before.next_due(), &after.next_due())?;
+    // The first entry of the new cluster ends the queue consumers.
+    let next_due = if before.totals().queue_consumers > 0 { Some(Time(0)) } else { before.next_due() };
+    expect_equal("next timer", &next_due, &after.next_due())?;
     expect_equal("quotas", before.quotas(), after.quotas())?;
     let totals = |state: &StateMachine| restante_state::Totals { unflushed_bytes: 0, ..state.totals() };
     expect_equal("state totals", &totals(before), &totals(after))?;
@@ -166,7 +170,53 @@ fn compare(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
             .collect()
     };
     expect_equal("clients", &rows(before), &rows(after))?;
+    compare_queues(before, after)?;
+    compare_retained_topics(before, after)?;
+    let totals = |state| listings::answer(state, &Query::Totals).0;
+    expect_equal("counters and idempotency keys", &totals(before), &totals(after))?;
+    let scheduled = |state| {
+        let all = listings::scheduled(state).into_iter();
+        Vec::from_iter(
+            all.map(|(item, run)| (Scheduled { id: renewed(item.id, state, before), ..item }, run.deliveries)),
+        )
+    };
+    expect_equal("scheduled messages", &scheduled(before), &scheduled(after))?;
     rows(before).iter().try_for_each(|client| compare_inboxes(client, before, after))
+}
+
+fn compare_queues(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
+    if let Some(queue) = listings::queues(after).iter().find(|queue| queue.stats.consumers > 0) {
+        return Err(format!("an old consumer of the queue {} is still connected", queue.name));
+    }
+    let queues = |state| {
+        Vec::from_iter(listings::queues(state).into_iter().map(|queue| {
+            let messages = single_messages(listings::queued(state, &queue.name));
+            let (id, stats) = (renewed(queue.id, state, before), Stats { consumers: 0, ..queue.stats });
+            (QueueInfo { id, stats, ..queue }, messages)
+        }))
+    };
+    expect_equal("queues", &queues(before), &queues(after))
+}
+
+fn compare_retained_topics(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
+    let retained = before.list_topics(None, usize::MAX).0.into_iter().filter(|topic| topic.retained.is_some());
+    retained.map(|topic| topic.name).try_for_each(|topic| {
+        let messages = |state| single_messages(listings::retained(state, &topic));
+        expect_equal(&format!("messages of the topic {topic}"), &messages(before), &messages(after))?;
+        let cursors = |state| {
+            let all = listings::cursors(state, &topic).into_iter();
+            Vec::from_iter(all.map(|cursor| (cursor.name, cursor.bookmark.after, cursor.missed)))
+        };
+        expect_equal(&format!("cursors of the topic {topic}"), &cursors(before), &cursors(after))
+    })
+}
+
+/// The messages of `runs` without their redelivery flags, which a restore sets.
+fn single_messages(runs: Vec<PendingRun>) -> Vec<Delivery> {
+    runs.iter()
+        .flat_map(|run| run.deliveries.iter())
+        .map(|message| Delivery { redelivered: false, ..message })
+        .collect()
 }
 
 fn compare_inboxes(client: &ClientInfo, before: &StateMachine, after: &StateMachine) -> Result<(), String> {

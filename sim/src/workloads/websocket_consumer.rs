@@ -205,6 +205,7 @@ impl SocketConsumer {
                 }
                 ("no_such_client", _) => RejectReason::NoSuchClient,
                 ("inbox_full", _) => RejectReason::InboxFull,
+                ("too_many_keys", _) => RejectReason::KeyUnusable,
                 ("not_registered", _) if self.profile.reregisters => RejectReason::NotSent,
                 (_, Some("nothing_done")) if matches!(problem["status"].as_u64(), Some(429 | 503)) => {
                     RejectReason::NotSent

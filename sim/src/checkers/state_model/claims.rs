@@ -5,6 +5,7 @@
 
 use restante_proto::RegistrationId;
 use restante_proto::command::Command;
+use restante_proto::internal::ANONYMOUS;
 
 use super::model::Model;
 use crate::checkers::{Guarantee, Violation};
@@ -35,8 +36,9 @@ pub(super) fn verify(model: &Model, command: &Command<'_>) -> Result<(), Violati
     if last <= issued as u64 {
         return Ok(());
     }
-    let name = model.clients.iter().find(|client| client.id == owner).map_or("unknown", |client| client.name.as_str());
-    if name.starts_with(FUZZER_PREFIX) {
+    let name = model.owner(owner).map_or("unknown", |client| client.name.as_str());
+    // The fuzzer also sends anonymously.
+    if name.starts_with(FUZZER_PREFIX) || name == ANONYMOUS {
         return Ok(());
     }
     let text = format!("{name} confirms {what} up to {last}, but only {issued} were issued");

@@ -11,7 +11,12 @@ use crate::checkers::{Guarantee, Violation};
 /// # Errors
 /// Fails if a counter differs from the model, or the timer is later than the model's.
 pub(super) fn verify(host: &str, entry: &EntryEffects, model: &Model) -> Result<(), Violation> {
-    for ((name, counted), (_, expected)) in named(entry.counters).into_iter().zip(named(counters(model))) {
+    let mut expected = counters(model);
+    // The messages of a published run may count until the last copy of any of them has ended.
+    if entry.counters.messages > expected.messages {
+        expected.messages = entry.counters.messages.min(model.messages_at_most());
+    }
+    for ((name, counted), (_, expected)) in named(entry.counters).into_iter().zip(named(expected)) {
         if counted != expected {
             let guarantee = if counted > expected { Guarantee::Bounded } else { Guarantee::Honest };
             let text = format!("{host} reports {name}={counted}, but the model has {expected}");

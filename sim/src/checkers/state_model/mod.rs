@@ -4,6 +4,8 @@
 //! Clients see few effects: wrongly accepting an ack, for example, usually goes unnoticed. This checker compares every
 //! effect as soon as the first server applies the entry, and attributes a mismatch to the guarantee that the effect
 //! serves. It also checks the servers' counters ([`counts`]) and pooled producers.
+//!
+//! The model has no queues or retained topics, so the check ends at the first command that concerns them.
 
 mod claims;
 mod counts;
@@ -46,7 +48,7 @@ const COUNTER_CHECK_INTERVAL: u64 = 8;
 /// Checks applied entries against the reference model.
 #[derive(Debug, Default)]
 pub(crate) struct ModelChecker {
-    /// `None` before bootstrap, and for a cluster restored from a backup, which is not checked.
+    /// `None` before bootstrap, after a command that the model does not cover, and for a cluster restored from a backup.
     model: Option<Model>,
     /// The client list as implied by the servers' presence effects.
     presence: PresenceView,
@@ -202,6 +204,8 @@ impl ModelChecker {
 
     fn follow(&mut self, host: &str, applied: &EntryEffects) -> Result<(), Violation> {
         self.last = applied.index;
+        let entry = Bytes::copy_from_slice(&applied.entry);
+        self.model.take_if(|_| !is_covered(&entry));
         let Some(model) = &mut self.model else { return Ok(()) };
         let (mut claims, taken, unverified_claims) = (Ok(()), &self.taken, &mut self.unverified_claims);
         let mut before = |model: &Model, command: &Command<'_>| {
@@ -212,8 +216,7 @@ impl ModelChecker {
             unverified_claims
                 .extend(Claim::from_command(command).filter(|claim| is_new(claim) && !claim.is_acked(model)));
         };
-        let Some(effects) = apply_to_model(model, applied.index, &Bytes::copy_from_slice(&applied.entry), &mut before)
-        else {
+        let Some(effects) = apply_to_model(model, applied.index, &entry, &mut before) else {
             let text = format!("{host} applied entry {}, which cannot be decoded", applied.index);
             return Err(Violation { guarantee: Guarantee::Honest, text });
         };
@@ -241,6 +244,15 @@ impl ModelChecker {
             ),
         })
     }
+}
+
+/// Whether the model covers every well-formed command of an entry.
+fn is_covered(entry: &Bytes) -> bool {
+    let batches = decode_entry(entry).map(|(_, batches)| batches).unwrap_or_default();
+    batches.into_iter().all(|Batch { mut frames, .. }| {
+        let mut frames = std::iter::from_fn(|| frame::split_bytes(&mut frames).ok().flatten());
+        frames.all(|frame| check_command(frame.kind, &frame.payload).ok().is_none_or(|(it, _)| Model::covers(&it)))
+    })
 }
 
 /// Applies an entry to the model and returns its effects, or `None` if it cannot be decoded. Calls `before` ahead of
@@ -340,6 +352,7 @@ fn guarantee_of_one(kind: &str, missing: bool) -> Guarantee {
 mod tests {
     use bytes::BytesMut;
     use restante_proto::batch::{BatchHeader, encode_entry};
+    use restante_proto::sharing::{ClientUpdate, Target, WhenFull};
     use restante_proto::{Epoch, Offset, Origin, Sequence, Time};
     use restante_state::StateMachine;
 
@@ -465,7 +478,7 @@ mod tests {
         let run = |first, sizes: &[u32]| {
             let (producer, sequence, confirmed) = (Id::at(2, 0), Sequence(first), Sequence(0));
             (
-                Command::SendBatch { producer, sequence, confirmed, to: "bob", sizes: sizes.to_vec() },
+                Command::SendBatch { producer, sequence, confirmed, to: Target::Client("bob"), sizes: sizes.to_vec() },
                 &b"aaaa"[..sizes.len()],
             )
         };
@@ -482,6 +495,24 @@ mod tests {
             falsify(&mut history[at], from, to);
             assert!(verify(&history).is_err(), "{from} became {to}");
         }
+    }
+
+    #[test]
+    fn published_run_has_the_effects_of_its_single_publishes() {
+        let (producer, sequence, confirmed) = (Id::at(2, 0), Sequence(1), Sequence(0));
+        let change = ClientUpdate::Subscribe("news", WhenFull::Skip);
+        let mut history = entry_events(&[
+            (Command::Register { request_id: 1, name: "bob", server: "a" }, b""),
+            (Command::OpenProducer { request_id: 2, name: "bob" }, b""),
+            (Command::UpdateClient { request_id: 3, name: "bob", expected: Id::at(1, 0).0, writer: 1, change }, b""),
+            (
+                Command::SendBatch { producer, sequence, confirmed, to: Target::Topic("news"), sizes: vec![1; 3] },
+                b"abc",
+            ),
+        ]);
+        assert_eq!(verify(&history), Ok(()));
+        falsify(&mut history[3], "Offset(1)", "Offset(2)");
+        assert!(verify(&history).is_err());
     }
 
     #[test]

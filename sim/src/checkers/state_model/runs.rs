@@ -1,6 +1,6 @@
 //! Expands the effects of a run into those of its single messages, which is what the model produces.
 
-/// Replaces each run's `Sent` and `Appended` by one such pair per message. Effects are in their `Debug` form.
+/// Replaces each run's `Sent` and `Appended` effects by one such group per message. Effects are in their `Debug` form.
 pub(super) fn expand<'a>(effects: impl Iterator<Item = &'a str>) -> Vec<String> {
     let (mut effects, mut expanded) = (effects.peekable(), Vec::new());
     while let Some(effect) = effects.next() {
@@ -9,9 +9,17 @@ pub(super) fn expand<'a>(effects: impl Iterator<Item = &'a str>) -> Vec<String> 
             expanded.push(effect.to_owned());
             continue;
         }
-        let appended = effects.next_if(|next| next.starts_with("Appended") && count_of(next) == count);
+        let mut group = vec![effect];
+        let mut take = |kind| effects.next_if(|next| next.starts_with(kind) && count_of(next) == count);
+        if effect.starts_with("Appended") {
+            // A publish is reported after its copies.
+            group.extend(std::iter::from_fn(|| take("Appended")));
+            group.extend(take("Sent"));
+        } else if effect.contains("Accepted(") {
+            group.extend(take("Appended"));
+        }
         for index in 0..count {
-            expanded.extend([effect].into_iter().chain(appended).map(|effect| nth(effect, index)));
+            expanded.extend(group.iter().map(|effect| nth(effect, index)));
         }
     }
     expanded

@@ -85,6 +85,8 @@ impl Plan {
             plan.mix.read_your_writes = 0;
         }
         plan.draw_rare_path(&mut seeded_rng(seed, "plan: rare path"));
+        plan.draw_idempotency_keys(&mut seeded_rng(seed, "plan: idempotency keys"));
+        plan.mix.fuzz_queues = (plan.mix.fuzz > 0 && seeded_rng(seed, "plan: fuzz queues").random_bool(0.4)).into();
         plan.draw_api_tour(&mut seeded_rng(seed, "plan: tour"));
         plan.draw_message_segments(&mut seeded_rng(seed, "plan: message segments"));
         plan.limit_majority_clock_jumps();
@@ -318,6 +320,18 @@ impl Plan {
             let defaults = Mix::default();
             (self.mix.slow_clients, self.mix.socket_buffer) = (1, 32 << 10);
             (self.mix.inbox_bytes, self.mix.max_connections) = (defaults.inbox_bytes, defaults.max_connections);
+        }
+    }
+
+    /// Sometimes enables keyed sends, and sometimes makes keys expire during the run.
+    fn draw_idempotency_keys(&mut self, rng: &mut SeededRng) {
+        let has_spare_producers = self.mix.producers_per_client == Mix::default().producers_per_client;
+        if rng.random_bool(0.4) && has_spare_producers {
+            self.mix.keyed_sends = rng.random_range(30..=100);
+        }
+        // The HTTP workloads retry under a key for as long as the faults last.
+        if rng.random_bool(0.5) && self.mix.http == 0 {
+            self.mix.idempotency_window_ms = *[1, 300, 1000, 3000].choose(rng).unwrap_or(&1000);
         }
     }
 

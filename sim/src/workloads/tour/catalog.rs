@@ -134,7 +134,7 @@ pub(super) async fn topics(episode: &mut Episode) -> Step {
     episode.expect(get(&subscriptions), 200, json!({ "topics": [], "filters": [] })).await?;
     episode.expect(publish(&y), 201, json!({ "inboxes": 1 })).await?;
     episode.expect(delete(format!("/v1/topics/{y}")), 204, json!({})).await?;
-    episode.expect(publish(&y), 404, json!({ "code": "no_such_topic" })).await.map(drop)
+    episode.expect(publish(&y), 201, json!({ "inboxes": 0 })).await.map(drop)
 }
 
 /// The longest names, drawn from characters that URLs, JSON and topics reserve, on both protocols.

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use rand::RngExt;
-use restante_proto::client::{REQUEST_KIND, Reply, Request};
+use restante_proto::client::{REQUEST_KIND, Reply, Request, SendFailure};
+use restante_proto::command::Command;
 use restante_proto::{ErrorCode, Name, RequestId, frame};
 use restante_runtime as runtime;
 use restante_runtime::Connection;
@@ -56,6 +57,10 @@ pub(super) fn delete(target: impl Into<String>) -> Call {
 /// A `POST` with a JSON body, or without a body if `body` is null.
 pub(super) fn post(target: impl Into<String>, body: Value) -> Call {
     Call { method: "POST", body: if body.is_null() { Vec::new() } else { body.to_string().into() }, ..get(target) }
+}
+
+pub(super) fn patch(target: impl Into<String>, body: Value) -> Call {
+    Call { method: "PATCH", ..post(target, body) }
 }
 
 pub(super) fn put(target: impl Into<String>, body: Value) -> Call {
@@ -248,6 +253,7 @@ impl Episode {
             };
             match within(what, exchange).await? {
                 Reply::Redirect { .. }
+                | Reply::SendFailed { reason: SendFailure::Unavailable(_), .. }
                 | Reply::Rejected {
                     error_code:
                         ErrorCode::NoLeader
@@ -265,13 +271,28 @@ impl Episode {
 
     /// Sends an idempotent native request, and requires a reply that [`contains`] `expected` when written as JSON.
     pub async fn expect_native(&mut self, request: impl FnOnce(RequestId) -> Request, expected: Value) -> Step<Value> {
-        let request = request(self.http.ctx.rng.random::<u64>().into());
+        let request = request(self.request_id());
         let (what, mut bytes) = (format!("{request:?}"), BytesMut::new());
         frame::put(&mut bytes, REQUEST_KIND, &request, &[]);
-        let reply = self.native_frame(&what, &bytes).await?;
+        self.expect_reply(&what, &bytes, expected).await
+    }
+
+    /// Like [`Self::expect_native`], for an idempotent command with this content.
+    pub async fn expect_command(&mut self, command: &Command<'_>, content: &[u8], expected: Value) -> Step<Value> {
+        let mut bytes = BytesMut::new();
+        command.put(&mut bytes, content);
+        self.expect_reply(&format!("{command:?}"), &bytes, expected).await
+    }
+
+    pub fn request_id(&mut self) -> RequestId {
+        self.http.ctx.rng.random::<u64>().into()
+    }
+
+    async fn expect_reply(&mut self, what: &str, frame: &BytesMut, expected: Value) -> Step<Value> {
+        let reply = self.native_frame(what, frame).await?;
         // Parsing the text accepts the 128-bit ids, which `serde_json::to_value` rejects.
         let reply = serde_json::to_string(&reply).and_then(|text| serde_json::from_str(&text)).unwrap_or_default();
-        verify(&what, &reply, &expected)?;
+        verify(what, &reply, &expected)?;
         Ok(reply)
     }
 }
@@ -279,6 +300,11 @@ impl Episode {
 /// Converts a name that the tour made up.
 pub(super) fn name(text: &str) -> Name {
     Name::new(text).expect("the tour's names are valid")
+}
+
+/// The name of the enum variant with this `Debug` text.
+pub(super) fn variant(debug: &str) -> &str {
+    debug.split([' ', '(']).next().unwrap_or_default()
 }
 
 /// Formats an opaque id or cursor for a URL.

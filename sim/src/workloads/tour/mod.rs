@@ -8,6 +8,7 @@
 
 mod catalog;
 mod episode;
+mod native;
 mod operations;
 mod reading;
 mod sending;
@@ -64,6 +65,14 @@ const SCRIPTS: &[Script] = &[
     ("status", |episode| Box::pin(operations::status(episode))),
     ("common headers", |episode| Box::pin(operations::common_headers(episode))),
     ("internal commands", |episode| Box::pin(operations::internal_commands(episode))),
+    ("native operations", |episode| Box::pin(native::operations(episode))),
+    ("native cursors", |episode| Box::pin(native::cursors(episode))),
+    ("every send", |episode| Box::pin(native::every_command(episode, &["SendBatch", "SendWithOptions"]))),
+    ("every operation", |episode| Box::pin(native::every_command(episode, &["Operate"]))),
+    ("every lease command", |episode| {
+        Box::pin(native::every_command(episode, &["Consume", "Settle", "CloseConsumer"]))
+    }),
+    ("every query", |episode| Box::pin(native::every_query(episode))),
     ("backup", |episode| Box::pin(operations::backup(episode))),
 ];
 

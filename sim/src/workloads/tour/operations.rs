@@ -5,7 +5,7 @@ use restante_proto::client::{Reply, Request, StatusDetail};
 use restante_proto::{ErrorCode, InboxQuota, ServerAddress};
 use serde_json::{Value, json};
 
-use super::episode::{Episode, Step, Stop, contains, delete, get, name, post, put, verify, within};
+use super::episode::{Episode, Step, Stop, contains, delete, get, name, post, put, variant, verify, within};
 use crate::history::{Backup, Observation};
 use crate::options::command_samples;
 
@@ -18,8 +18,10 @@ const INTERNAL_COMMANDS: &[&str] = &[
     "ConsumerLost",
     "DeclareFeatureLevel",
     "Join",
+    "QueueConsumerLost",
     "RaiseFeatureLevel",
     "ReassignClients",
+    "Receive",
     "RemoveServer",
     "SetDrained",
     "SetInboxQuota",
@@ -98,7 +100,7 @@ pub(super) async fn common_headers(episode: &mut Episode) -> Step {
 pub(super) async fn internal_commands(episode: &mut Episode) -> Step {
     for command in command_samples() {
         let what = format!("{command:?}");
-        if !INTERNAL_COMMANDS.contains(&what.split([' ', '(']).next().unwrap_or_default()) {
+        if !INTERNAL_COMMANDS.contains(&variant(&what)) {
             continue;
         }
         let mut frame = BytesMut::new();

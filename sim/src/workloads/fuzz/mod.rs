@@ -5,6 +5,8 @@
 //! restart, and against the reference model (see [`crate::checkers`]). This covers cases that a well-behaved client
 //! reaches in one run out of a thousand.
 
+mod queues;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,12 +14,15 @@ use bytes::{Bytes, BytesMut};
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
 use restante_proto::client::Reply;
-use restante_proto::command::{Command, encode_content};
-use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
+use restante_proto::command::{Command, MESSAGE_KEY, encode_content};
+use restante_proto::internal::ANONYMOUS;
+use restante_proto::limits::PRIORITY_MAX;
+use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target, WhenFull};
 use restante_proto::{Epoch, ErrorCode, Id, Offset, Sequence};
 use restante_runtime as runtime;
 use serde_json::{Value, json};
 
+use self::queues::{QUEUES, Queues};
 use super::client::{IdleTracker, SERVICE_STAGES, fork_context, sleep_in_faults};
 use super::http::HttpClient;
 use super::raw_connection::RawConnection;
@@ -41,7 +46,10 @@ pub(super) async fn run(mut ctx: ClientContext, idle: Arc<IdleTracker>) -> Resul
         wait_for_registrations(&ctx).await;
     }
     let http = HttpClient::new(fork_context(&mut ctx));
-    let mut fuzzer = Fuzzer { ctx, http, connection: None, observed: Observed::default() };
+    // A half-open connection would keep its consumer, whose leases keep expiring, into an idle period.
+    let (uses_queues, may_consume) = (ctx.plan.mix.fuzz_queues > 0, ctx.plan.mix.idle_period_ms == 0);
+    let observed = Observed { uses_queues, may_consume, ..Observed::default() };
+    let mut fuzzer = Fuzzer { ctx, http, connection: None, observed };
     for _ in 0..STEP_COUNT {
         let pause = Duration::from_millis(fuzzer.ctx.rng.random_range(0..100));
         sleep_in_faults(&stages, pause).await;
@@ -98,6 +106,11 @@ struct Observed {
     requests: Vec<(u128, &'static str)>,
     /// The client update counter that the cluster reported last.
     changes: u64,
+    queues: Queues,
+    /// Whether to send the commands that the reference model does not cover.
+    uses_queues: bool,
+    /// Whether to add consumers to queues.
+    may_consume: bool,
 }
 
 /// A registration with its consumer epoch and the highest offset seen.
@@ -110,7 +123,7 @@ struct KnownClient {
 }
 
 impl Fuzzer {
-    /// Sends up to four commands to a server and briefly reads the replies.
+    /// Sends up to six frames to a server and briefly reads the replies.
     async fn send_commands(&mut self) {
         let (server, mut connection) = match self.connection.take() {
             Some(connection) => connection,
@@ -123,7 +136,7 @@ impl Fuzzer {
             }
         };
         let mut frames = BytesMut::new();
-        for _ in 0..self.ctx.rng.random_range(1..=4) {
+        for _ in 0..self.ctx.rng.random_range(1..=6) {
             let random = &mut self.ctx.rng;
             if let Some(again) = self.observed.sent_frames.choose(random).filter(|_| random.random_bool(0.15)) {
                 frames.extend_from_slice(again);
@@ -188,6 +201,7 @@ impl Fuzzer {
 
 impl Observed {
     fn take(&mut self, reply: &Reply) {
+        self.queues.take(reply);
         match reply {
             Reply::Registered { request_id, registration } => {
                 if let Some((_, name)) = self.requests.iter().find(|(asked, _)| asked == request_id) {
@@ -248,9 +262,39 @@ fn pick(random: &mut SeededRng, of: &[&'static str]) -> &'static str {
     of.choose(random).copied().unwrap_or_default()
 }
 
-/// Appends one random command to `frames`.
+fn when_full(random: &mut SeededRng) -> WhenFull {
+    if random.random() { WhenFull::Reject } else { WhenFull::Skip }
+}
+
+/// One client, queue or topic.
+fn random_target(random: &mut SeededRng) -> Target<'static> {
+    match random.random_range(0..3) {
+        0 => Target::Client(pick(random, &NAMES)),
+        1 => Target::Queue(pick(random, &QUEUES)),
+        _ => Target::Topic(pick(random, &TOPICS)),
+    }
+}
+
+fn random_options(random: &mut SeededRng) -> SendOptions {
+    let mut some = |chance: f64| if random.random_bool(chance) { random.random_range(1..3000) } else { 0 };
+    let (ttl_ms, delay_ms, receipt) = (some(0.3), some(0.3), some(0.5) > 0);
+    // Up to a second in the past, or two in the future.
+    let ahead_ms = Some(some(0.2)).filter(|millis| *millis > 0 && delay_ms == 0);
+    SendOptions {
+        receipt,
+        ttl_ms,
+        delay_ms,
+        deliver_at: ahead_ms.map(|millis| restante_proto::Timestamp(runtime::unix_millis() + millis - 1000)),
+        deadline: random.random_bool(0.1).then(|| restante_proto::Time(random.random_range(0..30_000))),
+        priority: if random.random_bool(0.3) { random.random_range(1..=PRIORITY_MAX) } else { 0 },
+        idempotency_key: (!receipt && random.random_bool(0.5)).then(|| random.random_range(1..=4)),
+        mandatory: random.random_bool(0.2),
+    }
+}
+
+/// Appends one random command or query to `frames`.
 fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &str, frames: &mut BytesMut) {
-    let KnownClient { name, registration, epoch, offset: reported } = observed.pick_client(random);
+    let known @ KnownClient { name, registration, epoch, offset: reported } = observed.pick_client(random);
     // Sometimes reuse an earlier request id.
     let again = observed.requests.choose(random).copied().filter(|_| random.random_bool(0.15));
     let (request_id, name) =
@@ -263,16 +307,18 @@ fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &
     let (producer, last) = observed.producers.get(at).copied().unwrap_or((Id(7), 0));
     let sequence = if random.random_bool(0.9) { last + 1 } else { random.random_range(0..=last + 3) };
     let confirmed = Sequence(random.random_range(0..=last));
-    let content = encode_content(&Vec::new(), &vec![b'w'; random.random_range(0..300)]);
+    let key = random.random_bool(0.4).then(|| (MESSAGE_KEY.to_owned(), pick(random, &["x", "y"]).to_owned()));
+    let content = encode_content(&key.into_iter().collect(), &vec![b'w'; random.random_range(0..300)]);
     let run;
     let mut sent = &[][..];
-    let command = match random.random_range(0..20) {
+    let command = match random.random_range(0..if observed.uses_queues { 34 } else { 22 }) {
         0 | 1 => Command::Register { request_id, name, server },
         2 if random.random_bool(0.4) => Command::Deregister {
             request_id,
             name,
             registration: Some(registration).filter(|_| random.random_bool(0.5)),
         },
+        3 if random.random_bool(0.3) => Command::OpenProducer { request_id, name: ANONYMOUS },
         2 | 3 => Command::OpenProducer { request_id, name },
         4 if random.random_bool(0.3) => Command::CloseProducer { request_id, producer },
         4..=6 if random.random_bool(0.5) => {
@@ -282,28 +328,27 @@ fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &
             run = content.repeat(sizes.len());
             sent = &run;
             observed.sent(producer, first + sizes.len() as u64 - 1);
-            Command::SendBatch { producer, sequence: Sequence(first), confirmed, to: pick(random, &NAMES), sizes }
+            Command::SendBatch { producer, sequence: Sequence(first), confirmed, to: random_target(random), sizes }
         }
         4..=6 => {
             sent = &content;
             observed.sent(producer, sequence);
             Command::Send { producer, sequence: Sequence(sequence), confirmed, to: pick(random, &NAMES) }
         }
-        7..=10 => {
-            sent = &content;
+        7..=10 | 20 | 21 => {
+            let (mut options, mut copies) = (random_options(random), 1);
             observed.sent(producer, sequence);
-            let to = match random.random_range(0..3) {
-                0 => Target::Client(pick(random, &NAMES)),
-                1 => Target::Clients((0..random.random_range(1..4)).map(|_| pick(random, &NAMES)).collect()),
-                _ => Target::Topic(pick(random, &TOPICS)),
+            let to = match random.random_range(0..6) {
+                0 => Target::Clients((0..random.random_range(1..4)).map(|_| pick(random, &NAMES)).collect()),
+                1 if observed.uses_queues => {
+                    options = SendOptions { idempotency_key: options.idempotency_key, ..SendOptions::default() };
+                    copies = random.random_range(0..3);
+                    observed.queues.ack_and_send(random, known, copies, content.len() as u32)
+                }
+                _ => random_target(random),
             };
-            let mut some = |chance: f64| if random.random_bool(chance) { random.random_range(1..3000) } else { 0 };
-            let (ttl_ms, delay_ms, receipt) = (some(0.3), some(0.3), some(0.5) > 0);
-            // Up to a second in the past, or two in the future.
-            let ahead_ms = Some(some(0.2)).filter(|millis| *millis > 0 && delay_ms == 0);
-            let deliver_at = ahead_ms.map(|millis| restante_proto::Timestamp(runtime::unix_millis() + millis - 1000));
-            let deadline = random.random_bool(0.1).then(|| restante_proto::Time(random.random_range(0..30_000)));
-            let options = SendOptions { receipt, ttl_ms, delay_ms, deliver_at, deadline };
+            run = content.repeat(copies);
+            sent = &run;
             Command::SendWithOptions { producer, sequence: Sequence(sequence), confirmed, to, options }
         }
         11 | 12 => {
@@ -324,11 +369,16 @@ fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &
         16 => Command::CollectReceipts { producer, up_to: random.random_range(0..4) },
         17 if random.random_bool(0.3) => Command::DeleteTopic { request_id, topic: pick(random, &TOPICS) },
         17 => Command::CreateTopic { request_id, topic: pick(random, &TOPICS) },
+        22..=25 if observed.may_consume => {
+            return observed.queues.put_consumer_command(random, request_id, server, frames);
+        }
+        22..=31 => Command::Operate { request_id, operation: observed.queues.operation(random, request_id, known) },
+        32 | 33 => return observed.queues.put_query(random, request_id, frames),
         _ => {
             let change = match random.random_range(0..6) {
-                0 | 1 => ClientUpdate::Subscribe(pick(random, &TOPICS)),
+                0 | 1 => ClientUpdate::Subscribe(pick(random, &TOPICS), when_full(random)),
                 2 => ClientUpdate::Unsubscribe(pick(random, &TOPICS)),
-                3 => ClientUpdate::SubscribeFilter(pick(random, &FILTERS)),
+                3 => ClientUpdate::SubscribeFilter(pick(random, &FILTERS), when_full(random)),
                 4 => ClientUpdate::UnsubscribeFilter(pick(random, &FILTERS)),
                 _ => ClientUpdate::SetInbox(InboxSettings {
                     overflow: if random.random_bool(0.5) { Overflow::Reject } else { Overflow::DropOldest },
