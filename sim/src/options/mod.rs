@@ -59,7 +59,7 @@ mod tests {
             "GET /v1/clients query.local=false",
             "WebSocket ack frame.ranges[].from",
             "WebSocket send frame.headers.*",
-            "WebSocket send frame.key absent",
+            "WebSocket send frame.idempotency_key absent",
             "POST /share body.message_base64",
             "any route header.traceparent",
         ] {

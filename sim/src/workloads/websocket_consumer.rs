@@ -256,7 +256,7 @@ impl SocketConsumer {
         let mut frame = json!({ "type": "send", "id": id, "to": to, "payload": text });
         // An idempotency key is scoped to one registration, so clients that re-register use none.
         if !self.profile.reregisters && self.sender.http.ctx.rng.random_bool(0.5) {
-            frame["key"] = next_request_id(&self.sender.http.ctx).into();
+            frame["idempotency_key"] = next_request_id(&self.sender.http.ctx).into();
         }
         self.sent.insert(id, send);
         self.socket.send_json(&frame)

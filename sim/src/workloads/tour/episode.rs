@@ -136,7 +136,7 @@ impl Episode {
                 read_response(&mut connection, &mut buffer).await
             };
             match runtime::timeout(SINGLE_ATTEMPT_TIMEOUT, exchange).await.ok().and_then(Result::ok) {
-                Some(response) if matches!(response.status, 429 | 503) => {}
+                Some(response) if matches!(response.status, 429 | 503) && response.json["outcome"] != "rejected" => {}
                 Some(response) if response.status != 504 || response.json["code"] == "no_reply" => {
                     // Change servers now and then: every server must reflect what any other has confirmed.
                     if !response.head.contains("connection: close") && self.http.ctx.rng.random_bool(0.8) {

@@ -10,7 +10,9 @@ mod catalog;
 mod episode;
 mod native;
 mod operations;
+mod queues;
 mod reading;
+mod replay;
 mod sending;
 
 use std::collections::VecDeque;
@@ -31,7 +33,7 @@ use crate::guarantee::Guarantee;
 use crate::scenario::{ClientContext, Stage};
 
 /// Number of episodes that run at the same time.
-const CONCURRENCY: usize = 4;
+const CONCURRENCY: usize = 8;
 /// How often an episode may be abandoned after the faults have ended.
 const ATTEMPTS_MAX: u32 = 8;
 /// Delay before an abandoned episode is replaced by the next.
@@ -47,6 +49,19 @@ const SCRIPTS: &[Script] = &[
     ("producer sends", |episode| Box::pin(sending::message_fields(episode, Route::Producer))),
     ("WebSocket sends", |episode| Box::pin(sending::message_fields(episode, Route::Socket))),
     ("requests", |episode| Box::pin(sending::message_fields(episode, Route::Request))),
+    ("results of a lease", |episode| Box::pin(sending::message_fields(episode, Route::AckLease))),
+    ("results of an inbox message", |episode| Box::pin(sending::message_fields(episode, Route::AckInbox))),
+    ("results of a commit", |episode| Box::pin(sending::message_fields(episode, Route::Commit))),
+    ("single jobs", |episode| Box::pin(sending::queue_fields(episode, Route::Single))),
+    ("batch jobs", |episode| Box::pin(sending::queue_fields(episode, Route::Batch))),
+    ("producer jobs", |episode| Box::pin(sending::queue_fields(episode, Route::Producer))),
+    ("WebSocket jobs", |episode| Box::pin(sending::queue_fields(episode, Route::Socket))),
+    ("requests to a queue", |episode| Box::pin(sending::queue_fields(episode, Route::Request))),
+    ("jobs from a lease", |episode| Box::pin(sending::queue_fields(episode, Route::AckLease))),
+    ("jobs from an inbox message", |episode| Box::pin(sending::queue_fields(episode, Route::AckInbox))),
+    ("jobs from a commit", |episode| Box::pin(sending::queue_fields(episode, Route::Commit))),
+    ("destinations in the path", |episode| Box::pin(sending::path_fields(episode))),
+    ("raw options", |episode| Box::pin(sending::raw_options(episode))),
     ("replies", |episode| Box::pin(sending::replies(episode))),
     ("idempotency keys", |episode| Box::pin(sending::idempotency_keys(episode))),
     ("raw payloads", |episode| Box::pin(sending::raw_payloads_and_receipts(episode))),
@@ -58,6 +73,20 @@ const SCRIPTS: &[Script] = &[
     ("byte limit", |episode| Box::pin(reading::byte_limit(episode))),
     ("overflow", |episode| Box::pin(reading::overflow(episode))),
     ("legacy routes", |episode| Box::pin(reading::legacy_routes(episode))),
+    ("queue settings", |episode| Box::pin(queues::settings(episode))),
+    ("queued messages", |episode| Box::pin(queues::messages(episode))),
+    ("leases", |episode| Box::pin(queues::leases(episode))),
+    ("lease deadlines", |episode| Box::pin(queues::deadlines(episode))),
+    ("ack-and-send", |episode| Box::pin(queues::ack_and_send(episode))),
+    ("inbox nacks", |episode| Box::pin(queues::inbox_nacks(episode, false))),
+    ("WebSocket nacks", |episode| Box::pin(queues::inbox_nacks(episode, true))),
+    ("inbox attempts", |episode| Box::pin(queues::inbox_attempts(episode))),
+    ("topic reads", |episode| Box::pin(replay::reads(episode))),
+    ("topic retention", |episode| Box::pin(replay::retention(episode))),
+    ("cursor places", |episode| Box::pin(replay::cursor_places(episode))),
+    ("cursor reads", |episode| Box::pin(replay::cursor_reads(episode))),
+    ("subscriptions", |episode| Box::pin(replay::subscriptions(episode))),
+    ("scheduled messages", |episode| Box::pin(replay::scheduled(episode))),
     ("clients", |episode| Box::pin(catalog::clients(episode))),
     ("presence", |episode| Box::pin(catalog::presence(episode))),
     ("topics", |episode| Box::pin(catalog::topics(episode))),
@@ -79,9 +108,12 @@ const SCRIPTS: &[Script] = &[
 /// The episodes that affect the whole cluster. They run last, one at a time.
 const FINAL_SCRIPTS: &[Script] = &[
     ("broadcasts", |episode| Box::pin(sending::broadcasts(episode))),
+    ("raw and delayed broadcasts", |episode| Box::pin(sending::raw_and_delayed_broadcasts(episode))),
     ("membership", |episode| Box::pin(operations::membership(episode))),
     ("inbox quota", |episode| Box::pin(operations::inbox_quota(episode))),
     ("drain and transfer", |episode| Box::pin(operations::drain_and_transfer(episode))),
+    // Last, because no message fits an inbox while it runs.
+    ("key limits", |episode| Box::pin(operations::key_limits(episode))),
 ];
 
 /// The episodes that have not completed, each with its number of attempts since the faults ended.

@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 use restante_proto::client::{Reply, Request, StatusDetail};
+use restante_proto::limits::IDEMPOTENCY_KEY_COST_BYTES;
 use restante_proto::{ErrorCode, InboxQuota, ServerAddress};
 use serde_json::{Value, json};
 
@@ -188,6 +189,25 @@ pub(super) async fn inbox_quota(episode: &mut Episode) -> Step {
     let quota = InboxQuota { max_bytes: 0, max_messages: None };
     let request = |request_id| Request::SetInboxQuota { request_id, quota };
     episode.expect_native(request, json!({ "Rejected": {} })).await.map(drop)
+}
+
+/// A sender has as many idempotency keys as fit the inbox quota, and a shorter window frees those that are stored.
+pub(super) async fn key_limits(episode: &mut Episode) -> Step {
+    let (planned, (a, _)) = (episode.http.ctx.plan.quotas(), episode.register("a").await?);
+    let window = |window_ms: u64| put("/v1/quotas/idempotency", json!({ "window_ms": window_ms }));
+    let publish = post(format!("/v1/topics/{a}/messages"), json!({ "from": a, "payload": "news" }));
+    let publish = |key| publish.clone().header("idempotency-key", key);
+    let quota = InboxQuota { max_bytes: IDEMPOTENCY_KEY_COST_BYTES, ..planned.inbox() };
+    episode.expect(window(planned.idempotency_window_ms), 204, json!({})).await?;
+    episode.expect(put("/v1/quotas/inbox", json!(quota)), 204, json!({})).await?;
+    episode.expect(publish("one"), 201, json!({})).await?;
+    episode.expect(publish("two"), 429, json!({ "code": "too_many_keys" })).await?;
+    episode.expect(publish("one"), 201, json!({})).await?;
+    episode.expect(window(300), 204, json!({})).await?;
+    episode.poll(get("/v1/totals"), |totals| totals["idempotency_keys"] == 0).await?;
+    episode.expect(publish("two"), 201, json!({})).await?;
+    episode.expect(window(planned.idempotency_window_ms), 204, json!({})).await?;
+    episode.expect(put("/v1/quotas/inbox", json!(planned.inbox())), 204, json!({})).await.map(drop)
 }
 
 impl Episode {

@@ -12,7 +12,7 @@ use crate::workloads::address;
 const FILL_MAX: u64 = 64;
 
 /// A page that has the messages at exactly these offsets.
-fn page(offsets: &[u64]) -> Value {
+pub(super) fn page(offsets: &[u64]) -> Value {
     json!({ "messages": offsets.iter().map(|offset| json!({ "offset": offset })).collect::<Value>() })
 }
 

@@ -1,15 +1,17 @@
 //! Episodes about sending: the fields of a message on every route, keys, producers and delivery receipts.
 
 use futures::future::{Either, select, try_join};
+use restante_proto::internal::ANONYMOUS;
 use serde_json::{Value, json};
 
 use super::episode::{Episode, Step, Stop, contains, definite, delete, exchange, get, post, put, text, verify};
+use super::replay::cancel_scheduled;
 use crate::workloads::client::fork_context;
 
 /// A delay longer than any run.
-const WEEK_MS: u64 = 7 * 24 * 3_600_000;
+pub(super) const WEEK_MS: u64 = 7 * 24 * 3_600_000;
 /// An instant after the end of any run, with an offset and in UTC.
-const FAR_OFF: (&str, &str) = ("2999-01-01T01:00:00+01:00", "2999-01-01T00:00:00.000Z");
+pub(super) const FAR_OFF: (&str, &str) = ("2999-01-01T01:00:00+01:00", "2999-01-01T00:00:00.000Z");
 /// A TTL that outlasts an episode, but not the minute that a request is given.
 const TTL_MS: u64 = 50_000;
 /// A payload that is not UTF-8, and its base64 form.
@@ -24,27 +26,72 @@ pub(super) enum Route {
     Socket,
     /// Gets no reply, and so has no publish ack and expires after a second.
     Request,
+    /// As the result of an ack-and-send, whose response has no offset or due time.
+    AckLease,
+    AckInbox,
+    Commit,
 }
 
+/// The routes of an ack-and-send.
+pub(super) const ACK_ROUTES: [Route; 3] = [Route::AckLease, Route::AckInbox, Route::Commit];
+
 impl Episode {
+    /// Makes a new delivery that one of the [`ACK_ROUTES`] can ack. Returns the target and the body of that request.
+    pub(super) async fn delivery(&mut self, route: Route) -> Step<(String, Value)> {
+        let source = format!("source{}", self.http.ctx.journal.next_request());
+        Ok(match route {
+            Route::AckInbox => {
+                let (name, registration) = self.register(&source).await?;
+                let sent =
+                    self.expect(post("/v1/messages", json!({ "to": name, "payload": "job" })), 201, json!({})).await?;
+                (format!("/v1/clients/{name}/messages/{}/ack?consumer={registration}:0", sent["offset"]), json!({}))
+            }
+            Route::Commit => {
+                let cursor = format!("{}/cursors/a", self.retained_topic(&source, &[""]).await?);
+                let opened = self.expect(post(format!("{cursor}/open"), json!({})), 200, json!({})).await?;
+                (format!("{cursor}/commit"), json!({ "epoch": opened["epoch"], "up_to": 1 }))
+            }
+            _ => {
+                let (_, path) = self.create_queue(&source, json!({})).await?;
+                self.send_keys(&path, &[""]).await?;
+                (format!("{}/ack", self.receive(&path, json!({})).await?), json!({}))
+            }
+        })
+    }
+
     /// Sends `message`, and requires a publish ack or `problem` that contains `expected`.
-    async fn send_by(&mut self, route: Route, from: &str, key: Option<&str>, message: Value, expected: Value) -> Step {
+    async fn send_by(
+        &mut self,
+        route: Route,
+        from: &str,
+        key: Option<&str>,
+        message: Value,
+        mut expected: Value,
+    ) -> Step {
         let what = format!("sending {message} by the {route:?} route");
-        let mut with_sender = message.clone();
-        with_sender["from"] = from.into();
         let call = match route {
-            Route::Single => post("/v1/messages", with_sender),
-            Route::Batch => post("/v1/messages/batch", json!({ "from": from, "messages": [message] })),
-            Route::Request => post("/v1/requests?wait=1", with_sender),
+            Route::Single => post("/v1/messages", with_sender(message, "from", from)),
+            Route::Batch => post("/v1/messages/batch", with_sender(json!({ "messages": [message] }), "from", from)),
+            Route::Request => post("/v1/requests?wait=1", with_sender(message, "from", from)),
+            Route::AckLease | Route::AckInbox | Route::Commit => {
+                let (target, mut body) = self.delivery(route).await?;
+                body["send"] = json!([message]);
+                // A delayed result counts as a copy.
+                let inboxes = Some(&expected["inboxes"]).filter(|count| count.as_u64() > Some(0)).cloned();
+                expected = json!({ "problem": expected["problem"] });
+                inboxes.into_iter().for_each(|count| expected["inboxes"] = count);
+                post(target, with_sender(body, "from", from))
+            }
             Route::Producer => {
-                let opened = self.expect(post("/v1/producers", json!({ "client": from })), 201, json!({})).await?;
+                let open = post("/v1/producers", with_sender(json!({}), "client", from));
+                let opened = self.expect(open, 201, json!({})).await?;
                 put(format!("/v1/producers/{}/1", text(&opened["producer"])), message)
             }
             Route::Socket => {
-                let (mut frame, mut expected) = (message, expected);
+                let mut frame = message;
                 frame["type"] = "send".into();
                 if let Some(key) = key {
-                    (frame["key"], frame["id"], expected["id"]) = (key.into(), key.into(), key.into());
+                    (frame["idempotency_key"], frame["id"], expected["id"]) = (key.into(), key.into(), key.into());
                 }
                 let mut socket = self.socket(from, "").await?;
                 return verify(what, &exchange(&mut socket, frame, "sent").await?, &expected);
@@ -61,17 +108,16 @@ impl Episode {
         verify(what, &outcome, &expected)
     }
 
-    /// Like [`Self::send_by`], for a message that must arrive in the empty inbox of `to`. A request is given a minute,
-    /// and its requester leaves once it has arrived.
-    async fn deliver_by(&mut self, route: Route, from: &str, to: &str, mut message: Value, expected: Value) -> Step {
+    /// Like [`Self::send_by`], for a message that must arrive in the empty inbox or queue that `peek` reads. A request
+    /// is given a minute, and its requester leaves once it has arrived.
+    async fn deliver_by(&mut self, route: Route, from: &str, peek: &str, message: Value, expected: Value) -> Step {
         if route != Route::Request {
             self.send_by(route, from, None, message, expected).await?;
-            return self.await_backlog(to, 1).await;
+            return self.await_message(peek).await;
         }
-        message["from"] = from.into();
-        let call = post("/v1/requests?wait=60", message);
+        let call = post("/v1/requests?wait=60", with_sender(message, "from", from));
         let mut requester = Episode::new(fork_context(&mut self.http.ctx));
-        match select(Box::pin(self.await_backlog(to, 1)), Box::pin(requester.call(&call))).await {
+        match select(Box::pin(self.await_message(peek)), Box::pin(requester.call(&call))).await {
             Either::Left((arrived, _)) => arrived,
             Either::Right((response, _)) => Err(Stop::Abandoned(format!("{call} returned {}", response?.json))),
         }
@@ -98,16 +144,28 @@ impl Episode {
         Ok(page["messages"][0].clone())
     }
 
+    async fn await_message(&mut self, peek: &str) -> Step {
+        self.poll(get(peek), |page| page["messages"][0].is_object()).await.map(drop)
+    }
+
     /// Waits until the inbox of `client` holds `count` messages.
     async fn await_backlog(&mut self, client: &str, count: u64) -> Step {
         self.poll(get(format!("/v1/clients/{client}/inbox")), |page| page["backlog"] == count).await.map(drop)
     }
 }
 
+/// Sets the `field` of `body` to `sender`, or leaves it out for the anonymous sender.
+fn with_sender(mut body: Value, field: &str, sender: &str) -> Value {
+    if sender != ANONYMOUS {
+        body[field] = sender.into();
+    }
+    body
+}
+
 /// Every field of a message has its effect on `route`.
 pub(super) async fn message_fields(episode: &mut Episode, route: Route) -> Step {
     let ((a, _), (b, _)) = (episode.register("a").await?, episode.register("b").await?);
-    let topic = episode.name("topic");
+    let (topic, inbox) = (episode.name("topic"), format!("/v1/clients/{b}/inbox"));
     let (stored, delayed) = (json!({ "inboxes": 1 }), json!({ "inboxes": 0, "offset": null }));
     // These messages must not show up, neither now nor in a later step.
     let mut watcher = Episode::new(fork_context(&mut episode.http.ctx));
@@ -124,7 +182,7 @@ pub(super) async fn message_fields(episode: &mut Episode, route: Route) -> Step 
 
     let mut typed = json!({ "to": b, "payload_base64": BINARY.1, "content_type": "x/y", "ttl_ms": TTL_MS });
     typed["headers"] = json!({ "colour": "red" });
-    episode.deliver_by(route, &a, &b, typed, json!({ "inboxes": 1, "offset": 1 })).await?;
+    episode.deliver_by(route, &a, &inbox, typed, json!({ "inboxes": 1, "offset": 1 })).await?;
     let received = episode.take(&b, json!([{ "from": a, "payload_base64": BINARY.1 }])).await?;
     if received["ttl_ms"].as_u64().is_none_or(|left| left > TTL_MS) {
         return Err(Stop::Wrong(format!("a message sent with a TTL of {TTL_MS} ms arrived as {received}")));
@@ -141,7 +199,6 @@ pub(super) async fn message_fields(episode: &mut Episode, route: Route) -> Step 
     } else {
         episode.send_by(route, &a, None, to_list, json!({ "inboxes": 2 })).await?;
         episode.take(&a, json!([{ "payload": "both", "headers": [] }])).await?;
-        episode.expect(post("/v1/topics", json!({ "name": topic })), 201, json!({})).await?;
         episode.expect(put(format!("/v1/topics/{topic}/subscribers/{b}"), Value::Null), 204, json!({})).await?;
         episode.send_by(route, &a, None, to_topic, stored.clone()).await?;
         episode.take(&b, json!([{ "payload": "both", "topic": null }, { "payload": "news", "topic": topic }])).await?;
@@ -149,19 +206,100 @@ pub(super) async fn message_fields(episode: &mut Episode, route: Route) -> Step 
 
     episode.send_by(route, &a, None, json!({ "to": b, "payload": "brief", "ttl_ms": 300 }), stored).await?;
     episode.await_backlog(&b, 0).await?;
-    episode.deliver_by(route, &a, &b, json!({ "to": b, "payload": "soon", "delay_ms": 300 }), delayed).await?;
+    episode.deliver_by(route, &a, &inbox, json!({ "to": b, "payload": "soon", "delay_ms": 300 }), delayed).await?;
     let soon = episode.take(&b, json!([{ "payload": "soon" }])).await?;
     // An instant that has passed delays nothing.
     let due = json!({ "to": b, "payload": "due", "deliver_at": soon["timestamp"] });
-    episode.deliver_by(route, &a, &b, due, json!({ "problem": null })).await?;
+    episode.deliver_by(route, &a, &inbox, due, json!({ "problem": null })).await?;
     episode.take(&b, json!([{ "payload": "due" }])).await.map(drop)
+}
+
+/// The fields for queues and topics have their effect on `route`, which needs no sender.
+pub(super) async fn queue_fields(episode: &mut Episode, route: Route) -> Step {
+    let (queue, path) = episode.create_queue("a", json!({})).await?;
+    let from = if route == Route::Socket { episode.register("a").await?.0 } else { ANONYMOUS.to_owned() };
+    let job = json!({ "to": { "queue": queue }, "payload": "job", "key": "k", "priority": 2, "mandatory": false });
+    episode.deliver_by(route, &from, &format!("{path}/messages"), job, json!({ "inboxes": 1 })).await?;
+    // The results of an inbox's message are from its owner.
+    let from_field = if route == Route::AckInbox { json!({}) } else { json!(from) };
+    episode.expect_queued(&path, json!([{ "from": from_field, "key": "k", "priority": 2 }])).await?;
+    let unheard = json!({ "to": { "topic": episode.name("topic") }, "payload": "news", "mandatory": true });
+    let code = if route == Route::Request { "not_one_client" } else { "no_subscribers" };
+    episode.send_by(route, &from, None, unheard, json!({ "problem": { "code": code } })).await
+}
+
+/// Creates a queue and subscribes it to a topic. Returns the names of both, and the queue's path.
+async fn subscribed_queue(episode: &mut Episode) -> Step<(String, String, String)> {
+    let ((queue, path), topic) = (episode.create_queue("a", json!({})).await?, episode.name("topic"));
+    episode.expect(put(format!("{path}/subscriptions/{topic}"), Value::Null), 204, json!({})).await?;
+    Ok((queue, topic, path))
+}
+
+/// Every field of a message has its effect if the path names a queue or a topic.
+pub(super) async fn path_fields(episode: &mut Episode) -> Step {
+    let ((a, _), (_, topic, path)) = (episode.register("a").await?, subscribed_queue(episode).await?);
+    for (key, target) in [("one", format!("{path}/messages")), ("two", format!("/v1/topics/{topic}/messages"))] {
+        let delayed = json!({ "payload": "late", "delay_ms": WEEK_MS, "mandatory": true });
+        episode.expect(post(format!("{target}?receipt=accepted"), delayed), 201, json!({ "inboxes": 0 })).await?;
+        let scheduled = json!({ "payload": "late", "deliver_at": FAR_OFF.0, "mandatory": false });
+        episode.expect(post(&target, scheduled), 201, json!({ "deliver_at": FAR_OFF.1 })).await?;
+        let typed = json!({
+            "payload_base64": BINARY.1, "content_type": "x/y", "headers": { "colour": "red" }, "key": "k",
+            "priority": 1, "ttl_ms": WEEK_MS,
+        });
+        for _ in 0..2 {
+            episode
+                .expect(post(&target, typed.clone()).header("idempotency-key", key), 201, json!({ "inboxes": 1 }))
+                .await?;
+        }
+        let tracked = post(format!("{target}?receipt=delivered"), json!({ "from": a, "payload": "tracked" }));
+        episode.expect(tracked, 201, json!({ "sequence": 1 })).await?;
+        let headers = json!([["content-type", "x/y"], ["colour", "red"], ["message-key", "k"]]);
+        let first = json!({ "from": ANONYMOUS, "payload_base64": BINARY.1, "headers": headers, "priority": 1 });
+        episode.expect_queued(&path, json!([first, { "from": a, "ttl_ms": null }])).await?;
+        episode.expect(delete(format!("{path}/messages")), 200, json!({ "removed": 2 })).await?;
+        episode.await_backlog(&a, 1).await?;
+        episode.take(&a, json!([{ "receipt": { "outcome": { "dropped": 1 } } }])).await?;
+    }
+    Ok(())
+}
+
+/// The query holds the destination and the options of a raw payload.
+pub(super) async fn raw_options(episode: &mut Episode) -> Step {
+    let ((a, _), (queue, topic, path)) = (episode.register("a").await?, subscribed_queue(episode).await?);
+    let opened = episode.expect(post("/v1/producers", json!({ "client": a })), 201, json!({})).await?;
+    let (producer, mut sequence) = (format!("/v1/producers/{}", text(&opened["producer"])), 0);
+    let (to_queue, to_topic) = (format!("queue={queue}"), format!("topic={topic}"));
+    for (target, destination) in [
+        (Some("/v1/messages".to_owned()), to_queue.as_str()),
+        (Some("/v1/messages".to_owned()), &to_topic),
+        (Some(format!("{path}/messages")), ""),
+        (Some(format!("/v1/topics/{topic}/messages")), ""),
+        (None, &to_queue),
+        (None, &to_topic),
+    ] {
+        for (options, inboxes) in [
+            (format!("key=k&priority=3&mandatory=true&ttl_ms={WEEK_MS}"), 1),
+            (format!("mandatory=false&delay_ms={WEEK_MS}"), 0),
+        ] {
+            sequence += u64::from(target.is_none());
+            let (call, status) = match &target {
+                Some(target) => (post(format!("{target}?from={a}&{destination}&{options}"), Value::Null), 201),
+                None => (put(format!("{producer}/{sequence}?{destination}&{options}"), Value::Null), 200),
+            };
+            episode.expect(call.raw_body("image/png", BINARY.0), status, json!({ "inboxes": inboxes })).await?;
+        }
+        episode.expect_queued(&path, json!([{ "from": a, "key": "k", "priority": 3 }])).await?;
+        episode.expect(delete(format!("{path}/messages")), 200, json!({ "removed": 1 })).await?;
+    }
+    Ok(())
 }
 
 /// A broadcast on any route reaches the sender and other clients.
 pub(super) async fn broadcasts(episode: &mut Episode) -> Step {
     let ((a, _), (b, _)) = (episode.register("a").await?, episode.register("b").await?);
     let mut expected = Vec::new();
-    for route in [Route::Single, Route::Batch, Route::Producer, Route::Socket] {
+    for route in [Route::Single, Route::Batch, Route::Producer, Route::Socket].into_iter().chain(ACK_ROUTES) {
         let message = json!({ "to": { "all": "clients" }, "payload": format!("{route:?}") });
         expected.push(json!({ "payload": message["payload"] }));
         episode.send_by(route, &a, None, message, json!({ "problem": null })).await?;
@@ -173,6 +311,18 @@ pub(super) async fn broadcasts(episode: &mut Episode) -> Step {
         verify(format!("the inbox of {client}"), &own.cloned().collect(), &json!(expected))?;
     }
     Ok(())
+}
+
+/// A broadcast may have a raw payload, and a delayed one can be cancelled.
+pub(super) async fn raw_and_delayed_broadcasts(episode: &mut Episode) -> Step {
+    let (a, _) = episode.register("a").await?;
+    let opened = episode.expect(post("/v1/producers", json!({ "client": a })), 201, json!({})).await?;
+    let by_producer = put(format!("/v1/producers/{}/1?all=clients", text(&opened["producer"])), Value::Null);
+    for (call, status) in [(post(format!("/v1/messages?from={a}&all=clients"), Value::Null), 201), (by_producer, 200)] {
+        episode.expect(call.raw_body("image/png", BINARY.0), status, json!({})).await?;
+    }
+    episode.poll(get(format!("/v1/clients/{a}/inbox")), |inbox| inbox["backlog"].as_u64() >= Some(2)).await?;
+    cancel_scheduled(episode, &json!({ "all": "clients" }), "all=clients").await
 }
 
 /// Without `wait`, a request waits for its reply.
@@ -201,12 +351,15 @@ pub(super) async fn replies(episode: &mut Episode) -> Step {
     try_join(ask, reply).await.map(drop)
 }
 
-/// A send that is repeated under its key is stored once, and the key cannot be used for another message.
+/// A send that is repeated under its key is stored once, and the key cannot be used for another message. A rejected
+/// send leaves its key unused.
 pub(super) async fn idempotency_keys(episode: &mut Episode) -> Step {
     let (a, _) = episode.register("a").await?;
     for (offset, route) in (1..).zip([Route::Single, Route::Batch, Route::Socket]) {
         let key = format!("key{offset}");
-        let (stored, mismatch) = (json!({ "offset": offset }), json!({ "problem": { "code": "content_mismatch" } }));
+        let lost = json!({ "to": episode.name("absent"), "payload": "lost" });
+        episode.send_by(route, &a, Some(&key), lost, json!({ "problem": { "code": "no_such_client" } })).await?;
+        let (stored, mismatch) = (json!({ "offset": offset }), json!({ "problem": { "code": "key_reused" } }));
         for (payload, expected) in [("first", stored.clone()), ("first", stored), ("second", mismatch)] {
             episode.send_by(route, &a, Some(&key), json!({ "to": a, "payload": payload }), expected).await?;
         }
