@@ -12,7 +12,7 @@ use restante_client::{
 };
 use restante_proto::client::SendFailure;
 use restante_proto::sharing::WhenFull;
-use restante_proto::{ErrorCode, Name, SendRejection, Timestamp};
+use restante_proto::{Name, SendRejection, Timestamp};
 use restante_runtime as runtime;
 use restante_runtime::JoinHandle;
 use restante_runtime::{BoxFuture, Instant};
@@ -152,10 +152,6 @@ impl FanoutWorkload {
         };
         match answer {
             Ok(()) => self.write(Observation::Updated { name, request }),
-            // A topic exists only from its first subscription on.
-            Err(Error::Rejected(ErrorCode::NoSuchTopic)) if matches!(change, ClientChange::Unsubscribe(_)) => {
-                self.write(Observation::Updated { name, request });
-            }
             // The outcome is unknown: the command may still be applied at any time.
             Err(Error::TimedOut { .. } | Error::Unreachable { .. } | Error::Unknown { .. }) => {}
             Err(error) if self.profile.expects(&error) => {}
