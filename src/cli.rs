@@ -9,16 +9,17 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::{
-    backup, bench, chat, clients, cluster, config, consume, demo, deregister, generate, inbox, register, request,
-    restore, send, serve, server, status, top, topic,
+    backup, bench, chat, clients, cluster, config, consume, cursor, demo, deregister, generate, idempotency, inbox,
+    queue, register, request, restore, scheduled, send, serve, server, status, top, topic, work,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging};
 
 /// A durable, replicated message broker.
 ///
-/// A cluster usually has three servers. A client is a registered name with an inbox. Once a message has its publish
-/// ack, it is synced to disk on a majority of the servers and is delivered in order, even if servers fail.
+/// A cluster usually has three servers. A client is a registered name with an inbox, a queue shares its messages among
+/// workers, and a topic copies them to its subscribers. Once a message has its publish ack, it is synced to disk on a
+/// majority of the servers and is delivered, even if servers fail.
 #[derive(Debug, Parser)]
 #[command(name = "restante", version, after_long_help = AFTER_HELP, max_term_width = 110)]
 pub struct Arguments {
@@ -39,6 +40,9 @@ Quick start, in two terminals:
   restante register alice bob                   in the second terminal
   restante send --from alice --to bob 'hello'   print the publish ack
   restante consume bob --count 1                print the message
+  restante queue create jobs                    a queue shares its messages among workers
+  restante queue send jobs 'hello'
+  restante work jobs -- cat                     run a program for each job, until Ctrl-C
   restante status                               show servers, leader and replication lag
   restante top                                  show live throughput
 
@@ -69,7 +73,12 @@ pub enum Command {
     Peek(consume::Peek),
     Request(request::Request),
     Reply(request::Reply),
+    Queue(queue::Queue),
+    Work(work::Work),
     Topic(topic::Topic),
+    Cursor(cursor::Cursor),
+    Scheduled(scheduled::Scheduled),
+    Idempotency(idempotency::Idempotency),
     Inbox(inbox::Inbox),
     Replay(inbox::Replay),
     Chat(chat::Chat),
@@ -154,7 +163,12 @@ async fn run(arguments: &Arguments) -> Result<(), Failure> {
         Command::Peek(peek) => peek.run(connection).await,
         Command::Request(request) => request.run(connection).await,
         Command::Reply(reply) => reply.run(connection).await,
+        Command::Queue(queue) => queue.run(connection).await,
+        Command::Work(work) => work.run(connection).await,
         Command::Topic(topic) => topic.run(connection).await,
+        Command::Cursor(cursor) => cursor.run(connection).await,
+        Command::Scheduled(scheduled) => scheduled.run(connection).await,
+        Command::Idempotency(idempotency) => idempotency.run(connection).await,
         Command::Inbox(inbox) => inbox.run(connection).await,
         Command::Replay(replay) => replay.run(connection).await,
         Command::Chat(chat) => chat.run(connection).await,

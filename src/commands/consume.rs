@@ -2,13 +2,15 @@
 
 use clap::Args;
 use restante_client::{Client, Consumer, Cursor, Delivery};
+use restante_proto::queue::DeadLetter;
+use restante_proto::sharing::Address;
 use restante_proto::{Id, Name, Offset, Timestamp, limits};
 use serde::Serialize;
 
 use crate::common::connection::ConnectArgs;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::interrupt::Interrupt;
-use crate::common::output::{self, Output, Payload, grouped, printable};
+use crate::common::output::{self, Output, Payload, counted, grouped, printable};
 
 /// Maximum number of messages taken from the consumer at once.
 const PRINT_BATCH: u64 = 256;
@@ -27,8 +29,8 @@ Examples:
   restante consume alice --json | jq -r .payload
   restante consume alice --no-ack                leave the messages in the inbox
 
-Each --json line has offset, message_id, from, producer, sequence, timestamp, redelivered, headers, \
-and payload (or payload_base64 if it is not UTF-8). Messages published to a topic also have topic. \
+Each --json line has offset, message_id, from, producer, sequence, timestamp, redelivered, delivery_count, attempt, \
+headers, and payload (or payload_base64 if it is not UTF-8). Messages published to a topic also have topic. \
 Delivery receipts, requested with `send --receipt delivered`, also have receipt.")]
 pub struct Consume {
     /// Client name
@@ -47,7 +49,7 @@ pub struct Consume {
 
 /// A message, as printed by `--json`. Ids are strings because they exceed JavaScript's safe integer range.
 #[derive(Serialize)]
-struct MessageView<'a> {
+pub struct MessageView<'a> {
     offset: u64,
     message_id: String,
     from: &'a str,
@@ -55,6 +57,16 @@ struct MessageView<'a> {
     sequence: u64,
     timestamp: String,
     redelivered: bool,
+    delivery_count: u32,
+    attempt: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_error: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dead_letter: Option<DeadLetterView<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    priority: Option<u8>,
     #[serde(skip_serializing_if = "Option::is_none")]
     topic: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -73,6 +85,39 @@ struct Receipt {
     ended: u32,
     expired: u32,
     dropped: u32,
+    dead_lettered: u32,
+}
+
+/// Where a dead-lettered message came from and why, as printed by `--json`.
+#[derive(Serialize)]
+struct DeadLetterView<'a> {
+    origin: AddressView<'a>,
+    attempts: u32,
+    error: Option<&'a str>,
+    at: String,
+}
+
+/// A destination, as printed by `--json`.
+#[derive(Serialize)]
+pub struct AddressView<'a> {
+    /// `inbox`, `queue`, `topic` or `broadcast`.
+    kind: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<&'a Name>,
+    #[serde(skip)]
+    address: &'a Address,
+}
+
+impl<'a> From<&'a Address> for AddressView<'a> {
+    fn from(address: &'a Address) -> Self {
+        let kind = match address {
+            Address::Inbox(_) => "inbox",
+            Address::Queue(_) => "queue",
+            Address::Topic(_) => "topic",
+            Address::Broadcast => "broadcast",
+        };
+        Self { kind, name: address.name(), address }
+    }
 }
 
 impl Consume {
@@ -215,7 +260,8 @@ impl Peek {
     }
 }
 
-fn message_view(delivery: &Delivery) -> MessageView<'_> {
+/// The fields that `--json` prints for a message.
+pub fn message_view(delivery: &Delivery) -> MessageView<'_> {
     MessageView {
         offset: delivery.offset.0,
         message_id: delivery.message_id.to_string(),
@@ -224,6 +270,17 @@ fn message_view(delivery: &Delivery) -> MessageView<'_> {
         sequence: delivery.sequence.0,
         timestamp: Timestamp::from(delivery.timestamp).to_string(),
         redelivered: delivery.redelivered,
+        delivery_count: delivery.delivery_count(),
+        attempt: delivery.attempt(),
+        last_error: delivery.last_error(),
+        dead_letter: delivery.dead_letter_info().map(|DeadLetter { origin, attempts, error, at }| DeadLetterView {
+            origin: origin.into(),
+            attempts: *attempts,
+            error: error.as_deref(),
+            at: at.to_string(),
+        }),
+        key: delivery.key(),
+        priority: Some(delivery.priority).filter(|priority| *priority > 0),
         topic: delivery.topic.as_deref(),
         receipt: delivery.receipt.map(|receipt| Receipt {
             producer: receipt.producer.to_string(),
@@ -232,6 +289,7 @@ fn message_view(delivery: &Delivery) -> MessageView<'_> {
             ended: receipt.outcome.ended,
             expired: receipt.outcome.expired,
             dropped: receipt.outcome.dropped,
+            dead_lettered: receipt.outcome.dead_lettered,
         }),
         headers: &delivery.headers,
         payload: Payload::new(&delivery.payload),
@@ -239,24 +297,49 @@ fn message_view(delivery: &Delivery) -> MessageView<'_> {
 }
 
 fn text(shown: &MessageView<'_>, bytes: usize) -> String {
-    if let Some(Receipt { producer, sequence, acked, ended, expired, dropped }) = &shown.receipt {
+    if let Some(Receipt { producer, sequence, acked, ended, expired, dropped, dead_lettered }) = &shown.receipt {
         let mut lost = if *ended > 0 { format!(", {ended} deregistered") } else { String::new() };
         if *expired > 0 {
             lost.push_str(&format!(", {expired} expired"));
         }
         if *dropped > 0 {
-            lost.push_str(&format!(", {dropped} dropped on overflow"));
+            lost.push_str(&format!(", {dropped} dropped"));
+        }
+        if *dead_lettered > 0 {
+            lost.push_str(&format!(", {dead_lettered} dead-lettered"));
         }
         let of = format!("sequence {sequence} of producer {producer}");
         return format!("{:>6}  receipt for {of}: {acked} acked{lost}", shown.offset);
     }
-    let topic = shown.topic.map_or(String::new(), |topic| format!(" on {topic}"));
-    let redelivered = if shown.redelivered { " (redelivered)" } else { "" };
-    let mut headers = String::new();
-    for (name, value) in shown.headers {
-        headers.push_str(&format!(" [{}={}]", printable(name), printable(value)));
+    format!("{:>6}  {}{}", shown.offset, shown.summary(bytes), shown.failures())
+}
+
+impl MessageView<'_> {
+    /// Formats the sender, the headers and the payload, which is `bytes` long.
+    pub fn summary(&self, bytes: usize) -> String {
+        let topic = self.topic.map_or(String::new(), |topic| format!(" on {topic}"));
+        let priority = self.priority.map_or(String::new(), |priority| format!(" (priority {priority})"));
+        let redelivered = if self.redelivered { " (redelivered)" } else { "" };
+        let mut headers = String::new();
+        for (name, value) in self.headers {
+            headers.push_str(&format!(" [{}={}]", printable(name), printable(value)));
+        }
+        format!("{}{topic}{priority}{redelivered}:{headers} {}", self.from, self.payload.display_text(bytes))
     }
-    format!("{:>6}  {}{topic}{redelivered}:{headers} {}", shown.offset, shown.from, shown.payload.display_text(bytes))
+
+    /// Formats why the message was dead-lettered and why its last attempt failed, each as a further line.
+    pub fn failures(&self) -> String {
+        let cause = |error: Option<&str>| error.map_or(String::new(), |error| format!(": {}", printable(error)));
+        let mut text = String::new();
+        if let Some(DeadLetterView { origin, attempts, error, at }) = &self.dead_letter {
+            let (origin, attempts) = (origin.address, counted((*attempts).into(), "attempt"));
+            text.push_str(&format!("\n        dead-lettered from {origin} at {at} after {attempts}{}", cause(*error)));
+        }
+        if self.last_error.is_some() {
+            text.push_str(&format!("\n        attempt {} failed{}", self.attempt - 1, cause(self.last_error)));
+        }
+        text
+    }
 }
 
 #[cfg(test)]
@@ -272,6 +355,12 @@ mod tests {
             sequence: 3,
             timestamp: Timestamp(5).to_string(),
             redelivered,
+            delivery_count: 1,
+            attempt: 1,
+            last_error: None,
+            dead_letter: None,
+            key: None,
+            priority: None,
             topic: None,
             receipt: None,
             headers: &[],
@@ -285,7 +374,15 @@ mod tests {
         assert_eq!(text(&sample(b"hello", true), 5), "    12  alice (redelivered): hello");
         let in_topic = MessageView { topic: Some("orders"), ..sample(b"hello", false) };
         assert_eq!(text(&in_topic, 5), "    12  alice on orders: hello");
-        let receipt = Some(Receipt { producer: "7".into(), sequence: 3, acked: 1, ended: 0, expired: 0, dropped: 0 });
+        let receipt = Some(Receipt {
+            producer: "7".into(),
+            sequence: 3,
+            acked: 1,
+            ended: 0,
+            expired: 0,
+            dropped: 0,
+            dead_lettered: 0,
+        });
         let receipt = MessageView { receipt, ..sample(b"", false) };
         assert_eq!(text(&receipt, 0), "    12  receipt for sequence 3 of producer 7: 1 acked");
     }

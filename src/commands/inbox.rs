@@ -1,26 +1,32 @@
-//! `restante inbox` (limits, overflow policy and retention) and `restante replay`.
+//! `restante inbox` (settings, statistics and purging) and `restante replay`.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use restante_client::{Client, Delivery, InboxSettings, Overflow};
+use restante_client::{Client, Delivery, InboxSettings};
+use restante_proto::query::Stats;
 use restante_proto::{Name, limits};
 use serde::Serialize;
 
-use crate::commands::consume;
+use crate::commands::{consume, topic};
 use crate::common::connection::ConnectArgs;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::output::{self, Output, counted, grouped, human_duration, human_size};
+use crate::common::settings::{self, Optional, OverflowPolicy, RetryArgs, RetryView};
+use crate::common::stats;
 use crate::common::values::{self, Size};
 
 /// Retained messages fetched per request.
 const PAGE_SIZE: u32 = 1000;
 
-/// Show or change an inbox's size limit, overflow policy and retention.
+/// Show, configure or purge an inbox.
 ///
 /// By default a full inbox rejects new messages, so senders get backpressure and nothing is lost. It can drop its
 /// oldest messages instead. An inbox can also retain acked messages for `restante replay`.
+///
+/// A message whose processing fails is retried, by default without limit. With --max-attempts it moves to the
+/// dead-letter queue NAME.inbox.dlq instead.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -29,6 +35,8 @@ Examples:
   restante inbox set prices --overflow drop-oldest
   restante inbox set bob --retain 0
   restante inbox set archive --max-bytes 50GiB
+  restante inbox set service --max-attempts 3 --backoff 10s
+  restante inbox purge bob
   restante inbox quota --max-bytes 10GiB")]
 pub struct Inbox {
     #[command(subcommand)]
@@ -37,7 +45,7 @@ pub struct Inbox {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show an inbox's settings
+    /// Show an inbox's settings, messages, rates and totals
     Show {
         /// Client name
         name: Name,
@@ -49,7 +57,8 @@ enum Command {
         /// Client name
         name: Name,
         /// What to do when a message arrives at a full inbox
-        #[arg(long, value_name = "POLICY", required_unless_present_any = ["retain", "retain_for", "max_bytes"])]
+        #[arg(long, value_name = "POLICY", 
+              required_unless_present_any = ["retain", "retain_for", "max_bytes"].into_iter().chain(RetryArgs::IDS))]
         overflow: Option<OverflowPolicy>,
         /// Number of acked messages to retain; 0 disables retention
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=i64::from(limits::RETAINED_MESSAGES_MAX)))]
@@ -58,8 +67,24 @@ enum Command {
         #[arg(long, value_name = "DURATION", value_parser = retain_for)]
         retain_for: Option<Duration>,
         /// Maximum size of the pending messages, e.g. 10GiB, or `default` for the cluster's quota
-        #[arg(long, value_name = "SIZE", value_parser = max_bytes)]
-        max_bytes: Option<Limit>,
+        #[arg(long, value_name = "SIZE", value_parser = settings::size_or_default)]
+        max_bytes: Option<Optional<u64>>,
+        #[command(flatten)]
+        retry: RetryArgs,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Remove an inbox's pending messages. Delayed ones stay; see `restante scheduled cancel`
+    Purge {
+        /// Client name
+        name: Name,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// List an inbox's subscriptions
+    Subscriptions {
+        /// Client name
+        name: Name,
         #[command(flatten)]
         output: Output,
     },
@@ -71,31 +96,21 @@ enum Command {
         #[arg(long, value_name = "SIZE")]
         max_bytes: Option<Size>,
         /// Maximum number of pending messages per inbox, or `none`
-        #[arg(long, value_name = "N", value_parser = max_messages)]
-        max_messages: Option<Limit>,
+        #[arg(long, value_name = "N", value_parser = settings::number_or_none::<u64>)]
+        max_messages: Option<Optional<u64>>,
         #[command(flatten)]
         output: Output,
     },
 }
 
-/// The value of a flag that either sets or removes a limit.
-#[derive(Debug, Clone, Copy)]
-struct Limit(Option<u64>);
-
-fn max_bytes(text: &str) -> Result<Limit, String> {
-    Ok(Limit(if text == "default" { None } else { Some(text.parse::<Size>().map_err(|e| e.to_string())?.0) }))
-}
-
-fn max_messages(text: &str) -> Result<Limit, &'static str> {
-    Ok(Limit(if text == "none" { None } else { Some(text.parse().map_err(|_| "expected a number or `none`")?) }))
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum OverflowPolicy {
-    /// Reject the new message and return an error to the sender
-    Reject,
-    /// Drop the oldest pending messages to free space
-    DropOldest,
+/// An inbox, as printed by `--json`.
+#[derive(Serialize)]
+struct InboxView<'a> {
+    #[serde(flatten)]
+    settings: Settings<'a>,
+    #[serde(flatten)]
+    retry: RetryView,
+    stats: Stats,
 }
 
 /// An inbox's settings, as printed by `--json`.
@@ -118,10 +133,7 @@ fn retain_for(text: &str) -> Result<Duration, String> {
 
 impl Inbox {
     pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
-        let client = connection.connect(None).await?;
-        let done = self.command.execute(&client).await;
-        client.close().await;
-        done
+        connection.with_client(async |client| self.command.execute(client).await).await
     }
 }
 
@@ -129,6 +141,18 @@ impl Command {
     async fn execute(&self, client: &Client) -> Result<(), Failure> {
         let (name, output) = match self {
             Self::Show { name, output } | Self::Set { name, output, .. } => (name, output),
+            Self::Purge { name, output } => {
+                let purged =
+                    client.purge_inbox(name).await.context(format_args!("cannot purge the inbox of {name}"))?;
+                return output::print_removed(*output, purged, |messages| {
+                    format!("purged {messages} from {name}'s inbox")
+                });
+            }
+            Self::Subscriptions { name, output } => {
+                let rows = client.subscriptions(name).await;
+                let rows = rows.context(format_args!("cannot list the subscriptions of {name}"))?;
+                return topic::print_subscriptions(&rows, *output);
+            }
             Self::Quota { max_bytes, max_messages, output } => {
                 return quota(client, *max_bytes, *max_messages, *output).await;
             }
@@ -138,12 +162,14 @@ impl Command {
             result.context(format_args!("cannot read the inbox settings of {name}"))
         };
         let (mut settings, mut retained) = fetch().await?;
-        if let Self::Set { overflow, retain, retain_for, max_bytes, .. } = self {
-            match overflow {
-                Some(OverflowPolicy::Reject) => settings.overflow = Overflow::Reject,
-                Some(OverflowPolicy::DropOldest) => settings.overflow = Overflow::DropOldest,
-                None => {}
+        if let Self::Set { overflow, retain, retain_for, max_bytes, retry, .. } = self {
+            // The retry settings go first, because the cluster is more likely to reject them.
+            let changes = retry.changes();
+            if !changes.is_empty() {
+                let set = client.set_inbox_retry(name, changes).await;
+                set.context(format_args!("cannot change the retry settings of {name}"))?;
             }
+            settings.overflow = overflow.map_or(settings.overflow, Into::into);
             settings.retain_messages = retain.unwrap_or(settings.retain_messages);
             if let Some(time) = retain_for {
                 settings.retain_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -154,12 +180,26 @@ impl Command {
             (settings, retained) = fetch().await?;
         }
         let InboxSettings { overflow, retain_messages, retain_ms, max_bytes } = settings;
-        let shown = Settings { name, overflow: overflow.name(), retain_messages, retain_ms, max_bytes, retained };
-        output.print(&shown, text)
+        let settings = Settings { name, overflow: overflow.name(), retain_messages, retain_ms, max_bytes, retained };
+        let info = client.inbox_info(name).await.context(format_args!("cannot read the inbox of {name}"))?;
+        let shown =
+            InboxView { settings, retry: RetryView::new(&info.retry, info.dead_letter_queue), stats: info.stats };
+        output.print(&shown, |shown| {
+            let mut lines = vec![("retries", shown.retry.text())];
+            if matches!(self, Self::Show { .. }) {
+                lines.extend(stats::lines(&shown.stats));
+            }
+            stats::describe(&text(&shown.settings), &lines)
+        })
     }
 }
 
-async fn quota(client: &Client, bytes: Option<Size>, messages: Option<Limit>, output: Output) -> Result<(), Failure> {
+async fn quota(
+    client: &Client,
+    bytes: Option<Size>,
+    messages: Option<Optional<u64>>,
+    output: Output,
+) -> Result<(), Failure> {
     let status = client.admin().status().await.context(format_args!("cannot read the inbox quota"))?;
     let mut quota = status
         .inbox_quota

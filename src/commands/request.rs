@@ -1,13 +1,12 @@
 //! `restante request` and `restante reply`.
 
-use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Args;
-use restante_client::{Client, Consumer, Delivery, Message, Producer, RequestError, Requester, SendError};
+use restante_client::{Client, Consumer, Delivery, Message, Producer, Recipients, RequestError, Requester, SendError};
+use restante_proto::internal::ANONYMOUS;
 use restante_proto::limits;
 use restante_proto::{Name, SendRejection};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::commands::consume;
 use crate::common::connection::ConnectArgs;
@@ -15,23 +14,29 @@ use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::interrupt::Interrupt;
 use crate::common::output::{self, Output};
 use crate::common::values;
+use crate::local::program::{self, Program, Verdict};
 
-/// Send a request to a client and print the reply.
+/// Send a request to a client or a queue, and print the reply.
 ///
-/// Fails immediately if the recipient is not registered, and exits with 4 if no reply arrives before the deadline. The
-/// reply goes to a temporary inbox, so the sender's own consumer is not affected.
+/// Fails immediately if the recipient does not exist, and exits with 4 if no reply arrives before the deadline. The
+/// reply goes to a temporary inbox, so the sender's own consumer is not affected. `restante reply` answers for a
+/// client, and `restante work` for a queue.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
   restante request --from alice --to bob 'what is the time?'
+  restante request --queue translate 'good morning'
   restante request --from alice --to bob --deadline 500ms 'quick!' --json | jq -r .payload")]
 pub struct Request {
     /// Client name of the sender
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", default_value = ANONYMOUS)]
     from: Name,
     /// Client name of the recipient
-    #[arg(long, value_name = "NAME")]
-    to: Name,
+    #[arg(long, value_name = "NAME", required_unless_present = "queue")]
+    to: Option<Name>,
+    /// Send the request to this queue, so that one of its workers answers
+    #[arg(long, value_name = "QUEUE", conflicts_with = "to")]
+    queue: Option<Name>,
     /// Request payload. Put -- before text that starts with a dash
     #[arg(value_name = "TEXT", allow_negative_numbers = true)]
     text: String,
@@ -58,10 +63,15 @@ impl Request {
             .headers
             .iter()
             .fold(Message::from(self.text.as_str()), |message, (name, value)| message.header(name, value));
+        let (to, name) = match (&self.to, &self.queue) {
+            (Some(client), _) => (Recipients::Client(client.clone()), client.to_string()),
+            (None, Some(queue)) => (Recipients::Queue(queue.clone()), format!("queue {queue}")),
+            (None, None) => unreachable!("clap requires a recipient"),
+        };
         let result = tokio::select! {
             biased;
             _ = interrupt.next() => Err(Failure::interrupted()),
-            reply = requester.request(&self.to, message, self.deadline) => reply.map_err(|error| self.request_failure(error)),
+            reply = requester.request_to(to, message, self.deadline) => reply.map_err(|error| request_failure(&name, error)),
         };
         // Always delete the temporary inbox. After a second Ctrl-C, the cluster cleans it up instead.
         let closing = async {
@@ -80,15 +90,15 @@ impl Request {
         }
         Ok(())
     }
+}
 
-    fn request_failure(&self, error: RequestError) -> Failure {
-        let failure = match error {
-            RequestError::Send(error) => error.into(),
-            RequestError::Client(error) => error.into(),
-            error => Failure::new(Exit::Unavailable, error.to_string()),
-        };
-        failure.context(format_args!("request to {} failed", self.to))
-    }
+fn request_failure(to: &str, error: RequestError) -> Failure {
+    let failure = match error {
+        RequestError::Send(error) => error.into(),
+        RequestError::Client(error) => error.into(),
+        error => Failure::new(Exit::Unavailable, error.to_string()),
+    };
+    failure.context(format_args!("request to {to} failed"))
 }
 
 /// Reply to incoming requests.
@@ -96,6 +106,10 @@ impl Request {
 /// The reply is TEXT, or the output of a program that receives the request on stdin. A request is acked only after its
 /// reply is durable, so it is redelivered if this command dies. Messages that do not ask for a reply are acked and
 /// skipped, as are requests whose reply is rejected because the requester's inbox is full.
+///
+/// If the program fails, the request is retried after a backoff, and later requests go first. Exit code 65 dead-letters
+/// it at once. `restante inbox set --max-attempts` limits the attempts. The program gets the environment variables of
+/// `restante work`.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -117,7 +131,7 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// Replies until `--count` is reached or Ctrl-C. Fails if the program fails or another consumer takes over.
+    /// Replies until `--count` is reached or Ctrl-C. Fails if the program cannot be started or another consumer takes over.
     pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
         let starting = async {
@@ -162,8 +176,8 @@ impl Reply {
             let Some(request) = consumer.next().await else { return Ok(()) };
             let request = request?;
             if let Some(to) = request.reply_to() {
-                let reply = request.reply(self.reply_payload(&request).await?);
-                match producer.send(&to, reply).await?.await {
+                let Some(payload) = self.answer(&request).await? else { continue };
+                match producer.send(&to, request.reply(payload)).await?.await {
                     Ok(_) => left -= 1,
                     // The requester may have timed out and deleted its temporary inbox.
                     Err(SendError::Rejected(SendRejection::NoSuchClient)) => {
@@ -177,41 +191,26 @@ impl Reply {
                     Err(error) => return Err(Failure::from(error).context(format_args!("cannot reply to {to}"))),
                 }
             }
-            consumer.ack_up_to(request.offset);
+            request.ack();
         }
         Ok(())
     }
 
-    async fn reply_payload(&self, request: &Delivery) -> Result<Vec<u8>, Failure> {
-        let Some(program) = &self.exec else { return Ok(self.text.clone().unwrap_or_default().into_bytes()) };
-        let failed = |what: &str| Failure::new(Exit::Failed, format!("{program} {what}"));
-        let mut command = tokio::process::Command::new(program);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-        let mut child = command.spawn().map_err(|error| failed(&format!("could not be started: {error}")))?;
-        let (input, output) = (child.stdin.take(), child.stdout.take());
-        let write_stdin = async {
-            if let Some(mut input) = input {
-                // The program is free to ignore its stdin.
-                let _ = input.write_all(&request.payload).await;
-            }
-            Ok::<_, Failure>(())
+    /// Returns the payload of the reply, or `None` if the program failed and the request was nacked.
+    async fn answer(&self, request: &Delivery) -> Result<Option<Vec<u8>>, Failure> {
+        let Some(path) = &self.exec else { return Ok(Some(self.text.clone().unwrap_or_default().into_bytes())) };
+        let program = Program { path: path.into(), arguments: Vec::new(), timeout: None, queue: None };
+        let (nacked, what) = match program.run(request, true).await? {
+            Verdict::Succeeded(stdout) => return Ok(Some(stdout)),
+            Verdict::Retry(error) => (request.retry(&error), error),
+            Verdict::DeadLetter(reason) => (request.dead_letter(&reason), format!("dead-lettering: {reason}")),
         };
-        let read_stdout = async {
-            let mut stdout = Vec::new();
-            if let Some(output) = output {
-                // The output may be endless, so read only one byte past the payload limit.
-                let read = output.take(limits::PAYLOAD_BYTES_MAX as u64 + 1).read_to_end(&mut stdout).await;
-                read.map_err(|error| failed(&format!("output could not be read: {error}")))?;
-            }
-            if stdout.len() > limits::PAYLOAD_BYTES_MAX {
-                Err(failed("output exceeds the maximum payload size"))
-            } else {
-                Ok(stdout)
-            }
-        };
-        let (stdout, ()) = tokio::try_join!(read_stdout, write_stdin)?;
-        let status = child.wait().await.map_err(|error| failed(&format!("exit status could not be read: {error}")))?;
-        if status.success() { Ok(stdout) } else { Err(failed(&format!("failed: {status}"))) }
+        program::report(request, &what);
+        // A nack fails if the request has expired or was purged meanwhile. A fenced consumer also ends by itself.
+        if let Err(error) = nacked.await {
+            program::report(request, &format!("cannot nack the request: {error}"));
+        }
+        Ok(None)
     }
 
     fn add_context(&self, failure: Failure) -> Failure {

@@ -1,4 +1,4 @@
-//! `restante send`.
+//! `restante send`, and the part of it that `restante queue send` shares.
 
 use std::collections::VecDeque;
 use std::io::IsTerminal as _;
@@ -10,37 +10,40 @@ use restante_client::{
     DeliveryOutcome, Error, Message, Producer, PublishAck, PublishAckFuture, Recipients, SendError, TrackedSend,
 };
 use restante_proto::Timestamp;
+use restante_proto::internal::ANONYMOUS;
 use restante_proto::limits;
 use restante_proto::{Name, SendRejection};
 use serde::Serialize;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 
-use crate::commands::topic;
 use crate::common::connection::ConnectArgs;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::files;
 use crate::common::interrupt::Interrupt;
-use crate::common::output::{self, Output, grouped};
+use crate::common::output::{self, Output, counted, grouped};
 use crate::common::values;
 
-/// Send a message to clients or a topic, and print the publish ack.
+/// Send a message to clients, a queue or a topic, and print the publish ack.
 ///
 /// The publish ack confirms that the message is synced to disk on a majority of the servers, and gives its offset in
-/// the recipient's inbox. After a timeout, the message may or may not have been accepted.
+/// the inbox, queue or retained topic. After a timeout, the message may or may not have been accepted; with
+/// --idempotency-key, it is safe to repeat the command.
 ///
 /// With --receipt delivered, the command also waits until the recipients have acked the message. If it is interrupted
 /// first, the delivery receipt goes to the sender's inbox.
 ///
 /// With --lines, it sends until the input ends. Ctrl-C stops reading; a second Ctrl-C stops waiting for publish acks.
 ///
-/// The sender and all recipients must be registered. Sending does not affect the sender's own consumer.
+/// Clients named by --from and --to must be registered, and a queue must exist. A topic need not exist. Sending does not
+/// affect the sender's own consumer.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
   restante send --from alice --to bob 'see you at eight'
   restante send --from alice --to bob --receipt delivered 'please sign'
   restante send --from alice --to bob --to carol 'both of you, or neither'
-  restante send --from alice --topic orders.new.eu '3 chairs'
+  restante send --topic orders.new.eu '3 chairs'
+  restante send --queue jobs --key customer-7 --idempotency-key order-1234 'ship it'
   restante send --from alice --broadcast 'lunch is ready'
   restante send --from alice --to alice --delay 2h 'call the dentist'
   restante send --from alice --to bob --deliver-at 2030-01-01T00:00:00+01:00 'happy new year'
@@ -48,18 +51,31 @@ Examples:
   date | restante send --from alice --to bob -
   seq 10000 | restante send --from alice --to bob --lines")]
 pub struct Send {
-    /// Client name of the sender
-    #[arg(long, value_name = "NAME")]
-    from: Name,
     /// Client name of the recipient. If repeated, the message goes to all of them or none
-    #[arg(long, value_name = "NAME", required_unless_present_any = ["topic", "broadcast"])]
+    #[arg(long, value_name = "NAME", required_unless_present_any = ["queue", "topic", "broadcast"])]
     to: Vec<Name>,
+    /// Send to this queue
+    #[arg(long, value_name = "QUEUE", conflicts_with = "to")]
+    queue: Option<Name>,
     /// Publish to this topic
-    #[arg(long, value_name = "TOPIC", value_parser = topic::topic, conflicts_with = "to")]
+    #[arg(long, value_name = "TOPIC", value_parser = Name::topic, conflicts_with_all = ["to", "queue"])]
     topic: Option<Name>,
     /// Send to every registered client
-    #[arg(long, conflicts_with_all = ["to", "topic"])]
+    #[arg(long, conflicts_with_all = ["to", "queue", "topic"])]
     broadcast: bool,
+    /// Fail if no subscription matches the topic and it is not retained
+    #[arg(long, conflicts_with_all = ["to", "queue", "broadcast"])]
+    mandatory: bool,
+    #[command(flatten)]
+    message: MessageArgs,
+}
+
+/// What to send and how, whatever the destination.
+#[derive(Debug, Args)]
+pub struct MessageArgs {
+    /// Client name of the sender
+    #[arg(long, value_name = "NAME", default_value = ANONYMOUS)]
+    from: Name,
     /// Which confirmation to wait for
     #[arg(long, value_name = "LEVEL", default_value = "accepted", conflicts_with = "lines")]
     receipt: WaitFor,
@@ -75,7 +91,19 @@ pub struct Send {
     /// Add a header to the message; can be repeated
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = values::header)]
     headers: Vec<(String, String)>,
-    /// Discard the message if it is still pending this long after reaching the inbox, e.g. 30s
+    /// A queue processes the messages of one key one at a time and in order. A retained topic can keep only the last
+    #[arg(long, value_name = "KEY")]
+    key: Option<String>,
+    /// A queue delivers higher priorities first: 0 to 3
+    #[arg(long, value_name = "N", default_value_t = 0,
+          value_parser = clap::value_parser!(u8).range(..=i64::from(limits::PRIORITY_MAX)))]
+    priority: u8,
+    /// Store the message only once, however often the sender repeats this key within the idempotency window
+    ///
+    /// With --lines, line N has the key KEY/N, so sending the same input again adds only the lines that are missing.
+    #[arg(long, value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    idempotency_key: Option<String>,
+    /// Discard the message if it is still pending this long after reaching its destination, e.g. 30s
     #[arg(long, value_name = "DURATION", value_parser = values::duration)]
     ttl: Option<std::time::Duration>,
     /// Delay delivery by this long, e.g. 2h. The TTL starts after the delay
@@ -107,12 +135,14 @@ struct Accepted<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     to: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    queue: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     topic: Option<&'a str>,
     sequence: u64,
-    /// The offset in the inbox, if there is a single recipient.
+    /// The offset in the single inbox, the queue or the retained topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     offset: Option<u64>,
-    /// For a fan-out, the number of inboxes reached; `full` counts those skipped.
+    /// For a fan-out, the number of inboxes and queues reached; `full` counts those skipped.
     #[serde(skip_serializing_if = "Option::is_none")]
     inboxes: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -131,28 +161,52 @@ struct Delivered {
     ended: u32,
     expired: u32,
     dropped: u32,
+    dead_lettered: u32,
 }
 
 type Input = Box<dyn AsyncRead + core::marker::Send + Unpin>;
 
 impl Send {
     pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
-        let content_type_bytes = self.content_type.as_ref().map_or(0, |content_type| content_type.len() + 20);
-        let headers: usize =
-            content_type_bytes + self.headers.iter().map(|(name, value)| name.len() + value.len() + 8).sum::<usize>();
+        let to = match (&self.queue, &self.topic, &self.to[..]) {
+            (Some(queue), ..) => Recipients::Queue(queue.clone()),
+            (_, Some(topic), _) => Recipients::Topic(topic.clone()),
+            _ if self.broadcast => Recipients::Broadcast,
+            (.., [one]) => Recipients::Client(one.clone()),
+            (.., several) => Recipients::Clients(several.to_vec()),
+        };
+        Sender { args: &self.message, to, mandatory: self.mandatory }.run(connection).await
+    }
+}
+
+/// One run of `send` or `queue send`.
+pub struct Sender<'a> {
+    pub args: &'a MessageArgs,
+    pub to: Recipients,
+    pub mandatory: bool,
+}
+
+impl Sender<'_> {
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        let message = self.message(Bytes::new(), None);
+        let headers: usize = message.headers().iter().map(|(name, value)| name.len() + value.len() + 8).sum();
         if headers > limits::HEADERS_BYTES_MAX {
             let max = limits::HEADERS_BYTES_MAX;
             return Err(Failure::new(Exit::Usage, format!("the headers exceed the limit of {max} bytes")));
         }
-        if self.lines && self.text.as_deref().is_some_and(|text| text != "-") {
+        if self.args.receipt == WaitFor::Delivered && self.args.idempotency_key.is_some() {
+            return Err(Failure::new(Exit::Usage, "--receipt delivered cannot be used with --idempotency-key"));
+        }
+        if self.args.lines && self.args.text.as_deref().is_some_and(|text| text != "-") {
             return Err(Failure::new(Exit::Usage, "--lines reads stdin or --file, and takes no TEXT"));
         }
         // Open the input before connecting, so a missing file fails without creating a producer.
-        let payload = if self.lines { None } else { Some(self.read_payload().await?) };
-        let input = if self.lines { Some(BufReader::with_capacity(256 << 10, self.input()?)) } else { None };
+        let payload = if self.args.lines { None } else { Some(self.read_payload().await?) };
+        let input = if self.args.lines { Some(BufReader::with_capacity(256 << 10, self.input()?)) } else { None };
 
         let client = connection.connect(None).await?;
-        let producer = client.open_producer(&self.from).await.context(format_args!("cannot send as {}", self.from))?;
+        let producer =
+            client.open_producer(&self.args.from).await.context(format_args!("cannot send as {}", self.args.from))?;
         let sent = match (payload, input) {
             (Some(payload), _) => self.send_one(&producer, payload).await,
             (None, Some(input)) => self.send_lines(&producer, input).await,
@@ -171,30 +225,30 @@ impl Send {
     }
 
     async fn send_one(&self, producer: &Producer, payload: Bytes) -> Result<(), Failure> {
-        let message = self.message(payload);
-        if self.receipt == WaitFor::Delivered {
+        let message = self.message(payload, None);
+        if self.args.receipt == WaitFor::Delivered {
             return self.send_and_wait(producer, message).await;
         }
         let pending = self.submit(producer, message).await.map_err(|error| self.add_context(error.into()))?;
         let ack = pending.await.map_err(|error| self.rejection_failure(error))?;
-        self.output.print(&self.accepted(ack), |accepted| self.text(accepted))
+        self.args.output.print(&self.accepted(ack), |accepted| self.text(accepted))
     }
 
     /// Submits a message, using the plain send command when there is a single recipient.
     async fn submit(&self, producer: &Producer, message: Message) -> Result<PublishAckFuture, Error> {
-        match self.recipients() {
-            Recipients::Client(to) => producer.send(&to, message).await,
-            others => producer.send_to(others, message).await,
+        match &self.to {
+            Recipients::Client(to) => producer.send(to, message).await,
+            others => producer.send_to(others.clone(), message).await,
         }
     }
 
     /// Sends a message, and prints its publish ack and then its delivery receipt.
     async fn send_and_wait(&self, producer: &Producer, message: Message) -> Result<(), Failure> {
-        let sent = producer.send_with_receipt(self.recipients(), message).await;
+        let sent = producer.send_with_receipt(self.to.clone(), message).await;
         let TrackedSend { ack: accepted, receipt: delivered } = sent.map_err(|error| self.add_context(error.into()))?;
         let ack = accepted.await.map_err(|error| self.rejection_failure(error))?;
         let mut accepted = self.accepted(ack);
-        if !self.output.json {
+        if !self.args.output.json {
             output::print(&(self.text(&accepted) + "\n"))?;
         }
         // Handle Ctrl-C only from here on; until now the default handler terminates the process.
@@ -207,17 +261,20 @@ impl Send {
         // Only the graceful close remains, so a further Ctrl-C may exit immediately.
         interrupt.exit_on_next_signal();
         let Some(outcome) = outcome else {
-            let hint = format!("The message was accepted. Its delivery receipt will go to {}'s inbox.", self.from);
+            let hint = match self.args.from.as_str() {
+                ANONYMOUS => "The message was accepted.".to_owned(),
+                from => format!("The message was accepted. Its delivery receipt will go to {from}'s inbox."),
+            };
             return Err(Failure::interrupted().hint(hint));
         };
         let outcome = outcome?;
-        let DeliveryOutcome { acked, ended, expired, dropped } = outcome;
-        accepted.delivered = Some(Delivered { acked, ended, expired, dropped });
-        self.output.print(&accepted, |_| match (acked, ended + expired + dropped) {
+        let DeliveryOutcome { acked, ended, expired, dropped, dead_lettered } = outcome;
+        accepted.delivered = Some(Delivered { acked, ended, expired, dropped, dead_lettered });
+        self.args.output.print(&accepted, |_| match (acked, ended + expired + dropped + dead_lettered) {
             (1, 0) => "delivered: acked by its recipient".to_owned(),
             (acked, 0) => format!("delivered: acked by {} recipients", grouped(acked.into())),
             (acked, lost) => format!(
-                "not delivered to all recipients: {} acked; {} deregistered, expired or dropped on overflow",
+                "not delivered to all recipients: {} acked; {} deregistered, expired, dropped or dead-lettered",
                 grouped(acked.into()),
                 grouped(lost.into())
             ),
@@ -228,27 +285,36 @@ impl Send {
         Err(Failure::new(Exit::Rejected, "the message was accepted but not delivered to every recipient"))
     }
 
-    fn recipients(&self) -> Recipients {
-        match (&self.topic, &self.to[..]) {
-            (Some(topic), _) => Recipients::Topic(topic.clone()),
-            (None, _) if self.broadcast => Recipients::Broadcast,
-            (None, [one]) => Recipients::Client(one.clone()),
-            (None, several) => Recipients::Clients(several.to_vec()),
+    /// Describes the recipients for output and errors.
+    fn recipients_text(&self) -> String {
+        match &self.to {
+            Recipients::Client(name) => name.to_string(),
+            Recipients::Clients(names) => names.iter().map(Name::as_str).collect::<Vec<_>>().join(", "),
+            Recipients::Queue(name) => format!("queue {name}"),
+            Recipients::Topic(name) => format!("topic {name}"),
+            Recipients::Broadcast | Recipients::AckAndSend(_) => "all clients".to_owned(),
         }
     }
 
-    /// Describes the recipients for output and errors.
-    fn recipients_text(&self) -> String {
-        match self.recipients() {
-            Recipients::Client(name) => name.to_string(),
-            Recipients::Clients(names) => names.iter().map(Name::as_str).collect::<Vec<_>>().join(", "),
-            Recipients::Topic(name) => format!("topic {name}"),
-            Recipients::Broadcast => "broadcast".to_owned(),
+    /// Names the inbox, queue or retained topic that an offset belongs to.
+    fn log_text(&self) -> String {
+        match &self.to {
+            Recipients::Client(name) => format!("{name}'s inbox"),
+            _ => self.recipients_text(),
+        }
+    }
+
+    /// Counts the destinations of a fan-out.
+    fn reached_text(&self, count: u32) -> String {
+        match (&self.to, count) {
+            (Recipients::Topic(_), _) => counted(count.into(), "subscriber"),
+            (_, 1) => "1 inbox".to_owned(),
+            _ => format!("{} inboxes", grouped(count.into())),
         }
     }
 
     fn text(&self, accepted: &Accepted<'_>) -> String {
-        if let Some(after) = self.delay.filter(|_| accepted.deliver_at.is_some()) {
+        if let Some(after) = self.args.delay.filter(|_| accepted.deliver_at.is_some()) {
             return format!(
                 "accepted: will be delivered to {} in {}",
                 self.recipients_text(),
@@ -258,15 +324,21 @@ impl Send {
         if let Some(instant) = &accepted.deliver_at {
             return format!("accepted: will be delivered to {} at {instant}", self.recipients_text());
         }
-        match (accepted.offset, accepted.inboxes, accepted.full) {
-            (Some(offset), ..) => format!("accepted: offset {} in {}'s inbox", grouped(offset), self.recipients_text()),
-            (None, inboxes, full) => {
-                let (inboxes, full) = (inboxes.unwrap_or(0), full.unwrap_or(0));
-                let without = if full > 0 { format!("; {} were full", grouped(full.into())) } else { String::new() };
-                let noun = if inboxes == 1 { "inbox" } else { "inboxes" };
-                format!("accepted: in {} {noun}{without}", grouped(inboxes.into()))
-            }
-        }
+        let stored = accepted.offset.map(|offset| format!("offset {} in {}", grouped(offset), self.log_text()));
+        let reached = accepted.inboxes.map(|count| format!("reached {}", self.reached_text(count)));
+        let full =
+            accepted.full.filter(|full| *full > 0).map(|full| format!("skipped {} as full", grouped(full.into())));
+        format!("accepted: {}", [stored, reached, full].into_iter().flatten().collect::<Vec<_>>().join("; "))
+    }
+
+    fn summary(&self, counters: &LineCounters) -> String {
+        let outcome = match counters.offsets {
+            Some((0, _)) if counters.delayed => format!(": delayed delivery to {}", self.recipients_text()),
+            Some((0, _)) => format!(": reached up to {}", self.reached_text(counters.max_inboxes)),
+            Some((first, last)) => format!(": offsets {} to {} in {}", grouped(first), grouped(last), self.log_text()),
+            None => String::new(),
+        };
+        format!("sent {}, accepted {}{outcome}\n", grouped(counters.sent), grouped(counters.accepted))
     }
 
     async fn send_lines(&self, producer: &Producer, input: impl AsyncBufRead + Unpin) -> Result<(), Failure> {
@@ -279,8 +351,8 @@ impl Send {
             let received = next_publish_ack(&mut counters.in_flight).await;
             self.record_outcome(received, &mut counters)?;
         }
-        if !self.output.json {
-            output::print(&counters.text(&self.recipients_text()))?;
+        if !self.args.output.json {
+            output::print(&self.summary(&counters))?;
         }
         let ended = read?;
         match counters.failure {
@@ -318,7 +390,8 @@ impl Send {
             if line.len() > limits::PAYLOAD_BYTES_MAX {
                 return Err(too_large(&format!("line {}", counters.sent + 1)));
             }
-            let submitting = self.submit(producer, self.message(Bytes::copy_from_slice(&line)));
+            let submitting =
+                self.submit(producer, self.message(Bytes::copy_from_slice(&line), Some(counters.sent + 1)));
             let Some(pending) = self.await_while_acking(submitting, counters, interrupt).await? else {
                 return Ok(false);
             };
@@ -361,7 +434,7 @@ impl Send {
                 counters.max_inboxes = counters.max_inboxes.max(ack.inboxes);
                 counters.delayed |= ack.scheduled.is_some();
                 counters.offsets = Some(counters.offsets.map_or((offset, offset), |(first, _)| (first, offset)));
-                if self.output.json {
+                if self.args.output.json {
                     output::print(&(output::json(&self.accepted(ack)) + "\n"))?;
                 }
             }
@@ -377,32 +450,48 @@ impl Send {
         Ok(())
     }
 
-    fn message(&self, payload: Bytes) -> Message {
-        let mut message = Message::new(payload);
-        if let Some(ttl) = self.ttl {
+    /// Builds a message. `line` is its number, with `--lines`.
+    fn message(&self, payload: Bytes, line: Option<u64>) -> Message {
+        let mut message = Message::new(payload).priority(self.args.priority);
+        if self.mandatory {
+            message = message.mandatory();
+        }
+        if let Some(key) = &self.args.key {
+            message = message.key(key);
+        }
+        if let Some(key) = &self.args.idempotency_key {
+            message = message.idempotency_key(line.map_or_else(|| key.clone(), |line| format!("{key}/{line}")));
+        }
+        if let Some(ttl) = self.args.ttl {
             message = message.ttl(ttl);
         }
-        if let Some(delay) = self.delay {
+        if let Some(delay) = self.args.delay {
             message = message.delay(delay);
         }
-        if let Some(instant) = self.deliver_at {
+        if let Some(instant) = self.args.deliver_at {
             message = message.deliver_at(instant.into());
         }
-        if let Some(content_type) = &self.content_type {
+        if let Some(content_type) = &self.args.content_type {
             message = message.header("content-type", content_type);
         }
-        self.headers.iter().fold(message, |message, (name, value)| message.header(name, value))
+        self.args.headers.iter().fold(message, |message, (name, value)| message.header(name, value))
     }
 
     fn accepted(&self, ack: PublishAck) -> Accepted<'_> {
-        let one = ack.offset.0 > 0;
-        let many = !one && ack.scheduled.is_none();
+        let (to, queue, topic) = match &self.to {
+            Recipients::Client(name) => (Some(name.as_str()), None, None),
+            Recipients::Queue(name) => (None, Some(name.as_str()), None),
+            Recipients::Topic(name) => (None, None, Some(name.as_str())),
+            _ => (None, None, None),
+        };
+        let many = to.or(queue).is_none() && ack.scheduled.is_none();
         Accepted {
-            from: &self.from,
-            to: self.to.first().filter(|_| one || self.to.len() == 1).map(Name::as_str),
-            topic: self.topic.as_deref(),
+            from: &self.args.from,
+            to,
+            queue,
+            topic,
             sequence: ack.sequence.0,
-            offset: one.then_some(ack.offset.0),
+            offset: Some(ack.offset.0).filter(|offset| *offset > 0),
             inboxes: many.then_some(ack.inboxes),
             full: many.then_some(ack.skipped_full),
             deliver_at: ack.scheduled.map(|time| Timestamp::from(time).to_string()),
@@ -412,11 +501,12 @@ impl Send {
 
     /// Converts a send error. For a multi-recipient send, names the recipients that caused the rejection.
     fn rejection_failure(&self, error: SendError) -> Failure {
-        let SendError::Rejected(SendRejection::Recipients(unreached)) = &error else {
+        let (SendError::Rejected(SendRejection::Recipients(unreached)), Recipients::Clients(to)) = (&error, &self.to)
+        else {
             return self.add_context(error.into());
         };
         let named = |bits: u64| {
-            let names = self.to.iter().enumerate().filter(|(index, _)| bits >> index & 1 == 1);
+            let names = to.iter().enumerate().filter(|(index, _)| bits >> index & 1 == 1);
             names.map(|(_, name)| name.as_str()).collect::<Vec<_>>().join(", ")
         };
         let mut reasons = Vec::new();
@@ -441,7 +531,7 @@ impl Send {
     }
 
     async fn read_payload(&self) -> Result<Bytes, Failure> {
-        if let Some(text) = self.text.as_deref().filter(|text| *text != "-") {
+        if let Some(text) = self.args.text.as_deref().filter(|text| *text != "-") {
             return match text.len() {
                 0..=limits::PAYLOAD_BYTES_MAX => Ok(Bytes::copy_from_slice(text.as_bytes())),
                 _ => Err(too_large("the message")),
@@ -454,7 +544,7 @@ impl Send {
     }
 
     fn input(&self) -> Result<Input, Failure> {
-        if let Some(path) = &self.file {
+        if let Some(path) = &self.args.file {
             return Ok(Box::new(tokio::fs::File::from_std(files::open(path)?)));
         }
         if std::io::stdin().is_terminal() {
@@ -485,26 +575,6 @@ struct LineCounters {
     /// The largest number of inboxes that any line reached.
     max_inboxes: u32,
     failure: Option<Failure>,
-}
-
-impl LineCounters {
-    fn text(&self, to: &str) -> String {
-        let sent = grouped(self.sent);
-        let accepted = grouped(self.accepted);
-        match self.offsets {
-            Some((0, _)) if self.delayed => format!("sent {sent}, accepted {accepted}: delayed delivery to {to}\n"),
-            Some((0, _)) if self.max_inboxes == 1 => format!("sent {sent}, accepted {accepted}: in up to 1 inbox\n"),
-            Some((0, _)) => {
-                format!("sent {sent}, accepted {accepted}: in up to {} inboxes\n", grouped(self.max_inboxes.into()))
-            }
-            Some((first, last)) => format!(
-                "sent {sent}, accepted {accepted}: offsets {} to {} in {to}'s inbox\n",
-                grouped(first),
-                grouped(last)
-            ),
-            None => format!("sent {sent}, accepted {accepted}\n"),
-        }
-    }
 }
 
 fn too_large(what: &str) -> Failure {

@@ -15,8 +15,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::common::failure::{Exit, Failure, with_causes};
 use crate::common::interrupt::Interrupt;
-use crate::common::memory;
 use crate::common::values::{self, ClusterList, Size};
+use crate::common::{memory, settings};
 
 /// Run one server of a cluster.
 ///
@@ -127,6 +127,10 @@ pub struct Serve {
     #[arg(long, value_name = "DURATION", env = "RESTANTE_PRODUCER_IDLE_TIMEOUT", default_value = "1h",
           value_parser = values::duration, help_heading = "Cluster quotas (set at bootstrap)")]
     producer_idle_timeout: Duration,
+    /// How long an idempotency key is remembered; `restante idempotency --window` changes it later
+    #[arg(long, value_name = "DURATION", env = "RESTANTE_IDEMPOTENCY_WINDOW", default_value = "24h",
+          value_parser = settings::millis, help_heading = "Cluster quotas (set at bootstrap)")]
+    idempotency_window: u64,
 
     /// Exit when the parent process PID dies
     #[arg(long, value_name = "PID", hide = true)]
@@ -195,6 +199,7 @@ impl Serve {
             producer_max_in_flight: self.producer_max_in_flight,
             clients: self.clients,
             producer_idle_ms: self.producer_idle_timeout.as_millis().try_into().unwrap_or(u64::MAX),
+            idempotency_window_ms: self.idempotency_window,
         };
         settings.check().and_then(|()| settings.check_log()).map_err(|error| usage(error.to_string()))?;
         Ok(settings)

@@ -41,6 +41,14 @@ impl ConnectArgs {
         Ok(Client::connect_with(settings).await?)
     }
 
+    /// Connects to any server, runs `work`, and closes the connection.
+    pub async fn with_client(&self, work: impl AsyncFnOnce(&Client) -> Result<(), Failure>) -> Result<(), Failure> {
+        let client = self.connect(None).await?;
+        let done = work(&client).await;
+        client.close().await;
+        done
+    }
+
     /// Returns the client settings for these flags. Failure detection depends on `--connect-timeout` only.
     pub fn settings(&self, preferred_server: Option<Name>) -> ClientSettings {
         let mut settings = settings(self.servers.0.clone(), preferred_server, self.timeout);

@@ -119,7 +119,9 @@ impl From<client::Error> for Failure {
     fn from(error: client::Error) -> Self {
         use client::Error;
         let exit = match error {
+            Error::Send(error) => return error.into(),
             Error::NoServers
+            | Error::InvalidOptions(_)
             | Error::InvalidName(_)
             | Error::TooLarge { .. }
             | Error::DelayAndDeliverAt
@@ -128,8 +130,12 @@ impl From<client::Error> for Failure {
             | Error::RetentionTooLarge { .. }
             | Error::InvalidFilter { .. }
             | Error::NoSuchServer { .. } => Exit::Usage,
-            Error::Rejected(_) | Error::Fenced { .. } | Error::RegistrationEnded { .. } => Exit::Rejected,
-            Error::Unreachable { .. } | Error::TimedOut { .. } | Error::Unknown { .. } => Exit::Unavailable,
+            Error::Rejected(_) | Error::LeaseEnded(_) | Error::Fenced { .. } | Error::RegistrationEnded { .. } => {
+                Exit::Rejected
+            }
+            Error::Unreachable { .. } | Error::TimedOut { .. } | Error::Unknown { .. } | Error::Forgotten => {
+                Exit::Unavailable
+            }
             Error::WrongCluster { .. } => Exit::BadData,
             _ => Exit::Failed,
         };

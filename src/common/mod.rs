@@ -8,6 +8,8 @@ pub mod interrupt;
 pub mod logging;
 pub mod memory;
 pub mod output;
+pub mod settings;
+pub mod stats;
 pub mod status_query;
 pub mod table;
 pub mod values;

@@ -136,6 +136,16 @@ pub fn human_duration(duration: Duration) -> String {
     }
 }
 
+/// Formats a setting in milliseconds without rounding it: `30s`, `1h 30m`.
+pub fn exact_duration(millis: u64) -> String {
+    humantime::format_duration(Duration::from_millis(millis)).to_string()
+}
+
+/// Prints how many messages a command has removed. `text` receives their number with its noun.
+pub fn print_removed(output: Output, removed: u64, text: impl FnOnce(String) -> String) -> Result<(), Failure> {
+    output.print(&serde_json::json!({ "removed": removed }), |_| text(counted(removed, "message")))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,4 +1,4 @@
-//! Parsers for argument values: addresses, ports, durations, sizes and headers.
+//! Parsers for argument values: addresses, ports, durations, sizes, headers, topics and places in a topic.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -7,7 +7,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use restante_proto::limits;
-use restante_proto::{Name, ServerAddress};
+use restante_proto::retention::Start;
+use restante_proto::{BadName, Name, NameKind, Offset, ServerAddress};
 
 /// A list of server addresses: `HOST:PORT,…`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -174,9 +175,39 @@ pub fn header(text: &str) -> Result<(String, String), String> {
     }
 }
 
+/// Parses a topic, or a filter with wildcards.
+pub fn filter(text: &str) -> Result<Name, BadName> {
+    NameKind::Topic.parse(text).or_else(|_| NameKind::Filter.parse(text))
+}
+
+/// Parses where to start in a retained topic: `earliest`, `latest`, an offset or an RFC 3339 timestamp.
+pub fn start(text: &str) -> Result<Start, &'static str> {
+    match (text, text.parse(), text.parse()) {
+        ("earliest", ..) => Ok(Start::Earliest),
+        ("latest", ..) => Ok(Start::Latest),
+        (_, Ok(offset @ 1..), _) => Ok(Start::Offset(Offset(offset))),
+        (_, _, Ok(instant)) => Ok(Start::Time(instant)),
+        _ => Err("expected earliest, latest, an offset from 1, or a timestamp such as 2030-01-31T09:00:00Z"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn filters_may_be_plain_topics() {
+        assert!(["orders.new", "orders.*", "orders.>"].into_iter().all(|text| filter(text).is_ok()));
+        assert!(filter("or>").is_err());
+    }
+
+    #[test]
+    fn starts_are_words_offsets_or_timestamps() {
+        assert_eq!(start("latest"), Ok(Start::Latest));
+        assert_eq!(start("17"), Ok(Start::Offset(Offset(17))));
+        assert_eq!(start("1970-01-01T00:00:01Z"), Ok(Start::Time(restante_proto::Timestamp(1000))));
+        assert!(["0", "-1", "yesterday", "2030-01-31"].into_iter().all(|text| start(text).is_err()));
+    }
 
     #[test]
     fn addresses_have_a_host_and_a_port() {

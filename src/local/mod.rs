@@ -1,4 +1,5 @@
-//! Local servers that run as child processes, for `cluster`, `demo` and `bench`.
+//! Child processes: the local servers of `cluster`, `demo` and `bench`, and the programs that handle messages.
 
 pub mod process;
+pub mod program;
 pub mod servers;

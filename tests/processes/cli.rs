@@ -8,7 +8,7 @@ use std::process::{Child, Stdio};
 
 use crate::support::{Ran, free_ports, is_alive, restante, run, run_briefly, signal, wait_for};
 
-const COMMANDS: [&str; 19] = [
+const COMMANDS: [&str; 24] = [
     "serve",
     "cluster",
     "register",
@@ -16,7 +16,12 @@ const COMMANDS: [&str; 19] = [
     "send",
     "consume",
     "peek",
+    "queue",
+    "work",
     "topic",
+    "cursor",
+    "scheduled",
+    "idempotency",
     "request",
     "reply",
     "chat",
@@ -58,16 +63,7 @@ fn commands_with_output_accept_json() {
     for command in ["register", "deregister", "send", "consume", "peek", "chat", "clients", "status", "demo", "bench"] {
         assert!(run_args(&[command, "--help"]).ok().contains("--json"), "{command}");
     }
-    for command in [
-        "create",
-        "delete",
-        "subscribe-filter",
-        "unsubscribe-filter",
-        "subscribe",
-        "unsubscribe",
-        "list",
-        "subscribers",
-    ] {
+    for command in ["create", "delete", "subscribe", "unsubscribe", "list", "subscriptions", "retain", "read"] {
         assert!(run_args(&["topic", command, "--help"]).ok().contains("--json"), "topic {command}");
     }
     for command in ["list", "add", "remove", "transfer", "drain", "undrain"] {
@@ -100,6 +96,15 @@ fn invalid_arguments_exit_with_2_and_a_reason() {
         (&["request", "--from", "a", "--to", "b", "--jsn"], "unexpected argument '--jsn'"),
         (&["reply", "a", "--exce"], "unexpected argument '--exce'"),
         (&["send", "--from", "a", "--to", "b", "text", "--header", "novalue"], "NAME=VALUE"),
+        (&["send", "--queue", "q", "--priority", "4", "text"], "4 is not in"),
+        (&["send", "--queue", "q", "--mandatory", "text"], "cannot be used with"),
+        (&["queue", "set", "q"], "no setting was given"),
+        (&["queue", "create", "q", "--max-attempts", "many"], "or use `none`"),
+        (&["work", "q"], "<COMMAND>"),
+        (&["work", "q", "--concurrency", "4", "--prefetch", "2", "--", "cat"], "at least --concurrency"),
+        (&["topic", "read", "t", "--from", "yesterday"], "earliest, latest"),
+        (&["scheduled", "cancel", "--all"], "--queue"),
+        (&["scheduled", "cancel", "--queue", "q"], "<ID>"),
         (&["consume", "a", "--count", "0"], "0 is not in"),
         (&["clients", "--servers", "localhost"], "HOST:PORT"),
         (&["clients", "--timeout", "10"], "unit"),

@@ -33,7 +33,16 @@ fn send_run(raw: &mut Raw, producer: ProducerId, sequences: RangeInclusive<u64>)
     let contents: Vec<_> = sequences.clone().map(|n| encode_content(&Headers::new(), text(n).as_bytes())).collect();
     let sizes = contents.iter().map(|content| content.len() as u32).collect();
     let (sequence, confirmed) = (Sequence(*sequences.start()), Sequence(0));
-    raw.command(&Command::SendBatch { producer, sequence, confirmed, to: "bob", sizes }, &contents.concat());
+    raw.command(
+        &Command::SendBatch {
+            producer,
+            sequence,
+            confirmed,
+            to: restante_proto::sharing::Target::Client("bob"),
+            sizes,
+        },
+        &contents.concat(),
+    );
     outcomes_of(raw, sequences)
 }
 

@@ -1,5 +1,6 @@
 //! `restante demo`: a self-checking failover demonstration.
 
+mod jobs;
 mod journal;
 mod narrator;
 mod players;
@@ -19,11 +20,13 @@ use crate::local::process;
 use crate::local::servers::Servers;
 use narrator::Narrator;
 
-/// Run a failover demo: kill the leader under load and verify every message.
+/// Run a failover demo: kill the leader and a worker under load, and verify every message.
 ///
 /// Starts three servers and six clients that send to each other, kills the leader with SIGKILL, and restarts it. Then
-/// prints how many messages were sent, accepted, delivered, lost, duplicated and reordered, as recorded by the clients.
-/// Exits with 8 if verification fails.
+/// three workers share the jobs of a queue, while one of them and the leader are killed.
+///
+/// Prints how many messages were sent, accepted, delivered, lost, duplicated and reordered, as recorded by the clients,
+/// and whether each job's result appeared exactly once. Exits with 8 if verification fails.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:

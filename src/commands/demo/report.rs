@@ -3,6 +3,7 @@
 use restante_proto::client::Status;
 use serde::Serialize;
 
+use super::jobs::JobCounts;
 use super::journal::{Awaited, Counts};
 use super::scenario::Outage;
 use crate::common::failure::{Exit, Failure};
@@ -21,6 +22,7 @@ pub struct Report {
     /// The 1-based number of the client with the longest pause.
     longest_pause_of: Option<usize>,
     killed: Killed,
+    queue: JobCounts,
     servers: Vec<ServerState>,
     /// Errors that the clients reported.
     errors: Vec<String>,
@@ -46,7 +48,14 @@ struct ServerState {
 }
 
 impl Report {
-    pub fn new(counts: Counts, outage: Outage, servers: &[Server], states: &[Status], mut errors: Vec<String>) -> Self {
+    pub fn new(
+        counts: Counts,
+        queue: JobCounts,
+        outage: Outage,
+        servers: &[Server],
+        states: &[Status],
+        mut errors: Vec<String>,
+    ) -> Self {
         // Include the servers' backlog, which distinguishes lost messages from late ones.
         let backlog = states.iter().map(|status| status.backlog).max().unwrap_or(0);
         errors.extend(counts.lost_by.iter().map(|(player, lost)| {
@@ -65,7 +74,7 @@ impl Report {
         let servers: Vec<ServerState> = servers.iter().zip(states).map(state).collect();
         let equal = servers.iter().all(|server| server.digest == servers[0].digest);
         Self {
-            ok: counts.is_clean() && equal && errors.is_empty(),
+            ok: counts.is_clean() && queue.is_clean() && equal && errors.is_empty(),
             longest_pause_of: counts.longest_pause.map(|pause| pause.player + 1),
             counts,
             killed: Killed {
@@ -76,6 +85,7 @@ impl Report {
                 caught_up_ms: outage.caught_up.as_millis() as u64,
                 clients_moved: outage.moved,
             },
+            queue,
             servers,
             errors,
         }
@@ -103,14 +113,20 @@ impl Report {
             ("out of order", counts.out_of_order, Some(0)),
             ("corrupted", counts.corrupted, Some(0)),
         ];
-        for (what, sequence, expected) in rows {
-            let off = match expected.filter(|expected| *expected != sequence) {
-                Some(expected) => format!("  expected {}", grouped(expected)),
-                None => String::new(),
-            };
-            text.push_str(&format!("  {what:<14}{:>10}{off}\n", grouped(sequence)));
-        }
+        text.push_str(&count_lines(&rows));
         text.push_str(&format!("  {:<14}{pause:>10}{whose}\n\n", "longest pause"));
+        let queue = &self.queue;
+        text.push_str("The queue, after the death of a worker and of the leader:\n\n");
+        text.push_str(&count_lines(&[
+            ("jobs", queue.jobs, None),
+            ("retried", queue.retried, None),
+            ("results", queue.results, Some(queue.jobs)),
+            ("missing", queue.missing, Some(0)),
+            ("duplicated", queue.duplicated, Some(0)),
+            ("out of order", queue.out_of_order, Some(0)),
+            ("corrupted", queue.corrupted, Some(0)),
+        ]));
+        text.push('\n');
         let rows: Vec<_> = self
             .servers
             .iter()
@@ -134,6 +150,7 @@ impl Report {
         }
         if self.ok {
             text.push_str("\nNo messages were lost, duplicated or reordered, and all servers have the same state.\n");
+            text.push_str("Each job's result appeared exactly once.\n");
         }
         text
     }
@@ -145,6 +162,16 @@ impl Report {
         }
         Err(Failure::new(Exit::VerificationFailed, "verification failed. This is a bug in Restante; please report it"))
     }
+}
+
+/// Formats one line per label and count. A count that differs from the expected one is flagged.
+fn count_lines(rows: &[(&str, u64, Option<u64>)]) -> String {
+    let line = |&(what, count, expected): &(&str, u64, Option<u64>)| {
+        let wrong = expected.filter(|expected| *expected != count);
+        let flag = wrong.map_or(String::new(), |expected| format!("  expected {}", grouped(expected)));
+        format!("  {what:<14}{:>10}{flag}\n", grouped(count))
+    };
+    rows.iter().map(line).collect()
 }
 
 #[cfg(test)]
@@ -159,10 +186,10 @@ mod tests {
     use crate::common::status_query::fixtures;
 
     fn report(counts: Counts) -> Report {
-        report_of(counts, [0xabc; 3])
+        report_of(counts, JobCounts::default(), [0xabc; 3])
     }
 
-    fn report_of(counts: Counts, digests: [u64; 3]) -> Report {
+    fn report_of(counts: Counts, queue: JobCounts, digests: [u64; 3]) -> Report {
         let name = |text| Name::new(text).unwrap();
         let outage = Outage {
             killed: name("b"),
@@ -179,7 +206,7 @@ mod tests {
             .collect();
         let state = |digest| Status { digest: Some(digest), ..fixtures::status("a", "follower", Some("c"), &[]) };
         let states = digests.map(state);
-        Report::new(counts, outage, &servers, &states, Vec::new())
+        Report::new(counts, queue, outage, &servers, &states, Vec::new())
     }
 
     fn good() -> Counts {
@@ -220,9 +247,15 @@ mod tests {
     }
 
     #[test]
+    fn duplicated_result_fails() {
+        let report = report_of(good(), JobCounts { duplicated: 1, ..JobCounts::default() }, [1; 3]);
+        assert!(report.check().is_err() && report.text().contains("expected 0"));
+    }
+
+    #[test]
     fn differing_digests_fail() {
-        assert!(report_of(good(), [1, 1, 1]).check().is_ok());
-        assert!(report_of(good(), [1, 2, 1]).check().is_err());
+        assert!(report_of(good(), JobCounts::default(), [1, 1, 1]).check().is_ok());
+        assert!(report_of(good(), JobCounts::default(), [1, 2, 1]).check().is_err());
     }
 
     #[test]

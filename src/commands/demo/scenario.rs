@@ -1,4 +1,4 @@
-//! The demo scenario: start a cluster, run traffic, kill and restart the leader, and collect the journals.
+//! The demo scenario: start a cluster, run traffic, kill and restart the leader, run the jobs, and report.
 
 use std::future::Future;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::journal::{self, Delivered, Journal, PlayerId};
 use super::narrator::Narrator;
 use super::players::{self, Event, Player};
 use super::report::Report;
-use super::{PLAYERS, SERVERS};
+use super::{PLAYERS, SERVERS, jobs};
 use crate::common::failure::{Exit, Failure};
 use crate::common::output::{grouped, human_duration};
 use crate::local::servers::Servers;
@@ -49,7 +49,6 @@ pub async fn run_scenario(servers: &mut Servers, narrator: &mut Narrator, messag
     for player in players {
         scenario.during(player.close()).await?;
     }
-    let states = scenario.during(servers.wait_until_converged()).await?;
     // The clients have closed, so the queued events are the last.
     while let Ok(event) = scenario.events.try_recv() {
         scenario.record(event)?;
@@ -57,7 +56,9 @@ pub async fn run_scenario(servers: &mut Servers, narrator: &mut Narrator, messag
     let traffic = scenario.traffic.0..scenario.traffic.1;
     let failed = std::mem::take(&mut scenario.failures);
     let counts = journal::count(&scenario.journals, traffic);
-    Ok(Report::new(counts, outage, servers.all(), &states, failed))
+    let jobs = jobs::run(servers, narrator).await?;
+    let states = servers.wait_until_converged().await?;
+    Ok(Report::new(counts, jobs, outage, servers.all(), &states, failed))
 }
 
 /// Measurements of the leader failover.

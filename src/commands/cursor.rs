@@ -1,0 +1,164 @@
+//! `restante cursor`: manages the named cursors of retained topics.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use restante_client::Client;
+use restante_proto::Name;
+use restante_proto::query::{CursorInfo, Stats};
+use restante_proto::retention::Start;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::common::connection::ConnectArgs;
+use crate::common::failure::{Context as _, Failure};
+use crate::common::output::{Output, counted, grouped, human_duration};
+use crate::common::table::{Align, render};
+use crate::common::{stats, values};
+
+/// Manage the named cursors of retained topics.
+///
+/// A cursor stores a reader's progress in the cluster. `restante topic read --cursor` creates and advances one. Its lag
+/// is the number of retained messages that it has not passed. A cursor does not hold back retention: if messages are
+/// removed before it reaches them, it reports how many it missed.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  restante cursor list orders
+  restante cursor move orders billing earliest              read everything again
+  restante cursor move orders billing 2030-01-31T09:00:00Z
+  restante cursor delete orders billing")]
+pub struct Cursor {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// List a topic's cursors with their lag
+    List {
+        /// Topic name
+        #[arg(value_parser = Name::topic)]
+        topic: Name,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Show a cursor
+    Show(Target),
+    /// Move a cursor forwards or backwards, or create it. Its reader continues from there
+    Move {
+        #[command(flatten)]
+        target: Target,
+        /// The next message to read: earliest, latest, an offset, or a timestamp in RFC 3339
+        #[arg(value_name = "START", value_parser = values::start)]
+        to: Start,
+    },
+    /// Delete a cursor. The topic's messages stay
+    Delete(Target),
+}
+
+#[derive(Debug, Args)]
+struct Target {
+    /// Topic name
+    #[arg(value_parser = Name::topic)]
+    topic: Name,
+    /// Cursor name
+    name: Name,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// A cursor, as printed by `--json`.
+#[derive(Serialize)]
+struct CursorView {
+    name: Name,
+    next_offset: u64,
+    lag: u64,
+    missed: u64,
+    idle_ms: u64,
+    stats: Stats,
+}
+
+impl From<CursorInfo> for CursorView {
+    fn from(CursorInfo { name, bookmark, missed, idle_ms, stats }: CursorInfo) -> Self {
+        Self { name, next_offset: bookmark.after.0.saturating_add(1), lag: stats.ready, missed, idle_ms, stats }
+    }
+}
+
+impl Cursor {
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        connection.with_client(async |client| self.command.execute(client).await).await
+    }
+}
+
+impl Command {
+    async fn execute(&self, client: &Client) -> Result<(), Failure> {
+        match self {
+            Self::List { topic, output } => {
+                let rows = client.topic(topic).cursors().await;
+                let rows = rows.context(format_args!("cannot list the cursors of {topic}"))?;
+                let rows: Vec<_> = rows.into_iter().map(CursorView::from).collect();
+                output.print(&json!({ "cursors": rows }), |_| list(topic, &rows))
+            }
+            Self::Show(target) => {
+                target.output.print(&target.view(client).await?, |cursor| show(&target.topic, cursor))
+            }
+            Self::Move { target: target @ Target { topic, name, output }, to } => {
+                client.topic(topic).move_cursor(name, *to).await.context(target.cannot("move"))?;
+                output.print(&target.view(client).await?, |cursor| {
+                    let (offset, lag) = (grouped(cursor.next_offset), counted(cursor.lag, "message"));
+                    format!("moved cursor {name} to offset {offset} of {topic}; {lag} to read")
+                })
+            }
+            Self::Delete(target @ Target { topic, name, output }) => {
+                client.topic(topic).delete_cursor(name).await.context(target.cannot("delete"))?;
+                let done = json!({ "action": "deleted", "topic": topic, "cursor": name });
+                output.print(&done, |_| format!("deleted cursor {name} of {topic}"))
+            }
+        }
+    }
+}
+
+impl Target {
+    fn cannot(&self, verb: &str) -> String {
+        format!("cannot {verb} cursor {} of {}", self.name, self.topic)
+    }
+
+    async fn view(&self, client: &Client) -> Result<CursorView, Failure> {
+        Ok(client.topic(&self.topic).cursor_info(&self.name).await.context(self.cannot("read"))?.into())
+    }
+}
+
+fn show(topic: &Name, cursor: &CursorView) -> String {
+    let lines = [
+        ("next offset", grouped(cursor.next_offset)),
+        ("lag", grouped(cursor.lag)),
+        ("oldest", stats::age(cursor.stats.oldest_age_ms)),
+        ("missed", grouped(cursor.missed)),
+        ("consumers", grouped(cursor.stats.consumers.into())),
+        ("idle", human_duration(Duration::from_millis(cursor.idle_ms))),
+        ("rates", stats::rates(&cursor.stats)),
+    ];
+    stats::describe(&format!("cursor {} of topic {topic}", cursor.name), &lines)
+}
+
+fn list(topic: &Name, cursors: &[CursorView]) -> String {
+    if cursors.is_empty() {
+        return format!("{topic} has no cursors; create one with `restante topic read {topic} --cursor NAME`\n");
+    }
+    let row = |cursor: &CursorView| {
+        [
+            cursor.name.to_string(),
+            grouped(cursor.next_offset),
+            grouped(cursor.lag),
+            stats::age(cursor.stats.oldest_age_ms),
+            grouped(cursor.missed),
+            grouped(cursor.stats.consumers.into()),
+            human_duration(Duration::from_millis(cursor.idle_ms)),
+            stats::per_second(cursor.stats.rates.acked_per_minute),
+        ]
+    };
+    let titles = ["CURSOR", "NEXT OFFSET", "LAG", "OLDEST", "MISSED", "CONSUMERS", "IDLE", "ACKED/S"];
+    let columns = titles.map(|title| (title, if title == "CURSOR" { Align::Left } else { Align::Right }));
+    render(columns, &cursors.iter().map(row).collect::<Vec<_>>())
+}

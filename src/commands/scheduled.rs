@@ -1,0 +1,133 @@
+//! `restante scheduled`: lists and cancels delayed messages.
+
+use clap::{Args, Subcommand};
+use futures::TryStreamExt as _;
+use restante_client::{Address, Client};
+use restante_proto::{Id, Name, Timestamp};
+use serde::Serialize;
+
+use crate::commands::consume::{self, AddressView, MessageView};
+use crate::common::connection::ConnectArgs;
+use crate::common::failure::{Context as _, Failure};
+use crate::common::output::{self, Output};
+
+/// List or cancel messages that were sent with --delay or --deliver-at and are not due yet.
+///
+/// Deleting an inbox, a queue or a topic also cancels the messages that are scheduled for it.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  restante scheduled list
+  restante scheduled list --queue jobs
+  restante scheduled cancel --queue jobs 1245184      one message, by its id in the list
+  restante scheduled cancel --to bob --all")]
+pub struct Scheduled {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// List scheduled messages with their id, due time and destination
+    List {
+        #[command(flatten)]
+        destination: Destination,
+        /// Maximum number of messages to show
+        #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
+        count: u64,
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Cancel one or all of the messages that are scheduled for a destination
+    #[command(mut_group("Destination", |group| group.required(true)))]
+    Cancel {
+        #[command(flatten)]
+        destination: Destination,
+        /// The message's id, from `restante scheduled list`
+        #[arg(required_unless_present = "all")]
+        id: Option<u64>,
+        /// Cancel all of the destination's scheduled messages
+        #[arg(long, conflicts_with = "id")]
+        all: bool,
+        #[command(flatten)]
+        output: Output,
+    },
+}
+
+#[derive(Debug, Args)]
+#[group(multiple = false)]
+struct Destination {
+    /// Messages for this client's inbox
+    #[arg(long, value_name = "NAME")]
+    to: Option<Name>,
+    /// Messages for this queue
+    #[arg(long, value_name = "QUEUE")]
+    queue: Option<Name>,
+    /// Messages for this topic
+    #[arg(long, value_name = "TOPIC", value_parser = Name::topic)]
+    topic: Option<Name>,
+    /// Broadcasts
+    #[arg(long)]
+    broadcast: bool,
+}
+
+impl Destination {
+    fn address(&self) -> Option<Address> {
+        (self.to.clone().map(Address::Inbox))
+            .or_else(|| self.queue.clone().map(Address::Queue))
+            .or_else(|| self.topic.clone().map(Address::Topic))
+            .or(self.broadcast.then_some(Address::Broadcast))
+    }
+}
+
+/// A scheduled message, as printed by `--json`.
+#[derive(Serialize)]
+struct ScheduledView<'a> {
+    /// A string, because ids exceed JavaScript's safe integer range.
+    id: String,
+    to: AddressView<'a>,
+    deliver_at: String,
+    #[serde(flatten)]
+    message: MessageView<'a>,
+}
+
+impl Scheduled {
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        connection.with_client(async |client| self.command.execute(client).await).await
+    }
+}
+
+impl Command {
+    async fn execute(&self, client: &Client) -> Result<(), Failure> {
+        match self {
+            Self::List { destination, count, output } => list(client, destination.address(), *count, *output).await,
+            Self::Cancel { destination, id, output, .. } => {
+                let Some(to) = destination.address() else { unreachable!("clap requires a destination") };
+                let cancelled = client.cancel_scheduled(to.clone(), id.map(Id)).await;
+                let cancelled = cancelled.context(format_args!("cannot cancel messages for {to}"))?;
+                output::print_removed(*output, cancelled, |messages| format!("cancelled {messages} for {to}"))
+            }
+        }
+    }
+}
+
+async fn list(client: &Client, to: Option<Address>, count: u64, output: Output) -> Result<(), Failure> {
+    let (mut all, mut printed) = (client.scheduled(to), 0);
+    while let Some(found) = all.try_next().await.context("cannot list the scheduled messages")? {
+        if printed == count {
+            output::print_stderr("more messages follow; raise --count to see them");
+            break;
+        }
+        let shown = ScheduledView {
+            id: found.id.to_string(),
+            to: (&found.to).into(),
+            deliver_at: Timestamp::from(found.due).to_string(),
+            message: consume::message_view(&found.message),
+        };
+        output.print(&shown, |ScheduledView { id, deliver_at, message, .. }| {
+            format!("{id}  {deliver_at}  {}  {}", found.to, message.summary(found.message.payload.len()))
+        })?;
+        printed += 1;
+    }
+    if printed == 0 && !output.json { output::print("no scheduled messages\n") } else { Ok(()) }
+}

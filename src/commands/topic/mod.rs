@@ -1,0 +1,315 @@
+//! `restante topic`: manages topics, their subscriptions and their retention, and reads retained topics.
+
+mod read;
+
+use clap::{Args, Subcommand};
+use restante_client::{Client, Error, ErrorCode};
+use restante_proto::Name;
+use restante_proto::query::{Stats, Subscription, TopicDetails};
+use restante_proto::retention::Retention;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::commands::consume::AddressView;
+use crate::common::connection::ConnectArgs;
+use crate::common::failure::{Context as _, Failure};
+use crate::common::output::{self, Output, counted, exact_duration, grouped, human_size};
+use crate::common::settings::{self, Optional, WhenFullPolicy};
+use crate::common::table::{Align, render};
+use crate::common::{stats, values};
+
+/// Manage topics, subscriptions and retention, and read retained topics.
+///
+/// A message published to a topic is delivered once to every inbox and queue that subscribes to it, including those of
+/// offline clients. All subscribers see the same order. A topic need not be created first.
+///
+/// A topic name consists of levels separated by dots. A filter may use * to match one level, and a trailing > to match
+/// one or more. A subscriber with several matching subscriptions receives each message once.
+///
+/// A retained topic also stores its messages, so that readers can start at any point in its past.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  restante topic subscribe alice orders.new.eu
+  restante topic subscribe bob 'orders.*.eu' --when-full reject
+  restante queue subscribe billing 'orders.>'
+  restante send --topic orders.new.eu '3 chairs'
+  restante topic subscriptions orders.new.eu
+  restante topic retain orders.new.eu --max-age 7d
+  restante topic read orders.new.eu --follow")]
+pub struct Topic {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Create a topic. Subscribing and retaining also do that
+    Create(Target),
+    /// Delete a topic with its retained messages, cursors and subscriptions. Messages in inboxes and queues stay
+    Delete(Target),
+    /// Subscribe a client's inbox to a topic or a filter. For a queue, see `restante queue subscribe`
+    Subscribe {
+        #[command(flatten)]
+        subscription: SubscriptionArgs,
+        /// What a publish does if the inbox is full
+        #[arg(long, value_name = "POLICY", default_value = "skip")]
+        when_full: WhenFullPolicy,
+    },
+    /// Remove a client's subscription
+    Unsubscribe(SubscriptionArgs),
+    /// List topics with their numbers of subscribers and retained messages
+    List {
+        #[command(flatten)]
+        output: Output,
+    },
+    /// List the subscriptions that match a topic, including filters
+    Subscriptions(Target),
+    /// Make a topic store its messages, or change which it keeps. Omitted settings keep their values
+    Retain(Retain),
+    /// Show a topic's retention, offsets and totals
+    Show(Target),
+    Read(read::Read),
+    /// Remove a topic's retained messages. Readers are told how many they missed
+    Purge(Target),
+}
+
+#[derive(Debug, Args)]
+struct Target {
+    /// Topic name
+    #[arg(value_parser = Name::topic)]
+    topic: Name,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Debug, Args)]
+struct SubscriptionArgs {
+    /// Client name
+    name: Name,
+    /// Topic name, or a filter such as 'orders.*.eu' or 'orders.>'
+    #[arg(value_parser = values::filter)]
+    topic: Name,
+    #[command(flatten)]
+    output: Output,
+}
+
+#[derive(Debug, Args)]
+struct Retain {
+    #[command(flatten)]
+    target: Target,
+    /// Remove a message this long after it was published, e.g. 7d, or `none`
+    #[arg(long, value_name = "DURATION", value_parser = settings::millis_or_none)]
+    max_age: Option<Optional<u64>>,
+    /// Remove the oldest messages beyond this number, or `default` for the cluster's inbox quota
+    #[arg(long, value_name = "N", value_parser = settings::number_or_default)]
+    max_messages: Option<Optional<u64>>,
+    /// Remove the oldest messages beyond this size, e.g. 10GiB, or `default` for the cluster's inbox quota
+    #[arg(long, value_name = "SIZE", value_parser = settings::size_or_default)]
+    max_bytes: Option<Optional<u64>>,
+    /// Keep only the last message of each key
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    last_per_key: Option<bool>,
+    /// Stop retaining, and delete the retained messages and the cursors
+    #[arg(long, conflicts_with_all = ["max_age", "max_messages", "max_bytes", "last_per_key"])]
+    off: bool,
+}
+
+/// A topic, as printed by `--json`.
+#[derive(Serialize)]
+struct TopicView {
+    name: Name,
+    retained: bool,
+    #[serde(flatten)]
+    log: Option<LogView>,
+}
+
+#[derive(Serialize)]
+struct LogView {
+    retention: Retention,
+    first_offset: u64,
+    last_offset: u64,
+    stats: Stats,
+}
+
+#[derive(Serialize)]
+struct TopicRow {
+    name: Name,
+    subscribers: u64,
+    /// The number of retained messages, or `None` if the topic is not retained.
+    retained: Option<u64>,
+}
+
+impl Topic {
+    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+        connection.with_client(async |client| self.command.execute(client).await).await
+    }
+}
+
+impl Command {
+    async fn execute(&self, client: &Client) -> Result<(), Failure> {
+        match self {
+            Self::Create(target @ Target { topic, output }) => {
+                client.topic(topic).create().await.context(target.cannot("create"))?;
+                output.print(&json!({ "action": "created", "topic": topic }), |_| format!("created topic {topic}"))
+            }
+            Self::Delete(target @ Target { topic, output }) => {
+                let retained = target.retained_messages(client).await?;
+                client.topic(topic).delete().await.context(target.cannot("delete"))?;
+                let done = json!({ "action": "deleted", "topic": topic, "removed": retained.unwrap_or(0) });
+                let with = retained.map_or(String::new(), |count| format!(" with {}", counted(count, "message")));
+                output.print(&done, |_| format!("deleted topic {topic}{with}"))
+            }
+            Self::Subscribe { subscription: SubscriptionArgs { name, topic, output }, when_full } => {
+                let subscribed = client.subscribe_with(name, topic, (*when_full).into()).await;
+                subscribed.context(format_args!("cannot subscribe {name} to {topic}"))?;
+                let done = json!({ "action": "subscribed", "name": name, "topic": topic });
+                output.print(&done, |_| format!("subscribed {name} to {topic}"))
+            }
+            Self::Unsubscribe(SubscriptionArgs { name, topic, output }) => {
+                let unsubscribed = client.unsubscribe(name, topic).await;
+                unsubscribed.context(format_args!("cannot unsubscribe {name} from {topic}"))?;
+                let done = json!({ "action": "unsubscribed", "name": name, "topic": topic });
+                output.print(&done, |_| format!("unsubscribed {name} from {topic}"))
+            }
+            Self::List { output } => {
+                let rows = client.topics().await?.into_iter();
+                let rows: Vec<_> = rows
+                    .map(|row| TopicRow { name: row.name, subscribers: row.subscribers, retained: row.retained })
+                    .collect();
+                output.print(&json!({ "topics": rows }), |_| list(&rows))
+            }
+            Self::Subscriptions(target) => {
+                let rows = client.topic(&target.topic).subscriptions().await;
+                print_subscriptions(&rows.context(target.cannot("list the subscriptions of"))?, target.output)
+            }
+            Self::Retain(retain) => retain.execute(client).await,
+            Self::Show(target) => target.output.print(&target.view(client).await?, TopicView::text),
+            Self::Read(read) => read.execute(client).await,
+            Self::Purge(target @ Target { topic, output }) => {
+                let removed = client.topic(topic).purge().await.context(target.cannot("purge"))?;
+                output::print_removed(*output, removed, |messages| format!("purged {messages} from topic {topic}"))
+            }
+        }
+    }
+}
+
+impl Target {
+    fn cannot(&self, verb: &str) -> String {
+        format!("cannot {verb} topic {}", self.topic)
+    }
+
+    async fn view(&self, client: &Client) -> Result<TopicView, Failure> {
+        Ok(client.topic(&self.topic).info().await.context(self.cannot("read"))?.into())
+    }
+
+    /// The topic's log, or `None` if the topic is missing or not retained.
+    async fn log(&self, client: &Client) -> Result<Option<LogView>, Failure> {
+        match client.topic(&self.topic).info().await {
+            Err(Error::Rejected(ErrorCode::NoSuchTopic)) => Ok(None),
+            details => Ok(TopicView::from(details.context(self.cannot("read"))?).log),
+        }
+    }
+
+    async fn retained_messages(&self, client: &Client) -> Result<Option<u64>, Failure> {
+        Ok(self.log(client).await?.map(|log| log.stats.ready))
+    }
+}
+
+impl Retain {
+    async fn execute(&self, client: &Client) -> Result<(), Failure> {
+        let target @ Target { topic, output } = &self.target;
+        if self.off {
+            let removed = target.retained_messages(client).await?.unwrap_or(0);
+            client.topic(topic).stop_retaining().await.context(target.cannot("stop retaining"))?;
+            let text = |messages| format!("topic {topic} is no longer retained; deleted {messages}");
+            return output::print_removed(*output, removed, text);
+        }
+        let old = target.log(client).await?.map(|log| log.retention).unwrap_or_default();
+        let retention = Retention {
+            max_age_ms: self.max_age.map_or(old.max_age_ms, |new| new.0),
+            max_messages: self.max_messages.map_or(old.max_messages, |new| new.0),
+            max_bytes: self.max_bytes.map_or(old.max_bytes, |new| new.0),
+            last_per_key: self.last_per_key.unwrap_or(old.last_per_key),
+        };
+        client.topic(topic).retain(retention).await.context(target.cannot("retain"))?;
+        output.print(&target.view(client).await?, TopicView::title)
+    }
+}
+
+impl From<TopicDetails> for TopicView {
+    fn from(TopicDetails { name, log }: TopicDetails) -> Self {
+        let log = log.map(|log| LogView {
+            retention: log.retention,
+            first_offset: log.first.0,
+            last_offset: log.end.0,
+            stats: log.stats,
+        });
+        Self { name, retained: log.is_some(), log }
+    }
+}
+
+impl TopicView {
+    fn title(&self) -> String {
+        let Some(LogView { retention, .. }) = &self.log else { return format!("topic {} is not retained", self.name) };
+        let which = if retention.last_per_key { "the last message of each key" } else { "its messages" };
+        let age = retention.max_age_ms.map_or(String::new(), |age| format!(" for {}", exact_duration(age)));
+        let limit = settings::limit_text(retention.max_messages, retention.max_bytes);
+        format!("topic {} retains {which}{age}, up to {limit}", self.name)
+    }
+
+    fn text(&self) -> String {
+        let Some(LogView { first_offset, last_offset, stats, .. }) = &self.log else { return self.title() };
+        let offsets = match stats.ready {
+            0 => format!("the next is {}", grouped(*first_offset)),
+            _ => format!("{} to {}", grouped(*first_offset), grouped(*last_offset)),
+        };
+        let lines = [
+            ("messages", grouped(stats.ready)),
+            ("offsets", offsets),
+            ("size", human_size(stats.bytes)),
+            ("oldest", stats::age(stats.oldest_age_ms)),
+            ("rate", format!("{}/s received", stats::per_second(stats.rates.received_per_minute))),
+            ("totals", stats::totals(&stats.counters)),
+        ];
+        stats::describe(&self.title(), &lines)
+    }
+}
+
+fn list(topics: &[TopicRow]) -> String {
+    if topics.is_empty() {
+        return "no topics; subscribing to one or retaining it creates it\n".to_owned();
+    }
+    let row =
+        |row: &TopicRow| [row.name.to_string(), grouped(row.subscribers), row.retained.map_or("-".to_owned(), grouped)];
+    let columns = [("TOPIC", Align::Left), ("SUBSCRIBERS", Align::Right), ("RETAINED", Align::Right)];
+    render(columns, &topics.iter().map(row).collect::<Vec<_>>())
+}
+
+/// Prints the subscriptions of a topic, an inbox or a queue.
+pub fn print_subscriptions(subscriptions: &[Subscription], output: Output) -> Result<(), Failure> {
+    let rows = subscriptions.iter().map(|row| {
+        json!({ "subscriber": AddressView::from(&row.subscriber), "topic": row.filter, "when_full": row.when_full.name() })
+    });
+    output.print(&json!({ "subscriptions": rows.collect::<Vec<_>>() }), |_| {
+        if subscriptions.is_empty() {
+            return "no subscriptions".to_owned();
+        }
+        let row =
+            |row: &Subscription| [row.subscriber.to_string(), row.filter.to_string(), row.when_full.name().into()];
+        let columns = ["SUBSCRIBER", "TOPIC", "WHEN FULL"].map(|title| (title, Align::Left));
+        render(columns, &subscriptions.iter().map(row).collect::<Vec<_>>())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formats_empty_and_non_empty_lists() {
+        let rows = [TopicRow { name: Name::topic("orders.new").unwrap(), subscribers: 10_000, retained: None }];
+        assert_eq!(list(&rows), "TOPIC       SUBSCRIBERS  RETAINED\norders.new       10,000         -\n");
+        assert!(list(&[]).contains("no topics"));
+    }
+}

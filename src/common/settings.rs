@@ -1,0 +1,176 @@
+//! Flags for the settings that inboxes, queues and topics share.
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use restante_proto::Name;
+use restante_proto::queue::{RetryPolicy, RetrySetting};
+use restante_proto::sharing::{Overflow, WhenFull};
+use serde::Serialize;
+
+use crate::common::output::{counted, exact_duration, human_size};
+use crate::common::values::{self, Size};
+
+/// The value of a flag that either sets a setting or removes it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Optional<T>(pub Option<T>);
+
+/// Parses `text`, unless it is the word that removes the setting.
+fn optional<T>(text: &str, unset: &str, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<Optional<T>, String> {
+    if text == unset {
+        return Ok(Optional(None));
+    }
+    parse(text).map(|value| Optional(Some(value))).map_err(|error| format!("{error}; or use `{unset}`"))
+}
+
+fn number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
+    text.parse().map_err(|_| "expected a number".to_owned())
+}
+
+/// Parses a size, or `default`.
+pub fn size_or_default(text: &str) -> Result<Optional<u64>, String> {
+    optional(text, "default", |text| Ok(text.parse::<Size>()?.0))
+}
+
+/// Parses a number, or `default`.
+pub fn number_or_default(text: &str) -> Result<Optional<u64>, String> {
+    optional(text, "default", number)
+}
+
+/// Parses a number, or `none`.
+pub fn number_or_none<T: std::str::FromStr>(text: &str) -> Result<Optional<T>, String> {
+    optional(text, "none", number)
+}
+
+/// Parses a duration into milliseconds, or `none`.
+pub fn millis_or_none(text: &str) -> Result<Optional<u64>, String> {
+    optional(text, "none", millis)
+}
+
+/// Parses a non-zero duration into milliseconds, rounded up.
+pub fn millis(text: &str) -> Result<u64, String> {
+    Ok(u64::try_from(values::duration(text)?.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
+}
+
+/// Like [`millis`], but accepts zero, with or without a unit.
+pub fn millis_or_zero(text: &str) -> Result<u64, String> {
+    if humantime::parse_duration(text) == Ok(Duration::ZERO) { Ok(0) } else { millis(text) }
+}
+
+fn queue_or_default(text: &str) -> Result<Optional<Name>, String> {
+    optional(text, "default", |text| Name::new(text).map_err(|error| error.to_string()))
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum OverflowPolicy {
+    /// Reject the new message and return an error to the sender
+    Reject,
+    /// Drop the oldest pending messages to free space
+    DropOldest,
+}
+
+impl From<OverflowPolicy> for Overflow {
+    fn from(policy: OverflowPolicy) -> Self {
+        match policy {
+            OverflowPolicy::Reject => Self::Reject,
+            OverflowPolicy::DropOldest => Self::DropOldest,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum WhenFullPolicy {
+    /// This subscriber misses the message, which is counted as skipped
+    Skip,
+    /// The publish is rejected, and no subscriber gets it
+    Reject,
+}
+
+impl From<WhenFullPolicy> for WhenFull {
+    fn from(policy: WhenFullPolicy) -> Self {
+        match policy {
+            WhenFullPolicy::Skip => Self::Skip,
+            WhenFullPolicy::Reject => Self::Reject,
+        }
+    }
+}
+
+/// Changes to the retry policy of a queue or an inbox.
+#[derive(Debug, Args)]
+pub struct RetryArgs {
+    /// Dead-letter a message after this many failed attempts, or `none` [initially: 5 for a queue, none for an inbox]
+    #[arg(long, value_name = "N", value_parser = number_or_none::<u32>)]
+    max_attempts: Option<Optional<u32>>,
+    /// Delay after the first failed attempt; it doubles with each further one [initially: 1s]
+    #[arg(long, value_name = "DURATION", value_parser = millis_or_zero)]
+    backoff: Option<u64>,
+    /// The longest delay between attempts [initially: 5min]
+    #[arg(long, value_name = "DURATION", value_parser = millis_or_zero)]
+    max_backoff: Option<u64>,
+    /// An existing queue for dead-lettered messages, or `default` for one that is created when needed
+    #[arg(long, value_name = "QUEUE", value_parser = queue_or_default)]
+    dead_letter_queue: Option<Optional<Name>>,
+}
+
+impl RetryArgs {
+    /// The ids of these flags.
+    pub const IDS: [&str; 4] = ["max_attempts", "backoff", "max_backoff", "dead_letter_queue"];
+
+    /// One change for each flag that was given.
+    pub fn changes(&self) -> Vec<RetrySetting> {
+        let changes = [
+            self.max_attempts.map(|max| RetrySetting::MaxAttempts(max.0)),
+            self.backoff.map(RetrySetting::BackoffMs),
+            self.max_backoff.map(RetrySetting::MaxBackoffMs),
+            self.dead_letter_queue.clone().map(|queue| RetrySetting::DeadLetterQueue(queue.0)),
+        ];
+        changes.into_iter().flatten().collect()
+    }
+}
+
+/// A retry policy, as printed by `--json`.
+#[derive(Debug, Serialize)]
+pub struct RetryView {
+    max_attempts: Option<u32>,
+    backoff_ms: u64,
+    max_backoff_ms: u64,
+    dead_letter_queue: Name,
+}
+
+impl RetryView {
+    pub fn new(policy: &RetryPolicy, dead_letter_queue: Name) -> Self {
+        let RetryPolicy { max_attempts, backoff_ms, max_backoff_ms, .. } = *policy;
+        Self { max_attempts, backoff_ms, max_backoff_ms, dead_letter_queue }
+    }
+
+    pub fn text(&self) -> String {
+        let attempts = self.max_attempts.map_or("unlimited attempts".to_owned(), |max| counted(max.into(), "attempt"));
+        let (first, longest) = (exact_duration(self.backoff_ms), exact_duration(self.max_backoff_ms));
+        format!("{attempts}, backoff from {first} to {longest}, dead-letter queue {}", self.dead_letter_queue)
+    }
+}
+
+/// Formats the size limits of a queue or a retained topic.
+pub fn limit_text(max_messages: Option<u64>, max_bytes: Option<u64>) -> String {
+    let limits = [max_messages.map(|max| counted(max, "message")), max_bytes.map(human_size)];
+    let limits: Vec<_> = limits.into_iter().flatten().collect();
+    if limits.is_empty() { "the cluster's quota".to_owned() } else { limits.join(" or ") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_word_removes_a_setting() {
+        assert_eq!(size_or_default("default"), Ok(Optional(None)));
+        assert_eq!(size_or_default("1KiB"), Ok(Optional(Some(1024))));
+        assert_eq!(number_or_none::<u32>("many"), Err("expected a number; or use `none`".to_owned()));
+    }
+
+    #[test]
+    fn only_an_explicit_zero_is_zero_milliseconds() {
+        assert_eq!(["0", "0s", "10us", "2s"].map(millis_or_zero), [Ok(0), Ok(0), Ok(1), Ok(2000)]);
+        assert!(millis("0s").is_err() && millis_or_zero("5").is_err());
+    }
+}

@@ -1,0 +1,75 @@
+//! The text form of the statistics that queues, inboxes, retained topics and cursors report.
+
+use std::time::Duration;
+
+use restante_proto::query::{Counters, Stats};
+
+use crate::common::output::{grouped, human_duration, human_size};
+
+/// Formats a title and, below it, one line per label and value.
+pub fn describe(title: &str, lines: &[(&str, String)]) -> String {
+    let width = lines.iter().map(|(label, _)| label.len()).max().unwrap_or(0);
+    lines.iter().fold(format!("{title}\n"), |text, (label, value)| format!("{text}  {label:<width$}  {value}\n"))
+}
+
+/// The lines of [`describe`] for a queue or an inbox.
+pub fn lines(stats: &Stats) -> Vec<(&'static str, String)> {
+    vec![
+        ("ready", grouped(stats.ready)),
+        ("in flight", grouped(stats.in_flight)),
+        ("blocked", grouped(stats.blocked)),
+        ("retrying", grouped(stats.retrying)),
+        ("delayed", grouped(stats.delayed)),
+        ("size", human_size(stats.bytes)),
+        ("oldest", age(stats.oldest_age_ms)),
+        ("consumers", grouped(stats.consumers.into())),
+        ("rates", rates(stats)),
+        ("totals", totals(&stats.counters)),
+    ]
+}
+
+/// Formats the age of the oldest message, or a dash if there is none.
+pub fn age(millis: Option<u64>) -> String {
+    millis.map_or("-".to_owned(), |millis| human_duration(Duration::from_millis(millis)))
+}
+
+/// Formats the rates at which messages come in and are acked.
+pub fn rates(stats: &Stats) -> String {
+    format!(
+        "{}/s received, {}/s acked",
+        per_second(stats.rates.received_per_minute),
+        per_second(stats.rates.acked_per_minute)
+    )
+}
+
+/// Converts a rate per minute. Low rates keep a decimal.
+pub fn per_second(per_minute: u64) -> String {
+    match per_minute {
+        1..600 => format!("{:.1}", per_minute as f64 / 60.0),
+        _ => grouped(per_minute / 60),
+    }
+}
+
+/// Formats how many messages came in, and each way in which some have ended.
+pub fn totals(counters: &Counters) -> String {
+    let endings = counters.endings().into_iter().filter(|(_, count)| *count > 0);
+    endings.fold(format!("{} received", grouped(counters.received)), |text, (name, count)| {
+        format!("{text}, {} {}", grouped(count), name.replace('_', "-"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn totals_name_only_the_endings_that_happened() {
+        let counters = Counters { received: 1200, acked: 1000, dead_lettered: 2, ..Counters::default() };
+        assert_eq!(totals(&counters), "1,200 received, 1,000 acked, 2 dead-lettered");
+    }
+
+    #[test]
+    fn low_rates_keep_a_decimal() {
+        assert_eq!([0, 6, 599, 120_000].map(per_second), ["0", "0.1", "10.0", "2,000"]);
+    }
+}
