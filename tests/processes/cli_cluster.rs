@@ -280,6 +280,10 @@ fn the_demo_ends_with_zeros_and_leaves_nothing() {
     for what in ["lost", "duplicated", "out_of_order", "corrupted"] {
         assert_eq!(report["counts"][what], 0, "{report:#}");
     }
+    for (what, count) in [("jobs", 300), ("results", 300), ("missing", 0), ("duplicated", 0), ("out_of_order", 0)] {
+        assert_eq!(report["queue"][what], count, "{report:#}");
+    }
+    assert!(narration.contains("killed worker 1 with SIGKILL"), "{narration}");
     let digests: Vec<&Value> = report["servers"].as_array().unwrap().iter().map(|server| &server["digest"]).collect();
     assert_eq!(digests.len(), 3);
     assert!(digests.iter().all(|digest| *digest == digests[0]), "{report:#}");

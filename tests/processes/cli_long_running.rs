@@ -28,6 +28,7 @@ fn ctrl_c_interrupts_a_connecting_command() {
     for arguments in [
         &["request", "--from", "a", "--to", "b", "text"][..],
         &["reply", "a", "text"],
+        &["work", "jobs", "--", "cat"],
         &["backup", file.to_str().unwrap()],
         &["bench", "w1"],
     ] {

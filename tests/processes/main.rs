@@ -10,6 +10,7 @@ mod cli_chat;
 mod cli_cluster;
 mod cli_long_running;
 mod cli_operations;
+mod cli_queues;
 mod console;
 mod corruption;
 mod cursors;

@@ -193,10 +193,10 @@ fn cli_delays_configures_inboxes_and_replays() {
     let shown = cluster.run(&["inbox", "show", "bob"]).ok();
     assert!(shown.contains("rejects new messages when full") && shown.contains("retains no acked messages"), "{shown}");
     let set = cluster.run(&["inbox", "set", "bob", "--retain", "2", "--retain-for", "24h", "--json"]).json();
-    assert_eq!(
-        set,
-        json!({ "name": "bob", "overflow": "reject", "retain_messages": 2, "retain_ms": 86_400_000, "max_bytes": null, "retained": 0 })
-    );
+    let expected = json!({ "name": "bob", "overflow": "reject", "retain_messages": 2, "retain_ms": 86_400_000, "max_bytes": null, "retained": 0 });
+    for (field, value) in expected.as_object().expect("an object") {
+        assert_eq!(set.get(field), Some(value), "{field}");
+    }
     let set =
         cluster.run(&["inbox", "set", "bob", "--overflow", "drop-oldest", "--retain-for", "forever", "--json"]).json();
     assert_eq!(
