@@ -3,7 +3,7 @@
 //! History checkers are pure functions over the clients' [`History`], one per guarantee, and are tested with
 //! hand-written histories. In an incomplete history, anything that may still happen is not counted as missing. An
 //! uncertain fact, such as a send without a response, never causes a violation. Further history checkers cover
-//! presence, fan-out, timing and request/reply.
+//! presence, fan-out, timing, request/reply, the job pipeline and retained topics.
 //!
 //! Server checkers consume the servers' events and verify what clients cannot see: Raft's invariants, membership,
 //! linearizable reads, elapsed time, the effects of each entry, backups, cursors, resource limits, and the
@@ -12,6 +12,7 @@
 mod available;
 mod backups;
 mod bounded;
+mod calls;
 mod clock;
 pub(crate) mod cursors;
 mod deduplicated;
@@ -23,6 +24,7 @@ mod fixtures;
 mod honest;
 mod idle;
 pub(crate) mod isolated;
+mod jobs;
 mod linearizable;
 pub(crate) mod listings;
 mod membership;
@@ -41,6 +43,7 @@ mod state_model;
 pub(crate) mod storage;
 mod timing;
 mod tolerance;
+mod topics;
 
 pub use self::oracle::oracle;
 pub use crate::guarantee::{Guarantee, Violation};
@@ -68,8 +71,12 @@ impl Guarantee {
     }
 }
 
-/// Returns the violations of all safety guarantees, that is, all but [`Guarantee::Available`].
+/// Returns the violations of all safety guarantees, that is, all but [`Guarantee::Available`], and those that the
+/// checkers of the job pipeline and the retained topic find.
 pub fn check(history: &History, plan: &Plan) -> Vec<Violation> {
     let safety = Guarantee::ALL.into_iter().filter(|guarantee| *guarantee != Guarantee::Available);
-    safety.flat_map(|guarantee| guarantee.check(history, plan)).collect()
+    let mut violations: Vec<Violation> = safety.flat_map(|guarantee| guarantee.check(history, plan)).collect();
+    let others = jobs::check(history, plan).into_iter().chain(topics::check(history, plan));
+    violations.extend(others.map(|(guarantee, text)| Violation { guarantee, text }));
+    violations
 }

@@ -5,10 +5,13 @@
 //! crashes.
 
 mod backup;
+mod call;
 mod exchange;
 mod fanout;
+mod jobs;
 mod send_key;
 mod stage;
+mod topics;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,10 +21,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 pub use self::backup::Backup;
+pub use self::call::CallOutcome;
 pub use self::exchange::Exchange;
 pub use self::fanout::{ClientChange, FanoutRejection, Recipients};
+pub use self::jobs::{JobAction, JobDelivery, JobEvent, JobMessage, JobOperation, JobSource, Place};
 pub use self::send_key::SendKey;
 pub use self::stage::Stage;
+pub use self::topics::{ReadFrom, TopicEvent, TopicRequest};
 use crate::env::context;
 use crate::trace::Event;
 
@@ -319,6 +325,10 @@ pub enum Observation {
     },
     /// A step of a request/reply exchange.
     Exchange(Exchange),
+    /// A step of the job pipeline.
+    Job(JobEvent),
+    /// A step of the retained-topic workload.
+    Topic(TopicEvent),
     /// The client requested the list of clients.
     Listing {
         /// Identifies this request.
@@ -423,6 +433,8 @@ impl Observation {
             Self::Deregistered { .. } => "client.deregistered",
             Self::Resent { .. } => "client.resent",
             Self::Exchange(exchange) => exchange.kind(),
+            Self::Job(_) => "client.job",
+            Self::Topic(_) => "client.topic",
             Self::CallStarted { .. } => "client.waiting",
             Self::CallFinished { .. } => "client.waited",
             Self::Listing { .. } => "client.asking",

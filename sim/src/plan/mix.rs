@@ -67,6 +67,10 @@ pub struct Mix {
     pub fuzz: u64,
     /// If 1, those commands include the ones for queues and retained topics, which end the model checker's part in a run.
     pub fuzz_queues: u64,
+    /// Number of jobs that each client sends into the job pipeline, in which it also works. Needs `fanout` to be 0.
+    pub jobs: u64,
+    /// Number of messages that each client publishes to the retained topic, which it also reads. Needs `fanout` to be 0.
+    pub retained: u64,
     /// Percentage of clients that use the console's routes on an inbox without a consumer.
     pub console: u64,
     /// If 1, the clients run only the API tour, which draws every option of every operation.
@@ -160,6 +164,8 @@ impl Default for Mix {
             keyed_sends: 0,
             fuzz: 0,
             fuzz_queues: 0,
+            jobs: 0,
+            retained: 0,
             console: 0,
             api_tour: 0,
             backup: 0,
@@ -197,7 +203,7 @@ impl Default for Mix {
 }
 
 /// The keyword, field accessor and valid range of each numeric setting.
-type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 55];
+type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 57];
 
 const NUMERIC_SETTINGS: NumericSettings = [
     ("producers", |mix| &mut mix.producers, 1..=8),
@@ -224,6 +230,8 @@ const NUMERIC_SETTINGS: NumericSettings = [
     ("keyed-sends", |mix| &mut mix.keyed_sends, 0..=100),
     ("fuzz", |mix| &mut mix.fuzz, 0..=100),
     ("fuzz-queues", |mix| &mut mix.fuzz_queues, 0..=1),
+    ("jobs", |mix| &mut mix.jobs, 0..=1000),
+    ("retained", |mix| &mut mix.retained, 0..=1000),
     ("console", |mix| &mut mix.console, 0..=100),
     ("api-tour", |mix| &mut mix.api_tour, 0..=1),
     ("backup", |mix| &mut mix.backup, 0..=100),

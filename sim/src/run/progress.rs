@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::{ClientChange, Entry, Exchange, Journal, Observation, Process, Recipients, SendKey};
+use crate::history::{
+    ClientChange, Entry, Exchange, JobEvent, Journal, Observation, Place, Process, Recipients, SendKey,
+};
 use crate::plan::Plan;
 use crate::scenario::Stage;
 
@@ -27,6 +29,8 @@ pub(super) struct Progress {
     delayed_recipients: BTreeMap<SendKey, usize>,
     /// Deregistrations that may still be in flight, by name, each with the registration it targets, if any.
     pending_deregistrations: BTreeMap<String, Vec<Option<u64>>>,
+    /// A queue of the job pipeline that held messages when they were last counted, and their number.
+    unfinished_jobs: Option<(Place, u64)>,
 }
 
 #[derive(Debug)]
@@ -54,6 +58,7 @@ impl Progress {
             arrivals: 0,
             delayed_recipients: BTreeMap::new(),
             pending_deregistrations: BTreeMap::new(),
+            unfinished_jobs: None,
         }
     }
 
@@ -92,6 +97,9 @@ impl Progress {
             entries.iter().for_each(|entry| self.read_entry(entry));
             self.cursor += entries.len();
         });
+        if let Some((queue, held)) = self.unfinished_jobs {
+            return Err(format!("the queue {queue} still holds {held} messages"));
+        }
         if let Some(client) = self.still_sending(stage).next() {
             return Err(format!("{client} has not finished sending{}", others(self.still_sending(stage).count())));
         }
@@ -200,6 +208,10 @@ impl Progress {
             Observation::Registered { name, registration, .. } => {
                 let pending = self.pending_deregistrations.entry(name.clone()).or_default();
                 pending.retain(|target| target.is_none_or(|target| target >= *registration));
+            }
+            Observation::Job(JobEvent::Delivered(_)) => self.arrivals += 1,
+            Observation::Job(JobEvent::Counted { queues, .. }) => {
+                self.unfinished_jobs = queues.iter().map(|(queue, _, held)| (*queue, *held)).find(|queue| queue.1 > 0);
             }
             Observation::Died => self.open.retain(|(process, _)| *process != entry.process),
             _ => {}

@@ -1,5 +1,6 @@
 //! Turns the clients' journal into timeline moments.
 
+use super::pipeline::{describe_job, describe_topic};
 use super::{Kind, Lane, Moment, find};
 use crate::history::{Exchange, Observation, RejectReason, SendKey};
 use crate::recording::Recording;
@@ -17,6 +18,7 @@ pub(super) fn moments(lanes: &[Lane], outcome: &Outcome, record: &Recording) -> 
 }
 
 fn describe(what: &Observation) -> (Kind, String, Option<&SendKey>) {
+    let without_send = |(kind, text)| (kind, text, None);
     match what {
         Observation::Registering { name, .. } => (Kind::Registered, format!("asks to register {name}"), None),
         Observation::Registered { name, registration, .. } => {
@@ -87,6 +89,8 @@ fn describe(what: &Observation) -> (Kind, String, Option<&SendKey>) {
             (Kind::Attached, format!("stops consuming {inbox} (session {session})"), None)
         }
         Observation::Exchange(exchange) => describe_exchange(exchange),
+        Observation::Job(event) => without_send(describe_job(event)),
+        Observation::Topic(event) => without_send(describe_topic(event)),
         Observation::CallStarted { what, .. } => (Kind::Detail, format!("starts a call: {what}"), None),
         Observation::CallFinished { .. } => (Kind::Detail, "the call returns".to_owned(), None),
         Observation::Listing { .. } => (Kind::Client, "requests the client list".to_owned(), None),

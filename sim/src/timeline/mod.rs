@@ -4,6 +4,7 @@
 
 mod clients;
 mod focus;
+mod pipeline;
 mod servers;
 mod summary;
 #[cfg(test)]

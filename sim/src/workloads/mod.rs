@@ -4,6 +4,7 @@
 //! from the plan.
 
 mod backups;
+mod calls;
 mod client;
 mod console_events;
 mod consumer;
@@ -16,6 +17,7 @@ mod http;
 mod http_consumer;
 mod http_v1;
 mod inbox_viewer;
+mod jobs;
 mod keyed_sends;
 mod operator;
 mod presence;
@@ -29,6 +31,7 @@ mod recovery;
 mod request_reply;
 mod reregister;
 mod restore;
+mod retained;
 mod slow_clients;
 mod sse;
 mod tour;

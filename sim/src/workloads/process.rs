@@ -9,8 +9,8 @@ use restante_runtime::BoxFuture;
 
 use super::client::{IdleTracker, Profile, connect, fork_context};
 use super::{
-    backups, consumer, failover, fanout, fuzz, health, http, http_consumer, inbox_viewer, keyed_sends, presence,
-    producer, queries, raw_protocol, read_your_writes, request_reply, reregister, slow_clients,
+    backups, consumer, failover, fanout, fuzz, health, http, http_consumer, inbox_viewer, jobs, keyed_sends, presence,
+    producer, queries, raw_protocol, read_your_writes, request_reply, reregister, retained, slow_clients,
 };
 use crate::scenario::ClientContext;
 
@@ -39,6 +39,8 @@ async fn run(mut ctx: ClientContext) -> Result<(), String> {
         profile.views_inbox,
         profile.checks_health,
         checks_read_your_writes,
+        mix.jobs > 0,
+        mix.retained > 0,
     ];
     let programs = mix.producers + others.into_iter().map(u64::from).sum::<u64>();
     let idle = Arc::new(IdleTracker::new(programs, &ctx));
@@ -96,6 +98,12 @@ async fn run(mut ctx: ClientContext) -> Result<(), String> {
     }
     if has_slow_clients {
         tasks.push(boxed(slow_clients::run(fork_context(&mut ctx), idle.clone())));
+    }
+    if mix.jobs > 0 {
+        tasks.push(boxed(jobs::run(fork_context(&mut ctx), client.clone(), profile.checks_health, idle.clone())));
+    }
+    if mix.retained > 0 {
+        tasks.push(boxed(retained::run(fork_context(&mut ctx), client.clone(), idle.clone())));
     }
     if profile.takes_backups {
         tasks.push(boxed(backups::run(fork_context(&mut ctx), client.clone())));

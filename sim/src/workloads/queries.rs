@@ -149,10 +149,11 @@ fn presence_of(row: &ClientInfo) -> (String, String, bool) {
 }
 
 /// Whether the journals record this name's registrations. The fuzz, inbox viewer and read-your-writes workloads keep no
-/// journal.
+/// journal, and the job pipeline keeps its own.
 fn is_journaled(name: &str) -> bool {
     !fuzz::NAMES.contains(&name)
         && !inbox_viewer::is_viewed_inbox(name)
+        && name != crate::history::Place::Inbox.name()
         && !read_your_writes::is_private_inbox(name)
         && !super::slow_clients::is_own_client(name)
 }

@@ -6,6 +6,7 @@
 mod aborted_joins;
 mod api_tour;
 mod faults;
+mod queues;
 mod rare_paths;
 
 use rand::RngExt;
@@ -88,6 +89,7 @@ impl Plan {
         plan.draw_idempotency_keys(&mut seeded_rng(seed, "plan: idempotency keys"));
         plan.mix.fuzz_queues = (plan.mix.fuzz > 0 && seeded_rng(seed, "plan: fuzz queues").random_bool(0.4)).into();
         plan.draw_api_tour(&mut seeded_rng(seed, "plan: tour"));
+        plan.draw_queues(&mut seeded_rng(seed, "plan: queues"));
         plan.draw_message_segments(&mut seeded_rng(seed, "plan: message segments"));
         plan.limit_majority_clock_jumps();
         plan
