@@ -252,7 +252,7 @@ impl Run {
                 let token = self.token();
                 let message = Message::from("x".repeat(bytes.into()));
                 if let count @ 1.. = usize::from(producer / 32).saturating_sub(3) {
-                    if self.session.send_batch(now, key, &name(bytes), &vec![message; count], token).is_err() {
+                    if self.session.send_batch(now, key, name(bytes), &vec![message; count], token).is_err() {
                         self.waiting.remove(&token);
                     }
                     return;
