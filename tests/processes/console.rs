@@ -180,6 +180,7 @@ fn console_fits_its_window_and_pages_through_ten_thousand_clients() {
             });
         }
     });
+    assert_eq!(ask(&cluster.address(0), "PUT", "/v1/queues/jobs", Some(r#"{"paused": true}"#)).status, 201);
     for (name, size) in [("wide", (1440, 900)), ("narrow", (390, 844))] {
         for dark in [false, true] {
             let tone = if dark { "dark" } else { "light" };
@@ -189,6 +190,7 @@ fn console_fits_its_window_and_pages_through_ten_thousand_clients() {
                     "",
                     "document.querySelectorAll('#picture .node.leader').length === 1 && document.querySelectorAll('#servers tr').length === 3",
                 ),
+                ("queues", "#/queues", "document.querySelector('#queue-rows').innerText.includes('paused')"),
                 ("topics", "#/topics", "document.querySelector('#topics-words').innerText.includes('No topics')"),
                 ("clients", "#/clients", "document.querySelectorAll('#client-rows tr').length === 50"),
                 (

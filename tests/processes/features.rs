@@ -157,7 +157,7 @@ async fn internal_objects_are_invisible_on_every_protocol() {
     let address = cluster.address(0);
     let client = registered(&cluster, &["alice", "bob"]).await;
     let since = get(&address, "/presence")["up_to"].clone();
-    // Leave behind a pooled producer, one for an idempotency key, and a reply inbox that holds an unread message.
+    // Leave behind a pooled producer, an idempotency key, and a reply inbox that holds an unread message.
     let sent = json!({ "sender_id": "alice", "receiver_id": "bob", "message": "x" });
     post(&address, "/share", &sent).expect_status(200);
     let keyed = json!({ "from": "alice", "to": "bob", "payload": "x" }).to_string();
@@ -243,12 +243,12 @@ fn send_options_work_or_are_rejected_on_every_http_route() {
 
     let mut sender = socket(&address, "/clients/alice/inbox/socket");
     for (options, response, field, expected) in [
-        (json!({ "to": ["alice", "bob"], "key": "a" }), "sent", "/inboxes", json!(2)),
+        (json!({ "to": ["alice", "bob"], "idempotency_key": "a" }), "sent", "/inboxes", json!(2)),
         (json!({ "to": { "topic": "news" } }), "sent", "/inboxes", json!(0)),
         (json!({ "to": { "all": "clients" } }), "sent", "/inboxes", json!(2)),
         (json!({ "delay_ms": 3_600_000 }), "sent", "/inboxes", json!(0)),
-        (json!({ "key": "" }), "problem", "/problem/status", json!(400)),
-        (json!({ "key": "b", "receipt": true }), "problem", "/problem/code", json!("receipt_with_key")),
+        (json!({ "idempotency_key": "" }), "problem", "/problem/status", json!(400)),
+        (json!({ "idempotency_key": "b", "receipt": true }), "problem", "/problem/code", json!("receipt_with_key")),
         (json!({ "ttl_ms": 1, "receipt": true }), "sent", "/sequence", json!(1)),
     ] {
         let mut frame = json!({ "type": "send", "to": "bob", "payload": "x" });

@@ -75,6 +75,41 @@ pub(super) fn payloads(inbox: &Value) -> Vec<&str> {
     inbox["messages"].as_array().expect("a list").iter().filter_map(|message| message["payload"].as_str()).collect()
 }
 
+/// The member `name` of each object in a list.
+pub(super) fn field(list: &Value, name: &str) -> Value {
+    list.as_array().expect("a list").iter().map(|item| item[name].clone()).collect()
+}
+
+/// The `/v1` API of one server. Each method asserts the status and returns the body.
+pub(super) struct Api(pub String);
+
+impl Api {
+    #[track_caller]
+    pub(super) fn get(&self, target: &str) -> Value {
+        self.bodiless("GET", target, 200)
+    }
+
+    #[track_caller]
+    pub(super) fn bodiless(&self, method: &str, target: &str, status: u16) -> Value {
+        expect_status(&call(&self.0, method, target, None), status)
+    }
+
+    #[track_caller]
+    pub(super) fn post(&self, target: &str, body: Value, status: u16) -> Value {
+        expect_status(&call(&self.0, "POST", target, Some(body)), status)
+    }
+
+    #[track_caller]
+    pub(super) fn put(&self, target: &str, body: Value, status: u16) -> Value {
+        expect_status(&call(&self.0, "PUT", target, Some(body)), status)
+    }
+
+    #[track_caller]
+    pub(super) fn patch(&self, target: &str, body: Value, status: u16) -> Value {
+        expect_status(&call(&self.0, "PATCH", target, Some(body)), status)
+    }
+}
+
 #[test]
 fn clients_can_be_managed_at_any_server() {
     let cluster = ready_cluster(3, &["alice", "bob", "carol"], &[]);
@@ -193,7 +228,7 @@ fn idempotency_key_deduplicates_across_failover() {
     assert_eq!(expect_status(&send(&cluster.address(leader), "k-1", "one"), 201)["offset"], 1);
     assert_eq!(expect_status(&send(&cluster.address((leader + 1) % 3), "k-1", "one"), 201)["offset"], 1);
     assert_eq!(expect_status(&send(&cluster.address(leader), "k-2", "two"), 201)["offset"], 2);
-    assert_eq!(expect_status(&send(&cluster.address(leader), "k-1", "another"), 409)["code"], "content_mismatch");
+    assert_eq!(expect_status(&send(&cluster.address(leader), "k-1", "another"), 409)["code"], "key_reused");
     cluster.kill(leader);
     for sequence in [1, 2] {
         let address = cluster.address((leader + sequence) % 3);
@@ -209,22 +244,46 @@ fn idempotency_key_deduplicates_across_failover() {
 }
 
 #[test]
-fn idempotency_keys_use_at_most_half_the_producer_quota() {
-    let cluster = ready_cluster(1, &["alice", "bob"], &["--producers-per-client", "8"]);
+fn idempotency_key_is_used_by_an_accepted_send_and_lasts_for_the_window() {
+    let cluster = ready_cluster(1, &["alice"], &[]);
     let address = cluster.address(0);
-    let send = |key: usize| {
-        let body = json!({ "from": "alice", "to": "bob", "payload": "x" }).to_string();
-        request(&address, "POST", "/v1/messages", &[JSON, ("Idempotency-Key", &key.to_string())], Some(body.as_bytes()))
+    let send = |body: Value| {
+        request(&address, "POST", "/v1/messages", &[JSON, ("Idempotency-Key", "k")], Some(body.to_string().as_bytes()))
     };
-    (0..4).for_each(|key| drop(expect_status(&send(key), 201)));
-    let rejected = send(4);
-    assert_eq!(expect_status(&rejected, 429)["code"], "too_many_keys");
-    assert_eq!(rejected.header("retry-after"), Some("1"));
-    // Existing keys and sends without a key still work.
-    assert_eq!(expect_status(&send(0), 201)["offset"], 1);
-    expect_status(&call(&address, "POST", "/messages", message("alice", "bob", "y")), 201);
-    let metrics = request(&address, "GET", "/metrics", &[], None).text;
-    assert!(metrics.contains("restante_limit_hits_total{limit=\"idempotency_keys\"} 1\n"), "{metrics}");
+    let anonymous = || send(json!({ "to": "bob", "payload": "x" }));
+    expect_status(&anonymous(), 404);
+    expect_status(&call(&address, "POST", "/clients", Some(json!({ "name": "bob" }))), 201);
+    for _ in 0..2 {
+        assert_eq!(expect_status(&anonymous(), 201)["offset"], 1);
+    }
+    let by_alice = send(json!({ "from": "alice", "to": "bob", "payload": "x" }));
+    assert_eq!(expect_status(&by_alice, 201)["offset"], 2, "each sender has its own keys");
+    let keys = || expect_status(&call(&address, "GET", "/totals", None), 200)["idempotency_keys"].clone();
+    assert_eq!(keys(), 2);
+
+    let set_window = |ms: u64| call(&address, "PUT", "/quotas/idempotency", Some(json!({ "window_ms": ms })));
+    assert_eq!(expect_status(&set_window(0), 400)["code"], "invalid_setting");
+    expect_status(&set_window(1), 204);
+    wait_for("the keys to be forgotten", || (keys() == 0).then_some(()));
+    assert_eq!(expect_status(&anonymous(), 201)["offset"], 3);
+}
+
+#[test]
+fn sender_is_optional_except_on_the_legacy_route() {
+    let cluster = ready_cluster(1, &["bob"], &[]);
+    let address = cluster.address(0);
+    let part = json!({ "to": "bob", "payload": "x" });
+    expect_status(&call(&address, "POST", "/messages", Some(part.clone())), 201);
+    expect_status(&request(&address, "POST", "/v1/messages?to=bob", &[("Content-Type", "x/y")], Some(b"x")), 201);
+    expect_status(&call(&address, "POST", "/messages/batch", Some(json!({ "messages": [part] }))), 200);
+    let producer = &expect_status(&call(&address, "POST", "/producers", Some(json!({}))), 201)["producer"];
+    expect_status(&call(&address, "PUT", &format!("/producers/{producer}/1"), Some(part.clone())), 200);
+    let with_receipt = call(&address, "POST", "/messages?receipt=delivered", Some(part));
+    assert_eq!(expect_status(&with_receipt, 409)["code"], "receipt_without_sender");
+    let share = json!({ "sender_id": "anonymous", "receiver_id": "bob", "message": "x" });
+    assert_eq!(crate::support::http::post(&address, "/share", &share).status, 400);
+    let inbox = expect_status(&call(&address, "GET", "/clients/bob/inbox", None), 200);
+    assert_eq!(field(&inbox["messages"], "from"), json!(["anonymous", "anonymous", "anonymous", "anonymous"]));
 }
 
 #[test]
@@ -366,7 +425,7 @@ fn topic_reaches_direct_and_filter_subscribers() {
         "bob"
     );
     let carols = expect_status(&call(&a, "GET", "/clients/carol/subscriptions", None), 200);
-    assert_eq!(carols, json!({ "topics": [], "filters": ["orders.>"] }));
+    assert_eq!(carols, json!({ "topics": [], "filters": ["orders.>"], "when_full": { "orders.>": "skip" } }));
 
     let to_topic = json!({ "from": "alice", "to": { "topic": "orders.new" }, "payload": "3 chairs" });
     let keyed = |address: &str| {
@@ -374,7 +433,7 @@ fn topic_reaches_direct_and_filter_subscribers() {
         let key = ("Idempotency-Key", "three-chairs");
         request(address, "POST", "/v1/messages", &[JSON, key], Some(body.as_bytes()))
     };
-    let receipt = json!({ "inboxes": 2, "full": 0 });
+    let receipt = json!({ "inboxes": 2, "matched": 2, "full": 0 });
     assert_eq!(expect_status(&keyed(&a), 201), receipt);
     assert_eq!(expect_status(&keyed(&b), 201), receipt, "a retry with the same key returns the same ack");
     for name in ["bob", "carol"] {
@@ -386,13 +445,16 @@ fn topic_reaches_direct_and_filter_subscribers() {
     expect_status(&call(&a, "DELETE", "/topics/orders.new/subscribers/bob", None), 204);
     expect_status(&call(&a, "DELETE", "/clients/carol/subscriptions/orders.%3E", None), 204);
     let unrouted = expect_status(&call(&a, "POST", "/messages", Some(to_topic.clone())), 201);
-    assert_eq!(unrouted, json!({ "inboxes": 0, "full": 0 }));
+    assert_eq!(unrouted, json!({ "inboxes": 0, "matched": 0, "full": 0 }));
     expect_status(&call(&b, "DELETE", "/topics/orders.new", None), 204);
-    let gone = expect_status(&call(&a, "POST", "/messages", Some(to_topic)), 404);
-    assert_eq!((&gone["code"], &gone["outcome"]), (&json!("no_such_topic"), &json!("rejected")));
+    assert_eq!(
+        expect_status(&call(&a, "POST", "/messages", Some(to_topic)), 201),
+        unrouted,
+        "a publish needs no topic"
+    );
     for (method, target, status, code) in [
         ("DELETE", "/topics/orders.new", 404, "no_such_topic"),
-        ("PUT", "/topics/orders.new/subscribers/bob", 404, "no_such_topic"),
+        ("GET", "/topics/orders.new/subscribers", 404, "no_such_topic"),
         ("PUT", "/clients/missing/subscriptions/a", 404, "not_registered"),
         ("PUT", "/clients/bob/subscriptions/a%3Eb", 400, "invalid"),
     ] {
@@ -415,8 +477,11 @@ fn recipient_list_is_atomic_and_broadcast_reaches_all() {
         0,
         "no recipient got the message"
     );
-    assert_eq!(expect_status(&send(json!(["bob", "carol"])), 201), json!({ "inboxes": 2, "full": 0 }));
-    assert_eq!(expect_status(&send(json!({ "all": "clients" })), 201), json!({ "inboxes": 3, "full": 0 }));
+    assert_eq!(expect_status(&send(json!(["bob", "carol"])), 201), json!({ "inboxes": 2, "matched": 2, "full": 0 }));
+    assert_eq!(
+        expect_status(&send(json!({ "all": "clients" })), 201),
+        json!({ "inboxes": 3, "matched": 3, "full": 0 })
+    );
     for (name, waiting) in [("alice", 1), ("bob", 2), ("carol", 2)] {
         assert_eq!(
             expect_status(&call(a, "GET", &format!("/clients/{name}/inbox"), None), 200)["backlog"],
@@ -454,7 +519,7 @@ fn delivery_receipt_is_kept_until_collected() {
     };
     let inbox = expect_status(&call(&c, "GET", "/clients/bob/inbox", None), 200);
     expect_status(&call(&c, "POST", "/clients/bob/inbox/acks", Some(inbox["ack"].clone())), 200);
-    let outcome = json!({ "acked": 1, "expired": 0, "ended": 0, "dropped": 0, "delivered": true });
+    let outcome = json!({ "acked": 1, "expired": 0, "ended": 0, "dropped": 0, "dead_lettered": 0, "delivered": true });
     let receipt = json!([{ "index": 1, "sequence": 1, "outcome": outcome }]);
     assert_eq!(expect_status(&waiting.join().expect("a response"), 200)["receipts"], receipt);
     assert_eq!(receipts(&a, ""), receipt, "the receipt is returned until it is collected");

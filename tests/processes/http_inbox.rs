@@ -7,7 +7,7 @@ use restante_proto::Epoch;
 use serde_json::{Value, json};
 use tungstenite::{Message, WebSocket};
 
-use super::http_api::{call, expect_status, message, payloads, ready_cluster, request};
+use super::http_api::{Api, call, expect_status, field, message, payloads, ready_cluster, request};
 use crate::support::raw::Raw;
 use crate::support::{TIMEOUT, wait_for};
 
@@ -228,7 +228,7 @@ fn websocket_delivers_acks_and_sends() {
     send_frame(&mut alice, &json!({ "type": "nonsense" }));
     assert_eq!(next_frame(&mut alice, "problem").expect("a problem")["problem"]["code"], "invalid");
     for _ in 0..2 {
-        let keyed = json!({ "type": "send", "key": "k", "to": "bob", "payload": "once" });
+        let keyed = json!({ "type": "send", "idempotency_key": "k", "to": "bob", "payload": "once" });
         send_frame(&mut alice, &keyed);
         assert_eq!(next_frame(&mut alice, "sent").expect("a publish ack")["offset"], 4);
     }
@@ -276,4 +276,59 @@ fn unattached_websocket_cannot_ack_for_an_http_consumer() {
     send_frame(&mut peeking, &json!({ "type": "ack", "up_to": 1 }));
     assert_eq!(next_frame(&mut peeking, "problem").expect("a response")["problem"]["code"], "epoch_mismatch");
     assert_eq!(expect_status(&call(&address, "GET", "/clients/bob", None), 200)["backlog"], 1);
+}
+
+#[test]
+fn nacked_message_returns_at_the_end_and_is_dead_lettered() {
+    let cluster = ready_cluster(1, &["bob"], &[]);
+    let api = Api(cluster.address(0));
+    let policy = api.patch("/clients/bob/inbox/retry", json!({ "max_attempts": 2, "backoff_ms": 0 }), 200);
+    assert_eq!((&policy["retry"]["max_attempts"], &policy["dead_letter_queue"]), (&json!(2), &json!("bob.inbox.dlq")));
+    for payload in ["poison", "good"] {
+        api.post("/messages", json!({ "to": "bob", "payload": payload }), 201);
+    }
+    let registration = &api.get("/clients/bob")["registration"];
+    let nack = format!("/clients/bob/messages/1/nack?consumer={registration}:0");
+    for _ in 0..2 {
+        assert_eq!(api.post(&nack, json!({ "reason": "bad input" }), 200)["status"], "retrying");
+    }
+    assert_eq!(api.post(&nack, json!({ "action": "release" }), 404)["code"], "no_such_message");
+    let inbox = api.get("/clients/bob/inbox");
+    assert_eq!((payloads(&inbox), field(&inbox["messages"], "attempt")), (vec!["good", "poison"], json!([1, 2])));
+    assert_eq!(inbox["messages"][1]["last_error"], "bad input");
+
+    let mut bob = socket(&api.0, "/clients/bob/inbox/socket");
+    send_frame(&mut bob, &json!({ "type": "nack", "offset": 3, "reason": "still bad" }));
+    assert_eq!(next_frame(&mut bob, "nacked").expect("a response")["status"], "dead_lettered");
+    let dead = &api.get("/queues/bob.inbox.dlq/messages")["messages"][0]["dead_letter"];
+    assert_eq!((&dead["origin"], &dead["attempts"], &dead["error"]), (&json!("bob"), &json!(2), &json!("still bad")));
+
+    assert_eq!(api.bodiless("DELETE", "/clients/bob/messages", 200)["removed"], 1);
+    let counters = &api.get("/clients/bob/inbox/stats")["stats"]["counters"];
+    assert_eq!(["received", "acked", "dead_lettered", "purged"].map(|name| &counters[name]), [2, 0, 1, 1]);
+}
+
+#[test]
+fn inbox_ack_and_send_takes_effect_once() {
+    let cluster = ready_cluster(1, &["bob", "carol"], &[]);
+    let api = Api(cluster.address(0));
+    for _ in 0..2 {
+        api.post("/messages", json!({ "to": "bob", "payload": "job" }), 201);
+    }
+    let registration = &api.get("/clients/bob")["registration"];
+    let ack = |offset: u64, epoch: u64| format!("/clients/bob/messages/{offset}/ack?consumer={registration}:{epoch}");
+    let result = |payload: &str| json!({ "send": [{ "to": "carol", "payload": payload }] });
+    assert_eq!(api.post(&ack(1, 0), result("first"), 200)["duplicate"], false);
+    for retry in ["first", "second"] {
+        assert_eq!(api.post(&ack(1, 0), result(retry), 200)["duplicate"], true);
+    }
+    assert_eq!(api.post(&ack(3, 0), result("early"), 409)["code"], "offset_out_of_range");
+
+    let mut session = Raw::welcome(&api.0);
+    let (_, epoch, _) = session.attach("bob", &cluster.name(0), Epoch(0), 10);
+    assert_eq!(api.post(&ack(2, 0), result("fenced"), 409)["code"], "fenced");
+    assert_eq!(api.post(&ack(2, epoch.0), result("stolen"), 409)["code"], "attached_by_session");
+    let inbox = api.get("/clients/carol/inbox");
+    assert_eq!((payloads(&inbox), &inbox["messages"][0]["from"]), (vec!["first"], &json!("bob")));
+    assert_eq!(api.get("/clients/bob")["backlog"], 1);
 }

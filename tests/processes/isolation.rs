@@ -94,7 +94,8 @@ fn one_address_cannot_keep_all_connections() {
 }
 
 #[test]
-fn idempotency_keys_from_before_a_restart_count_towards_their_limit() {
+fn idempotency_keys_take_no_producers_and_survive_a_restart() {
+    const KEYS: usize = 200;
     let mut cluster = ready_cluster(1, &["alice"], &["--producers-per-client", "8"]);
     let address = cluster.address(0);
     let message = json!({ "from": "alice", "to": "alice", "payload": "x" });
@@ -102,12 +103,12 @@ fn idempotency_keys_from_before_a_restart_count_towards_their_limit() {
         let headers = [("Content-Type", "application/json"), ("Idempotency-Key", &key.to_string())];
         request(&address, "POST", "/v1/messages", &headers, Some(message.to_string().as_bytes()))
     };
-    (0..4).for_each(|key| drop(expect_status(&send(key), 201)));
+    (0..KEYS).for_each(|key| drop(expect_status(&send(key), 201)));
     cluster.kill(0);
     cluster.start_server(0);
     cluster.wait_for_leader();
-    let rejected = wait_for("the server to be ready", || Some(send(4)).filter(|response| response.status < 500));
-    assert_eq!(expect_status(&rejected, 429)["code"], "too_many_keys");
-    expect_status(&call(&address, "POST", "/messages", Some(message.clone())), 201);
+    let repeated = wait_for("the server to be ready", || Some(send(0)).filter(|response| response.status < 500));
+    assert_eq!(expect_status(&repeated, 201)["offset"], 1);
+    assert_eq!(expect_status(&send(KEYS), 201)["offset"], KEYS + 1);
     expect_status(&call(&address, "POST", "/producers", Some(json!({ "client": "alice" }))), 201);
 }

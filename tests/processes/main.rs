@@ -24,6 +24,8 @@ mod full_disk;
 mod http_api;
 mod http_inbox;
 mod http_legacy;
+mod http_queues;
+mod http_topics;
 mod isolation;
 mod log_cost;
 mod membership;

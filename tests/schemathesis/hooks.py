@@ -2,16 +2,32 @@
 
 import schemathesis
 
+DESTINATIONS = ("to", "queue", "topic", "all")
+STARTS = ("bookmark", "time", "offset", "start")
+
+
+def keep_first(fields, exclusive):
+    """Removes all but the first of some fields that exclude each other."""
+    for name in [name for name in exclusive if fields.get(name) is not None][1:]:
+        del fields[name]
+
 
 @schemathesis.hook
 def before_call(_context, case, _kwargs):
     if case.meta is None or not case.meta.generation.mode.is_positive:
         return
-    query = case.query or {}
+    query = dict(case.query or {})
     takes_cursor = case.path.endswith(("/inbox", "/inbox/retained"))
-    if takes_cursor and "registration" not in query and ("after" in query or "from" in query):
-        case.query = {**query, "registration": 1}
+    if takes_cursor and ("after" in query or "from" in query):
+        query.setdefault("registration", 1)
+    if case.path == "/v1/scheduled" and case.method == "DELETE":
+        query.setdefault("all", "clients")
+    keep_first(query, DESTINATIONS)
+    keep_first(query, STARTS)
+    case.query = query
     body = case.body if isinstance(case.body, dict) else {}
-    for message in [body, *body.get("messages", [])]:
-        if message.get("delay_ms") is not None:
-            message.pop("deliver_at", None)
+    keep_first(body, STARTS)
+    if body.get("action") not in (None, "retry"):
+        body.pop("delay_ms", None)
+    for message in [body, *body.get("messages", []), *body.get("send", [])]:
+        keep_first(message, ("delay_ms", "deliver_at"))

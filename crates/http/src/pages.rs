@@ -18,7 +18,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// The console's files: path, content type and contents.
-const FILES: [(&str, &str, &str); 13] = [
+const FILES: [(&str, &str, &str); 14] = [
     ("/", "text/html; charset=utf-8", include_str!("console/index.html")),
     // A service worker's scope is limited to its own directory, so it is served from the root.
     ("/worker.js", "text/javascript; charset=utf-8", include_str!("console/worker.js")),
@@ -28,6 +28,7 @@ const FILES: [(&str, &str, &str); 13] = [
     ("/console/store.js", "text/javascript; charset=utf-8", include_str!("console/store.js")),
     ("/console/cluster.js", "text/javascript; charset=utf-8", include_str!("console/cluster.js")),
     ("/console/picture.js", "text/javascript; charset=utf-8", include_str!("console/picture.js")),
+    ("/console/queues.js", "text/javascript; charset=utf-8", include_str!("console/queues.js")),
     ("/console/topics.js", "text/javascript; charset=utf-8", include_str!("console/topics.js")),
     ("/console/clients.js", "text/javascript; charset=utf-8", include_str!("console/clients.js")),
     ("/console/client.js", "text/javascript; charset=utf-8", include_str!("console/client.js")),

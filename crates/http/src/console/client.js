@@ -72,8 +72,8 @@ async function collect(own) {
 }
 
 /** Describes a delivery outcome. */
-function describeOutcome({ acked, expired, ended, dropped }) {
-  const parts = [acked && `acked${acked > 1 ? ` by ${number(acked)}` : ""}`, expired && `${number(expired)} expired`, ended && `${number(ended)} ended`, dropped && `${number(dropped)} dropped`];
+function describeOutcome({ acked, expired, ended, dropped, dead_lettered }) {
+  const parts = [acked && `acked${acked > 1 ? ` by ${number(acked)}` : ""}`, expired && `${number(expired)} expired`, ended && `${number(ended)} ended`, dropped && `${number(dropped)} dropped`, dead_lettered && `${number(dead_lettered)} dead-lettered`];
   return parts.filter(Boolean).join(", ") || "no recipients";
 }
 

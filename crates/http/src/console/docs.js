@@ -27,8 +27,9 @@ function fields(list) {
 }
 
 function schema(name, it) {
-  const required = it.required ?? [];
-  const rows = Object.entries(it.properties ?? {}).map(([field, of]) => [field, `${nameOf(of)}${required.includes(field) ? "" : ", optional"}`, of.description]);
+  const rowsOf = ({ $ref, properties = {}, required = [] }) => $ref ? [["every field of", nameOf({ $ref })]]
+    : Object.entries(properties).map(([field, of]) => [field, `${nameOf(of)}${required.includes(field) ? "" : ", optional"}`, of.description]);
+  const rows = (it.allOf ?? [it]).flatMap(rowsOf);
   const values = it.enum ? [["one of", "", it.enum.join(", ")]] : it.oneOf ? it.oneOf.map((one) => [one.enum ? one.enum.join(", ") : nameOf(one), "", one.description]) : [];
   return element("section", { class: "operation", id: `schema-${name}` }, element("h3", {}, name), ...prose(it.description), fields([...rows, ...values]));
 }

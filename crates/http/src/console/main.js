@@ -2,10 +2,11 @@
 import { drawCluster } from "./cluster.js";
 import { clientsView } from "./clients.js";
 import { clientView } from "./client.js";
+import { queuesView } from "./queues.js";
 import { topicView, topicsView } from "./topics.js";
 import { choose, isLive, news, onNews, origin, state } from "./store.js";
 
-const views = { cluster: drawCluster, clients: clientsView, client: clientView, topics: topicsView, topic: topicView };
+const views = { cluster: drawCluster, clients: clientsView, client: clientView, queues: queuesView, topics: topicsView, topic: topicView };
 /** Maps each detail view to the navigation link of its list. */
 const one = { client: "clients", topic: "topics" };
 let leave = () => {};
@@ -17,7 +18,7 @@ function decoded(part) {
 
 function route() {
   const parts = location.hash.replace(/^#\/?/, "").split("/").map(decoded);
-  const name = Object.hasOwn(one, parts[0]) && parts[1] ? parts[0] : ["clients", "topics"].includes(parts[0]) ? parts[0] : "cluster";
+  const name = Object.hasOwn(one, parts[0]) && parts[1] ? parts[0] : ["clients", "queues", "topics"].includes(parts[0]) ? parts[0] : "cluster";
   leave();
   for (const view of document.querySelectorAll(".view")) view.hidden = view.id !== name;
   for (const link of document.querySelectorAll("nav a[data-view]")) {

@@ -148,7 +148,7 @@ export function topicView(name) {
     if (await change("PUT", client, "subscribed") && field.value === client) field.value = "";
   };
   const end = async () => {
-    if (!window.confirm(`Delete topic ${name}? Published messages stay in the subscribers' inboxes.`)) return;
+    if (!window.confirm(`Delete topic ${name}? Its retained messages and cursors are deleted too. Copies in inboxes and queues stay.`)) return;
     try {
       await request("DELETE", whole, undefined, true);
     } catch (error) {

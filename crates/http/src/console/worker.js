@@ -2,7 +2,7 @@
 // The server's copy is always preferred, and nothing else is cached.
 const CACHE_NAME = "console";
 const FILES = ["/", "/console/style.css", "/console/main.js", "/console/store.js", "/console/cluster.js", "/console/picture.js",
-  "/console/topics.js", "/console/clients.js", "/console/client.js", "/console/icon.svg"];
+  "/console/queues.js", "/console/topics.js", "/console/clients.js", "/console/client.js", "/console/icon.svg"];
 /** How long to wait for the server before using a cached file, in milliseconds. */
 const TIMEOUT_MS = 2000;
 
