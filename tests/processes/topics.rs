@@ -65,8 +65,8 @@ async fn topic_delivers_once_and_in_order_across_failover() {
     let subscribers = client.subscribers(&orders).await.unwrap();
     assert_eq!(subscribers.iter().map(|subscriber| &*subscriber.name).collect::<Vec<_>>(), ["alice", "carol"]);
     client.delete_topic(&orders).await.unwrap();
-    let rejected = alice.send_to(destination, "x").await.unwrap().await;
-    assert_eq!(rejected, Err(SendError::Rejected(SendRejection::NoSuchTopic)));
+    let unrouted = alice.send_to(destination, "x").await.unwrap().await;
+    assert_eq!(unrouted.map(|ack| ack.matched()), Ok(0));
     assert!(client.topics().await.unwrap().is_empty());
 }
 
