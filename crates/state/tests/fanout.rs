@@ -136,6 +136,15 @@ fn large_topic_stores_payload_once_and_entry_fanout_is_bounded() {
 }
 
 #[test]
+fn one_publish_reaches_100_000_subscribers() {
+    let (mut cluster, producer) = Cluster::with_subscribers(100_000);
+    cluster.send(producer, 1, Target::Topic("all"));
+    assert_eq!(results(&cluster.apply()), [Ok(SendOutcome::Reached { inboxes: 100_000, full: 0 })]);
+    let totals = cluster.state.totals();
+    assert_eq!((totals.backlog, totals.content_bytes), (100_000, CONTENT.len() as u64));
+}
+
+#[test]
 fn filter_lookups_count_toward_the_entry_limit() {
     const LEVELS: usize = 10;
     let (mut cluster, producer) = Cluster::with_subscribers(1);

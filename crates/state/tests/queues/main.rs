@@ -4,9 +4,12 @@
 mod cluster;
 mod commands;
 mod consumers;
+mod fixture;
 mod history;
 mod model;
+mod rules;
 mod run;
+mod work;
 
 use proptest::prelude::*;
 
