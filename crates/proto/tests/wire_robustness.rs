@@ -12,11 +12,12 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use restante_proto::batch::{Batch, BatchHeader, decode_entry, encode_entry, take_batch};
 use restante_proto::client::{Reply, Request};
-use restante_proto::command::{Command, decode_content, encode_content};
+use restante_proto::command::{Command, MESSAGE_KEY, decode_content, encode_content, message_key};
 use restante_proto::frame::{self, BadFrame, Frame};
 use restante_proto::limits;
 use restante_proto::peer::{Bootstrap, BootstrapReply, Hello, HelloReply};
-use restante_proto::{Epoch, Id, Name, Offset, Origin, Sequence, Stamp, Time, Timestamp};
+use restante_proto::queue::{Nack, Settlement};
+use restante_proto::{Epoch, Id, Name, Offset, Origin, Sequence, Stamp, Tag, Time, Timestamp};
 
 /// An allocator that counts the bytes requested by each thread.
 struct Counting;
@@ -70,6 +71,7 @@ fn decode_all(bytes: &[u8]) -> usize {
     [
         one(bytes, |b| Command::decode(b).map(drop)),
         one(bytes, decode_content),
+        one(bytes, |b| message_key(b).is_some()),
         one(bytes, |b| frame::take::<Request>(b).map(drop)),
         one(bytes, |b| Reply::decode(b).map(drop)),
         one(bytes, |b| frame::take::<Hello>(b).map(drop)),
@@ -104,6 +106,14 @@ fn sample() -> impl Strategy<Value = Vec<u8>> {
             let ranges = ranges.iter().map(|&(a, b)| (Offset(a), Offset(b))).collect();
             let (registration, epoch, up_to) = (Id(1), Epoch(1), Offset(1));
             frame::put_postcard(buffer, &Command::Ack { registration, epoch, up_to, ranges });
+        })),
+        vec((any::<u64>(), ".{0,20}"), 0..20).prop_map(move |nacks| encode(&|buffer| {
+            let nack = |(tag, reason): (u64, String)| (Tag(tag).into(), Settlement::Nack(Nack::DeadLetter { reason }));
+            let settlements = nacks.iter().cloned().map(nack).collect();
+            frame::put_postcard(
+                buffer,
+                &Command::Settle { request_id: 1, consumer: Id(1), started: Tag(1), settlements },
+            );
         })),
         entry().prop_map(|(time, batches)| encode_entry(time, &batches).to_vec()),
         (vec((".{0,20}", ".{0,20}"), 0..10), vec(any::<u8>(), 0..100))
@@ -227,6 +237,15 @@ proptest! {
     }
 
     #[test]
+    fn message_key_is_the_first_header_of_that_name(
+        headers in vec((prop_oneof![Just(MESSAGE_KEY.to_owned()), ".{0,12}"], ".{0,20}"), 0..5),
+    ) {
+        let first = headers.iter().find(|(name, _)| name == MESSAGE_KEY).map(|(_, value)| value.as_bytes());
+        let content = encode_content(&headers, MESSAGE_KEY.as_bytes());
+        prop_assert_eq!(message_key(&content), first);
+    }
+
+    #[test]
     fn name_validation_matches_its_documentation(
         text in prop_oneof!["[A-Za-z0-9._-]{0,70}", "[ -~]{250,260}", "[é€]{80,130}", "[\\x00-\\xff]{0,4}", ".{0,70}"],
     ) {
@@ -277,6 +296,11 @@ fn false_list_lengths_do_not_overallocate() {
         let with = |front: &[u8]| [front, huge, &[1; 32]].concat();
         check("an ack's ranges", &with(&[1, 1, 1, 1]), |b| Command::decode(b).map(drop).map_err(text));
         check("a send's recipient", &with(&[0, 1, 1, 1]), |b| Command::decode(b).map(drop).map_err(text));
+        // The variants are `Settle`, `Operate` with `CreateQueue`, and `SendWithOptions` with `AckAndSend`.
+        check("settlements", &with(&[34, 1, 1, 1]), |b| Command::decode(b).map(drop).map_err(text));
+        check("settings", &with(&[31, 1, 0, 1, b'q']), |b| Command::decode(b).map(drop).map_err(text));
+        check("results", &with(&[20, 1, 1, 1, 5, 0, 1, 1]), |b| Command::decode(b).map(drop).map_err(text));
+        check("leases", &with(&[33, 1, 1]), |b| frame::take::<Reply>(b).map(drop).map_err(text));
         check("headers", &with(&[]), |b| decode_content(b).map_err(text));
         check("a header's name", &with(&[1]), |b| decode_content(b).map_err(text));
         check("outcomes", &with(&[6, 1, 1]), |b| frame::take::<Reply>(b).map(drop).map_err(text));

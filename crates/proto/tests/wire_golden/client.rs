@@ -5,9 +5,13 @@ use restante_proto::client::{
     PresenceEvent, QuarantineInfo, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure, ServerInfo, Status,
     StatusDetail, Subscriber, TopicInfo,
 };
-use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Unreached};
+use restante_proto::operation::Outcome;
+use restante_proto::query::{Answer, Query};
+use restante_proto::queue::{DeadLetter, History, LeaseStatus, Tags};
+use restante_proto::retention::Bookmark;
+use restante_proto::sharing::{Address, DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Unreached};
 use restante_proto::{
-    ClusterId, Epoch, ErrorCode, FeatureLevel, InboxQuota, Offset, SendOutcome, SendRejection, Sequence, Time,
+    ClusterId, Epoch, ErrorCode, FeatureLevel, InboxQuota, Offset, SendOutcome, SendRejection, Sequence, Tag, Time,
     Timestamp, VersionRange, frame, limits,
 };
 
@@ -20,7 +24,7 @@ mod requests {
     variants!(Request:
         Hello, Ping, ListClients, Status, Goodbye, AddServer, RemoveServer, TransferLeadership, Backup, ReadBackup, SetDrained,
         Flush,
-        ListTopics, ListSubscribers, ListRetained, Inbox, Presence, Peek, SetInboxQuota,
+        ListTopics, ListSubscribers, ListRetained, Inbox, Presence, Peek, SetInboxQuota, Query,
     );
 
     #[test]
@@ -63,6 +67,7 @@ mod requests {
             (".first", Request::Presence { request_id: REQUEST_ID, since: None, wait_ms: 0 }),
             (".more", Request::Presence { request_id: REQUEST_ID, since: Some(300), wait_ms: 5000 }),
             ("", Request::Peek { request_id: REQUEST_ID, client: name("bob"), after: Offset(300), limit: 1000 }),
+            ("", Request::Query { request_id: REQUEST_ID, query: Query::Queue(name("jobs")), wait_ms: 300 }),
         ] {
             golden.frame(&format!("{}{note}", variant(&value)), REQUEST_KIND, &value, b"");
         }
@@ -77,7 +82,8 @@ mod replies {
         Welcome, Pong, Registered, Deregistered, ProducerOpened, ProducerClosed, PublishAcks, SendFailed, Attached, Detached,
         Deliver, Acked, Fenced, Rejected, Redirect, Clients, Status, Done, Servers,
         BackupStarted, BackupPart, DeliveryReceipt, Withdrawn, Topics, Subscribers,
-        Retained, Inbox, Presence, Peeked, Clock,
+        Retained, Inbox, Presence, Peeked, Clock, Operated, Answer, Consuming, Leased, Settled, LeasesExpired,
+        ConsumerDetached,
     );
 
     fn delivery(offset: u64, redelivered: bool, content_bytes: u32) -> Delivery {
@@ -93,7 +99,15 @@ mod replies {
             topic: None,
             receipt: None,
             ttl_ms: None,
+            priority: 0,
+            history: None,
         }
+    }
+
+    fn history(origin: &str, error: &str, count: u32) -> Box<History> {
+        let (origin, error, at) = (Address::Queue(name(origin)), Some(error.to_owned()), Timestamp::MAX);
+        let dead_letter = Some(DeadLetter { origin, attempts: count - 2, error: error.clone(), at });
+        Box::new(History { deliveries: count, attempts: count - 1, last_error: error, dead_letter })
     }
 
     fn status() -> Status {
@@ -207,12 +221,16 @@ mod replies {
         let servers = vec![server("a", 8080), server("b", 8081)];
         let deliveries =
             vec![DeliveryRun { first: delivery(1, false, 2), rest: vec![1, 2] }, delivery(200, true, 3).into()];
-        let outcome = DeliveryOutcome { acked: 300, ended: 1, expired: 2, dropped: 0 };
+        let outcome = DeliveryOutcome { acked: 300, ended: 1, expired: 2, dropped: 0, dead_lettered: 3 };
         let receipt = Some(DeliveryReceipt { producer, sequence: Sequence(40), outcome });
         let shared = vec![
             Delivery { topic: Some(name("orders.new.eu")), ttl_ms: Some(300), ..delivery(1, false, 2) }.into(),
             Delivery { receipt, ..delivery(2, false, 0) }.into(),
         ];
+        let (consumer, tags) = (ID, Tags { first: Tag(2), last: Tag(300) });
+        let leased = Delivery { priority: 2, history: Some(history("jobs", "failed", 300)), ..delivery(3, true, 2) };
+        let answer =
+            Box::new(Answer::Read { next: Bookmark { log: ID, after: Offset(3) }, missed: 1, end: Offset(300) });
         vec![
             (
                 "",
@@ -256,7 +274,7 @@ mod replies {
                 "",
                 Reply::Topics {
                     request_id,
-                    topics: vec![TopicInfo { name: name("orders"), subscribers: 300 }],
+                    topics: vec![TopicInfo { name: name("orders"), subscribers: 300, retained: Some(2) }],
                     more: true,
                 },
                 b"",
@@ -291,13 +309,26 @@ mod replies {
                 b"\x00x",
             ),
             (".topic-and-receipt", Reply::Deliver { registration, epoch, deliveries: shared }, b"\x00x"),
+            ("", Reply::Operated { request_id, outcome: Outcome::Created }, b""),
+            ("", Reply::Answer { request_id, answer, messages: vec![delivery(3, false, 2).into()] }, b"\x00x"),
+            ("", Reply::Consuming { request_id, consumer, lease_ms: 300 }, b""),
+            ("", Reply::Leased { consumer, lease_ms: 300, deliveries: vec![(Tag(2), leased.into())] }, b"\x00x"),
+            ("", Reply::Settled { request_id, lease_ms: 5000, statuses: vec![(tags, LeaseStatus::Acked)] }, b""),
+            ("", Reply::LeasesExpired { consumer, tags }, b""),
+            ("", Reply::ConsumerDetached { consumer, connection: 300 }, b""),
         ]
     }
 
     #[test]
     fn largest_delivery_fits_its_limit() {
         let (id, longest) = (restante_proto::Id(u64::MAX), name(&"x".repeat(limits::NAME_BYTES_MAX)));
-        let outcome = DeliveryOutcome { acked: u32::MAX, ended: u32::MAX, expired: u32::MAX, dropped: u32::MAX };
+        let outcome = DeliveryOutcome {
+            acked: u32::MAX,
+            ended: u32::MAX,
+            expired: u32::MAX,
+            dropped: u32::MAX,
+            dead_lettered: u32::MAX,
+        };
         let largest = Delivery {
             offset: Offset(u64::MAX),
             message: id,
@@ -310,9 +341,13 @@ mod replies {
             topic: Some(longest),
             receipt: Some(DeliveryReceipt { producer: id, sequence: Sequence(u64::MAX), outcome }),
             ttl_ms: Some(u64::MAX),
+            priority: u8::MAX,
+            history: None,
         };
         let bytes = frame::encode(&DeliveryRun::from(largest)).len();
         assert!(bytes <= limits::DELIVERY_BYTES_MAX, "{bytes}");
+        let history = history(&"x".repeat(limits::NAME_BYTES_MAX), &"x".repeat(limits::ERROR_BYTES_MAX), u32::MAX);
+        assert!(frame::encode(&history).len() <= history.bytes());
     }
 
     #[test]
@@ -350,11 +385,11 @@ mod send_failures {
 
 mod outcomes {
     use super::*;
-    variants!(SendOutcome: Accepted, Rejected, Reached, Scheduled);
+    variants!(SendOutcome: Accepted, Rejected, Reached, Scheduled, Retained);
     mod rejections {
         use super::*;
-        variants!(SendRejection: NoSuchClient, InboxFull, Recipients, NoSuchTopic, TooManyInboxes, NoCapacityForReceipt,
-            TooManyScheduled);
+        variants!(SendRejection: NoSuchClient, InboxFull, Recipients, NoSubscribers, TooManyInboxes, NoCapacityForReceipt,
+            TooManyScheduled, NoSuchQueue, QueueFull, SubscriberFull, KeyReused, TooManyKeys, DeliveryEnded);
         pub const ALL: &[&str] = VARIANTS;
         pub fn name(value: SendRejection) -> &'static str {
             variant(&value)
@@ -370,15 +405,23 @@ mod outcomes {
         golden.value(variant(&reached), &reached);
         let scheduled = SendOutcome::Scheduled(Timestamp(1_700_000_000_000));
         golden.value(variant(&scheduled), &scheduled);
+        let retained = SendOutcome::Retained { offset: Offset(2), inboxes: 300, full: 1 };
+        golden.value(variant(&retained), &retained);
         let mut all = Vec::new();
         for error_code in [
             SendRejection::NoSuchClient,
             SendRejection::InboxFull,
             SendRejection::Recipients(Unreached { unknown: 1, full: 1 << 63 }),
-            SendRejection::NoSuchTopic,
+            SendRejection::NoSubscribers,
             SendRejection::TooManyInboxes { inboxes: 20_000, limit: 16_384 },
             SendRejection::NoCapacityForReceipt,
             SendRejection::TooManyScheduled { limit: 16_384 },
+            SendRejection::NoSuchQueue,
+            SendRejection::QueueFull,
+            SendRejection::SubscriberFull,
+            SendRejection::KeyReused,
+            SendRejection::TooManyKeys { limit: 300 },
+            SendRejection::DeliveryEnded(LeaseStatus::Expired),
         ] {
             all.push(rejections::name(error_code));
             let value = SendOutcome::Rejected(error_code);
@@ -398,7 +441,10 @@ mod error_codes {
         AddressMismatch, AddressTaken, TooManyServers, LastServer, WouldLoseQuorum, CannotLead, DiskRetired,
         AttachedElsewhere, TooManyBackups, BackupAborted, ServerMismatch, AttachedBySession, ServerIsUp, Drained, NoOtherServer,
         DrainedCannotLead, NoSuchTopic, TopicExists, TooManyTopics, TopicFull, TooManySubscriptions, RevisionMismatch,
-        Busy, TooManyRequesters, ReservedName, FeatureLevel, Unrecognized,
+        Busy, TooManyRequesters, ReservedName, FeatureLevel,
+        NoSuchQueue, QueueExists, TooManyQueues, InvalidSetting, NoSuchDeadLetterQueue, DeadLetterCycle,
+        TooManyConsumers, ConsumerEnded, NoSuchMessage, MessageLeased, NotRetained, LogReplaced, OffsetOutOfRange,
+        NoSuchCursor, CursorTaken, CursorMoved, TooManyCursors, Unrecognized,
     );
 
     #[test]
@@ -445,6 +491,23 @@ mod error_codes {
             ErrorCode::TooManyRequesters { limit: 4096 },
             ErrorCode::ReservedName,
             ErrorCode::FeatureLevel { required: FeatureLevel(2), current: FeatureLevel(1) },
+            ErrorCode::NoSuchQueue,
+            ErrorCode::QueueExists,
+            ErrorCode::TooManyQueues { limit: 300 },
+            ErrorCode::InvalidSetting("too long".to_owned()),
+            ErrorCode::NoSuchDeadLetterQueue { queue: name("failed") },
+            ErrorCode::DeadLetterCycle { through: name("failed") },
+            ErrorCode::TooManyConsumers { limit: 300 },
+            ErrorCode::ConsumerEnded,
+            ErrorCode::NoSuchMessage,
+            ErrorCode::MessageLeased,
+            ErrorCode::NotRetained,
+            ErrorCode::LogReplaced,
+            ErrorCode::OffsetOutOfRange { end: Offset(300) },
+            ErrorCode::NoSuchCursor,
+            ErrorCode::CursorTaken,
+            ErrorCode::CursorMoved,
+            ErrorCode::TooManyCursors { limit: 300 },
             ErrorCode::Unrecognized { code: 300 },
         ] {
             golden.value(variant(&value), &value);

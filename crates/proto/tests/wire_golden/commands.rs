@@ -1,17 +1,24 @@
 //! Goldens of commands and message contents.
 
+use std::sync::Arc;
+
 use bytes::BytesMut;
 use restante_proto::command::{Command, decode_content, encode_content};
-use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
-use restante_proto::{Epoch, FeatureLevel, Offset, Quotas, Sequence, Time, Timestamp, frame};
+use restante_proto::operation::Operation;
+use restante_proto::queue::{Nack, Settlement, Tags};
+use restante_proto::sharing::{
+    AckAndSend, Address, ClientUpdate, Delivered, InboxSettings, Overflow, ResultHeader, SendOptions, Target, WhenFull,
+};
+use restante_proto::{Epoch, FeatureLevel, Offset, Quotas, Sequence, Tag, Time, Timestamp, frame};
 
-use crate::{Golden, ID, REQUEST_ID, variants};
+use crate::{Golden, ID, REQUEST_ID, name, queues, variants};
 
 variants!(Command:
     Send, Ack, Confirm, Register, Deregister, OpenProducer, CloseProducer, Attach, Detach, Join, SetQuotas, Tick,
         ConsumerLost, AddServer, RemoveServer, AssignServer, ReassignClients, AttachSessionless, AckSessionless, SetDrained,
         SendWithOptions, CollectReceipts, CreateTopic, DeleteTopic, UpdateClient, StreamOpened, ReadClock, SendBatch,
-        DeclareFeatureLevel, RaiseFeatureLevel, SetInboxQuota,
+        DeclareFeatureLevel, RaiseFeatureLevel, SetInboxQuota, Operate, Consume, Receive, Settle, CloseConsumer,
+        QueueConsumerLost,
 );
 
 fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
@@ -22,6 +29,7 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         producer_max_in_flight: 4,
         clients: u64::MAX,
         producer_idle_ms: 6,
+        idempotency_window_ms: 7,
     };
     let attach = |expected, resumes| Command::Attach {
         request_id: REQUEST_ID,
@@ -59,6 +67,19 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
     };
     let update =
         |change| Command::UpdateClient { request_id: REQUEST_ID, name: "alice", expected: 300, writer: 7, change };
+    let keyed =
+        SendOptions { priority: 2, idempotency_key: Some(REQUEST_ID), mandatory: true, ..SendOptions::default() };
+    let ack_and_send = |ack| {
+        let options = SendOptions { ttl_ms: 300, ..SendOptions::default() };
+        let results = vec![ResultHeader { to: Address::Queue(name("results")), options, content_bytes: 6 }];
+        send_with(Target::AckAndSend(Arc::new(AckAndSend { ack, results })), SendOptions::default())
+    };
+    let settlements = vec![
+        (Tags { first: Tag(1), last: Tag(2) }, Settlement::Ack),
+        (Tag(3).into(), Settlement::Nack(Nack::Release)),
+        (Tag(4).into(), Settlement::Extend { lease_ms: Some(300) }),
+    ];
+    let (request_id, queue, lease_ms) = (REQUEST_ID, "jobs", Some(5000));
     vec![
         ("", send, b"\x00hello"),
         (
@@ -119,9 +140,9 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("", Command::CollectReceipts { producer: ID, up_to: 300 }, b""),
         ("", Command::CreateTopic { request_id: REQUEST_ID, topic: "orders.new.eu" }, b""),
         ("", Command::DeleteTopic { request_id: REQUEST_ID, topic: "orders.new.eu" }, b""),
-        ("subscribe", update(ClientUpdate::Subscribe("orders.new.eu")), b""),
+        ("subscribe", update(ClientUpdate::Subscribe("orders.new.eu", WhenFull::Skip)), b""),
         ("unsubscribe", update(ClientUpdate::Unsubscribe("orders.new.eu")), b""),
-        ("subscribe-filter", update(ClientUpdate::SubscribeFilter("orders.*.eu")), b""),
+        ("subscribe-filter", update(ClientUpdate::SubscribeFilter("orders.*.eu", WhenFull::Reject)), b""),
         ("set-inbox", update(ClientUpdate::SetInbox(settings)), b""),
         ("unsubscribe-filter", update(ClientUpdate::UnsubscribeFilter("orders.>")), b""),
         ("", Command::StreamOpened { registration: ID, epoch: Epoch(3), server: "a" }, b""),
@@ -138,7 +159,7 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
                 producer: ID,
                 sequence: Sequence(300),
                 confirmed: Sequence(299),
-                to: "bob",
+                to: Target::Client("bob"),
                 sizes: vec![6, 1],
             },
             b"\x00hello\x00",
@@ -146,6 +167,33 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("", Command::DeclareFeatureLevel { supported: FeatureLevel(300) }, b""),
         ("", Command::RaiseFeatureLevel { level: FeatureLevel(2) }, b""),
         ("wide", Command::Register { request_id: REQUEST_ID, name: "Zoë / 東京", server: "a" }, b""),
+        ("queue", send_with(Target::Queue(queue), keyed), b"\x00hello"),
+        ("ack-lease", ack_and_send(Delivered::Lease { consumer: ID, tag: Tag(300) }), b"\x00hello"),
+        (
+            "ack-inbox",
+            ack_and_send(Delivered::Inbox { registration: ID, epoch: Epoch(2), offset: Offset(300) }),
+            b"\x00hello",
+        ),
+        ("ack-cursor", ack_and_send(Delivered::Cursor { cursor: queues::cursor(), offset: Offset(7) }), b"\x00hello"),
+        ("", Command::Operate { request_id, operation: Operation::DeleteQueue { queue: name(queue) } }, b""),
+        (
+            "",
+            Command::Consume {
+                request_id,
+                queue,
+                server: "a",
+                connection: 2,
+                resumes: Some(ID),
+                prefetch: 300,
+                lease_ms,
+                reports_starts: true,
+            },
+            b"",
+        ),
+        ("", Command::Receive { request_id, queue, max_messages: 2, max_bytes: 300, lease_ms }, b""),
+        ("", Command::Settle { request_id, consumer: ID, started: Tag(300), settlements }, b""),
+        ("", Command::CloseConsumer { request_id, consumer: ID, started: Tag(300) }, b""),
+        ("", Command::QueueConsumerLost { consumer: ID, connection: 2, closed_by_client: true }, b""),
     ]
 }
 

@@ -20,6 +20,7 @@ mod commands;
 mod entries;
 mod golden;
 mod peer;
+mod queues;
 
 use std::fmt::Debug;
 

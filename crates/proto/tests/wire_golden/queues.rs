@@ -1,0 +1,216 @@
+//! Goldens of operations and queries, their results, and what they contain.
+
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::query::{
+    Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, MessageState, Page, Query, QueueInfo, Rates, Scheduled,
+    Stats, Subscription, TopicDetails, TopicLog,
+};
+use restante_proto::queue::{LeaseStatus, Nack, QueueSetting, QueueSettings, RetryPolicy, RetrySetting};
+use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
+use restante_proto::sharing::{Address, Overflow, WhenFull};
+use restante_proto::{Epoch, Offset, Timestamp};
+
+use crate::{Golden, ID, name, variants};
+
+const BOOKMARK: Bookmark = Bookmark { log: ID, after: Offset(300) };
+const INSTANT: Timestamp = Timestamp(1_700_000_000_000);
+const RETENTION: Retention =
+    Retention { max_age_ms: Some(300), max_messages: Some(2), max_bytes: Some(1 << 40), last_per_key: true };
+
+pub fn cursor() -> OpenCursor {
+    OpenCursor { topic: name("events"), name: name("audit"), epoch: Epoch(300) }
+}
+
+/// Defines a test that checks examples of every variant of an enum. Later examples of a variant are numbered.
+macro_rules! goldens {
+    ($test:ident, $file:literal, $enum:ident: $($variant:ident),+; $examples:expr) => {
+        #[test]
+        fn $test() {
+            variants!($enum: $($variant),+);
+            let (mut golden, examples) = (Golden::open($file), $examples);
+            for (index, value) in examples.iter().enumerate() {
+                match examples[..index].iter().filter(|earlier| variant(earlier) == variant(value)).count() {
+                    0 => golden.value(variant(value), value),
+                    earlier => golden.value(&format!("{}.{}", variant(value), earlier + 1), value),
+                }
+            }
+            golden.complete(VARIANTS);
+            golden.finish();
+        }
+    };
+}
+
+goldens!(operations, "operations.hex", Operation:
+    CreateQueue, UpdateQueue, DeleteQueue, Purge, DeleteMessage, Redrive, SubscribeQueue, UnsubscribeQueue,
+    UpdateInboxRetry, NackInbox, SetRetention, OpenCursor, MoveCursor, CommitCursor, DeleteCursor, CancelScheduled,
+    SetIdempotencyWindow;
+    operation_examples());
+
+fn operation_examples() -> Vec<Operation> {
+    let (queue, topic) = (|| name("jobs"), || name("events"));
+    let nack = |nack| Operation::NackInbox {
+        client: name("bob"),
+        registration: ID,
+        epoch: Epoch(2),
+        offset: Offset(300),
+        nack,
+    };
+    vec![
+        Operation::CreateQueue { queue: queue(), settings: vec![QueueSetting::LeaseMs(300)] },
+        Operation::UpdateQueue {
+            queue: queue(),
+            settings: vec![QueueSetting::Paused(true), QueueSetting::TtlMs(None)],
+        },
+        Operation::DeleteQueue { queue: queue() },
+        Operation::Purge(Address::Inbox(name("bob"))),
+        Operation::Purge(Address::Queue(queue())),
+        Operation::Purge(Address::Topic(topic())),
+        Operation::DeleteMessage { queue: queue(), id: Some(ID), offset: Offset(300) },
+        Operation::Redrive { queue: name("jobs.dlq"), to: Some(queue()), from: Offset(2), up_to: Some(Offset(300)) },
+        Operation::SubscribeQueue { queue: queue(), filter: name("orders.>"), when_full: WhenFull::Reject },
+        Operation::UnsubscribeQueue { queue: queue(), filter: name("orders.>") },
+        Operation::UpdateInboxRetry { client: name("bob"), settings: vec![RetrySetting::MaxAttempts(Some(3))] },
+        nack(Nack::Release),
+        nack(Nack::Retry { delay_ms: Some(300), error: Some("failed".into()) }),
+        nack(Nack::DeadLetter { reason: "poison".into() }),
+        Operation::SetRetention { topic: topic(), retention: Some(RETENTION) },
+        Operation::SetRetention { topic: topic(), retention: None },
+        Operation::OpenCursor { topic: topic(), name: name("audit"), start: Start::Earliest },
+        Operation::MoveCursor { topic: topic(), name: name("audit"), to: Start::Latest },
+        Operation::CommitCursor { cursor: cursor(), up_to: Offset(7), close: true },
+        Operation::DeleteCursor { topic: topic(), name: name("audit") },
+        Operation::CancelScheduled { to: Address::Broadcast, id: Some(ID) },
+        Operation::SetIdempotencyWindow { window_ms: 300 },
+    ]
+}
+
+goldens!(outcomes, "operation-outcomes.hex", Outcome: Done, Created, Removed, Redriven, Nacked, Cursor; [
+    Outcome::Done,
+    Outcome::Created,
+    Outcome::Removed { messages: 300, more: true },
+    Outcome::Redriven { moved: 300, skipped: 1, next: Some((Offset(2), Offset(3))) },
+    Outcome::Nacked(LeaseStatus::Retrying),
+    Outcome::Cursor { epoch: Epoch(2), bookmark: BOOKMARK },
+]);
+
+goldens!(settings, "queue-settings.hex", QueueSetting:
+    LeaseMs, GraceMs, Retry, TtlMs, MaxMessages, MaxBytes, Overflow, Paused; [
+    QueueSetting::LeaseMs(300),
+    QueueSetting::GraceMs(300),
+    QueueSetting::Retry(RetrySetting::MaxAttempts(Some(300))),
+    QueueSetting::Retry(RetrySetting::BackoffMs(300)),
+    QueueSetting::Retry(RetrySetting::MaxBackoffMs(300)),
+    QueueSetting::Retry(RetrySetting::DeadLetterQueue(Some(name("failed")))),
+    QueueSetting::TtlMs(Some(300)),
+    QueueSetting::MaxMessages(Some(300)),
+    QueueSetting::MaxBytes(Some(300)),
+    QueueSetting::Overflow(Overflow::DropOldest),
+    QueueSetting::Paused(true),
+]);
+
+goldens!(lease_statuses, "lease-statuses.hex", LeaseStatus:
+    Leased, Acked, Released, Retrying, DeadLettered, Expired, NotGranted, Forgotten; {
+    use LeaseStatus::{Acked, DeadLettered, Expired, Forgotten, Leased, NotGranted, Released, Retrying};
+    [Leased, Acked, Released, Retrying, DeadLettered, Expired, NotGranted, Forgotten]
+});
+
+goldens!(starts, "starts.hex", Start: Earliest, Latest, Offset, Time, Bookmark;
+    [Start::Earliest, Start::Latest, Start::Offset(Offset(300)), Start::Time(INSTANT), Start::Bookmark(BOOKMARK)]);
+
+goldens!(queries, "queries.hex", Query:
+    Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals; [
+    Query::Queues { after: Some(name("jobs")), limit: 300 },
+    Query::Queue(name("jobs")),
+    Query::Consumers { queue: name("jobs"), after: Some(ID), limit: 300 },
+    Query::Peek { queue: name("jobs"), after: Offset(2), limit: 300 },
+    Query::Inbox(name("bob")),
+    Query::Topic(name("events")),
+    Query::Subscriptions { of: Address::Topic(name("events")), after: Some((ID, name("*"))), limit: 300 },
+    Query::Read { topic: name("events"), start: Start::Bookmark(BOOKMARK), cursor: Some(cursor()), limit: 300 },
+    Query::Cursors { topic: name("events"), after: Some(name("audit")), limit: 300 },
+    Query::Cursor { topic: name("events"), name: name("audit") },
+    Query::Scheduled { to: Some(Address::Queue(name("jobs"))), after: Some((1, 2)), limit: 300 },
+    Query::Totals,
+]);
+
+goldens!(answers, "answers.hex", Answer:
+    Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals;
+    answer_examples());
+
+fn page<T>(item: T) -> Page<T> {
+    Page { items: vec![item], more: true }
+}
+
+/// Neighbouring fields have different values, so that their order is pinned.
+fn answer_examples() -> Vec<Answer> {
+    let counters = Counters {
+        received: 300,
+        acked: 1,
+        expired: 2,
+        dropped: 3,
+        dead_lettered: 4,
+        redriven: 5,
+        purged: 6,
+        skipped: 7,
+        cancelled: 8,
+        replaced: 9,
+    };
+    let rates = Rates { received_per_minute: 10, acked_per_minute: 11 };
+    let stats = Stats {
+        ready: 12,
+        in_flight: 13,
+        blocked: 14,
+        retrying: 15,
+        delayed: 16,
+        bytes: 17,
+        oldest_age_ms: Some(18),
+        consumers: 19,
+        counters,
+        rates,
+    };
+    let retry = RetryPolicy {
+        max_attempts: Some(20),
+        backoff_ms: 21,
+        max_backoff_ms: 22,
+        dead_letter_queue: Some(name("failed")),
+    };
+    let settings = QueueSettings {
+        lease_ms: 23,
+        grace_ms: 24,
+        retry: retry.clone(),
+        ttl_ms: Some(25),
+        max_messages: Some(26),
+        max_bytes: Some(27),
+        overflow: Overflow::DropOldest,
+        paused: false,
+    };
+    let queue = QueueInfo { name: name("jobs"), id: ID, settings, dead_letter_queue: name("failed"), stats };
+    let consumer =
+        ConsumerInfo { id: ID, server: Some(name("a")), prefetch: 1, in_flight: 2, delivered: 3, stalled_ms: 4 };
+    let states = vec![
+        MessageState::Ready,
+        MessageState::InFlight,
+        MessageState::Blocked,
+        MessageState::Retrying { at: INSTANT },
+    ];
+    let log = Some(TopicLog { id: ID, retention: RETENTION, first: Offset(1), end: Offset(300), stats });
+    let (subscriber, when_full) = (Address::Queue(name("jobs")), WhenFull::Skip);
+    let cursor = CursorInfo { name: name("audit"), bookmark: BOOKMARK, missed: 1, idle_ms: 2, stats };
+    vec![
+        Answer::Queues(page(queue.clone())),
+        Answer::Queue(Box::new(queue)),
+        Answer::Consumers(page(consumer)),
+        Answer::Peek { id: ID, states: Page { items: states, more: false } },
+        Answer::Inbox(Box::new(InboxInfo { retry, dead_letter_queue: name("failed"), stats })),
+        Answer::Topic(Box::new(TopicDetails { name: name("events"), log })),
+        Answer::Subscriptions(page(Subscription { subscriber, subscriber_id: ID, filter: name("*"), when_full })),
+        Answer::Read { next: BOOKMARK, missed: 1, end: Offset(2) },
+        Answer::Cursors(page(cursor.clone())),
+        Answer::Cursor(cursor),
+        Answer::Scheduled {
+            items: vec![Scheduled { id: ID, to: Address::Broadcast, due: INSTANT }],
+            next: Some((1, 2)),
+        },
+        Answer::Totals { counters, idempotency_keys: 300, idempotency_window_ms: 2 },
+    ]
+}
