@@ -72,17 +72,7 @@ impl Cluster {
 
     /// Applies commands with their contents as one entry.
     pub fn apply(&mut self, commands: &[(Command<'_>, Bytes)]) -> Effects {
-        let mut frames = BytesMut::new();
-        commands.iter().for_each(|(command, content)| command.put(&mut frames, content));
-        let (origin, index) = (Origin { replica_id: 1, boot: 1 }, self.state.applied() + 1);
-        let header = BatchHeader {
-            scope: Default::default(),
-            origin,
-            sequence: self.state.last_sequence(origin) + 1,
-            bytes: frames.len() as u32,
-            commands: commands.iter().map(|(command, _)| command.id_count()).sum(),
-        };
-        let entry = encode_entry(Time(self.time), &[Batch { header, frames: frames.freeze() }]);
+        let (index, entry) = (self.state.applied() + 1, entry(&self.state, self.time, commands));
         let [effects, others] = [&mut self.state, &mut self.unflushed].map(|state| {
             let mut effects = Effects::new();
             state.apply_entry(index, &entry, &mut |effect| effects.extend(owned(effect))).expect("a good entry");
@@ -188,6 +178,21 @@ impl Cluster {
         assert_eq!([totals.backlog, totals.backlog_bytes, totals.messages, totals.content_bytes], [0; 4]);
         assert_eq!([totals.tracked, totals.scheduled, totals.queue_consumers, totals.cursors], [0; 4]);
     }
+}
+
+/// Encodes commands with their contents as the next entry for `state`.
+pub fn entry(state: &StateMachine, time: u64, commands: &[(Command<'_>, Bytes)]) -> Bytes {
+    let mut frames = BytesMut::new();
+    commands.iter().for_each(|(command, content)| command.put(&mut frames, content));
+    let origin = Origin { replica_id: 1, boot: 1 };
+    let header = BatchHeader {
+        scope: Default::default(),
+        origin,
+        sequence: state.last_sequence(origin) + 1,
+        bytes: frames.len() as u32,
+        commands: commands.iter().map(|(command, _)| command.id_count()).sum(),
+    };
+    encode_entry(Time(time), &[Batch { header, frames: frames.freeze() }])
 }
 
 fn messages(runs: &[PendingRun], store: &MemoryStore) -> Messages {

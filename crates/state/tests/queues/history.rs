@@ -186,7 +186,7 @@ pub enum Kind {
 pub struct Clients {
     /// The id of their only producer, without the cluster's id base, and its last sequence.
     pub producer: Id,
-    sequence: u64,
+    pub sequence: u64,
     last_request: RequestId,
     operations: Vec<Command<'static>>,
 }

@@ -26,10 +26,10 @@ use super::model::{Log, Model};
 /// The size of the pages in which listings are read.
 const PAGE: u32 = 7;
 
-struct Run {
-    cluster: Cluster,
-    model: Model,
-    clients: Clients,
+pub struct Run {
+    pub cluster: Cluster,
+    pub model: Model,
+    pub clients: Clients,
     /// The commands of the next entry, which the model has already applied, and its replies.
     commands: Vec<(Command<'static>, Bytes)>,
     replies: Vec<Reply>,
@@ -42,30 +42,37 @@ struct Run {
 /// # Panics
 /// If the cluster and the model disagree, or anything is left after everything was deleted.
 pub fn check(mix: u128, steps: &[u128]) {
-    let mut mix = Dice(mix);
-    let weighted = KINDS.map(|(kind, weight)| vec![kind; (weight * mix.pick(&[1, 1, 0, 3])) as usize]);
-    let kinds = [weighted.concat(), vec![Kind::Send]].concat();
-    let (commands_per_entry, flushes) = (mix.pick(&[1, 2, 6]), mix.pick(&[1, 4]));
-    let mut run = Run::new();
-    for step in steps {
-        let mut dice = Dice(*step);
-        let is_command = !dice.one_in(4);
-        if is_command
-            && let Some((command, content)) = run.clients.command(dice.pick(&kinds), &mut Dice(dice.0 / 8), &run.model)
-        {
-            run.push(command, content);
-        }
-        if !is_command || dice.one_in(commands_per_entry) {
-            run.apply();
-        }
-        if !is_command {
-            run.interrupt(&mut dice, flushes);
-        }
-    }
-    run.delete_everything();
+    Run::of(mix, steps).delete_everything();
 }
 
 impl Run {
+    /// The state after a history. See [`check`].
+    pub fn of(mix: u128, steps: &[u128]) -> Self {
+        let mut mix = Dice(mix);
+        let weighted = KINDS.map(|(kind, weight)| vec![kind; (weight * mix.pick(&[1, 1, 0, 3])) as usize]);
+        let kinds = [weighted.concat(), vec![Kind::Send]].concat();
+        let (commands_per_entry, flushes) = (mix.pick(&[1, 2, 6]), mix.pick(&[1, 4]));
+        let mut run = Self::new();
+        for step in steps {
+            let mut dice = Dice(*step);
+            let is_command = !dice.one_in(4);
+            if is_command
+                && let Some((command, content)) =
+                    run.clients.command(dice.pick(&kinds), &mut Dice(dice.0 / 8), &run.model)
+            {
+                run.push(command, content);
+            }
+            if !is_command || dice.one_in(commands_per_entry) {
+                run.apply();
+            }
+            if !is_command {
+                run.interrupt(&mut dice, flushes);
+            }
+        }
+        run.apply();
+        run
+    }
+
     fn new() -> Self {
         let base = IdBase(0x1234_5678_9abc);
         let (mut cluster, mut clients) = (Cluster::new(base), Clients::default());
