@@ -6,6 +6,7 @@ mod http;
 mod model;
 mod peer;
 mod plan;
+mod queues;
 mod records;
 mod replies;
 mod segments;
@@ -21,6 +22,7 @@ pub use self::http::http;
 pub use self::model::model;
 pub use self::peer::peer;
 pub use self::plan::plan;
+pub use self::queues::queues;
 pub use self::records::records;
 pub use self::segments::segments;
 pub use self::session::session;
@@ -33,11 +35,12 @@ pub use self::wire::wire;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every fuzz target.
-pub const TARGETS: [Target; 13] = [
+pub const TARGETS: [Target; 14] = [
     ("wire", wire),
     ("peer", peer),
     ("state_machine", state_machine),
     ("model", model),
+    ("queues", queues),
     ("records", records),
     ("checkpoint", checkpoint),
     ("segments", segments),

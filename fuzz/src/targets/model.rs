@@ -60,6 +60,7 @@ fn quotas(u: &mut Unstructured<'_>) -> Result<Quotas> {
         producer_max_in_flight: u.int_in_range(1..=5)?,
         clients: u.int_in_range(1..=4)?,
         producer_idle_ms: u.int_in_range(20..=199)?,
+        idempotency_window_ms: 100,
     })
 }
 
@@ -97,7 +98,7 @@ fn batch(u: &mut Unstructured<'_>) -> Result<Batch> {
 }
 
 fn operation(u: &mut Unstructured<'_>) -> Result<Operation> {
-    let name = |u: &mut Unstructured<'_>| u.int_in_range(0..=4usize);
+    let name = |u: &mut Unstructured<'_>| u.int_in_range(0..=5usize);
     let client = |u: &mut Unstructured<'_>| u.int_in_range(0..=3usize);
     let producer = |u: &mut Unstructured<'_>| u.int_in_range(0..=4usize);
     let request_id = |u: &mut Unstructured<'_>| Ok::<u128, arbitrary::Error>(u.int_in_range(0..=3u8)?.into());
@@ -111,6 +112,7 @@ fn operation(u: &mut Unstructured<'_>) -> Result<Operation> {
             confirmed: small_delta(u)? - 1,
             to: name(u)?,
             run: u.int_in_range(0..=4)?,
+            publishes: u.ratio(1, 4)?,
         },
         0..=4 => Operation::Send {
             producer: producer(u)?,
@@ -156,6 +158,9 @@ fn operation(u: &mut Unstructured<'_>) -> Result<Operation> {
         23 => Operation::RemoveServer { request_id: request_id(u)? + 1, server: name(u)? },
         24 => Operation::SetDrained { request_id: request_id(u)? + 1, server: name(u)?, drained: bool::arbitrary(u)? },
         _ => match u.int_in_range(0..=3)? {
+            0 if u.ratio(1, 4)? => {
+                Operation::SetInboxQuota { request_id: request_id(u)?, max_messages: u.int_in_range(1..=7)? }
+            }
             0 => Operation::SetQuotas(quotas(u)?),
             1 => {
                 let count = u.int_in_range(0..=3u8)?;
@@ -189,6 +194,8 @@ fn fanout(u: &mut Unstructured<'_>) -> Result<Operation> {
                 1 => Delay::Until(u.int_in_range(-20..=100)?),
                 _ => Delay::For(0),
             },
+            key: if u.ratio(1, 4)? { Some(u.int_in_range(0..=2)?) } else { None },
+            mandatory: u.ratio(1, 8)?,
             content: topic(u)?,
         },
         4 => Operation::Collect { producer: named(u)?, up_to: small_delta(u)? },
@@ -198,7 +205,7 @@ fn fanout(u: &mut Unstructured<'_>) -> Result<Operation> {
             request_id: u128::from(u.int_in_range(0..=3u8)?) + 1,
             name: named(u)?,
             ahead: small_delta(u)?,
-            change: named(u)?,
+            change: u.int_in_range(0..=7)?,
             what: named(u)?,
         },
     })

@@ -8,8 +8,11 @@ use arbitrary::{Arbitrary, Unstructured};
 use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
-use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
-use restante_proto::{Epoch, Id, Offset, Origin, Sequence, Time};
+use restante_proto::operation::Operation;
+use restante_proto::queue::{Nack, Settlement};
+use restante_proto::retention::{Retention, Start};
+use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target, WhenFull};
+use restante_proto::{Epoch, Id, Name, Offset, Origin, Sequence, Tag, Time};
 use restante_state::{ApplyError, MemoryStore, StateMachine};
 
 type Records = BTreeMap<Vec<u8>, Bytes>;
@@ -195,8 +198,9 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
     let retention =
         InboxSettings { overflow: Overflow::DropOldest, retain_messages: 2, retain_ms: 5000, max_bytes: Some(1 << 20) };
     let sizes = vec![3, 3, 5];
-    let run = Command::SendBatch { producer, sequence: Sequence(12), confirmed: Sequence(4), to: "b", sizes };
-    vec![
+    let run =
+        Command::SendBatch { producer, sequence: Sequence(12), confirmed: Sequence(4), to: Target::Client("b"), sizes };
+    let of_inboxes: Vec<(Command<'static>, &'static [u8])> = vec![
         (Command::Register { request_id, name: "a", server: "s" }, b""),
         (Command::Register { request_id, name: "b", server: "s" }, b""),
         (Command::OpenProducer { request_id, name: "a" }, b""),
@@ -216,8 +220,16 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
         (Command::ConsumerLost { registration, epoch, server: "s" }, b""),
         (Command::Tick, b""),
         (Command::CreateTopic { request_id, topic: "x.y" }, b""),
-        (update_client("a", Id::at(index, 0), request_id + 1, ClientUpdate::Subscribe("x.y")), b""),
-        (update_client("b", Id::at(index, 1), request_id + 1, ClientUpdate::SubscribeFilter("x.*")), b""),
+        (update_client("a", Id::at(index, 0), request_id + 1, ClientUpdate::Subscribe("x.y", WhenFull::Skip)), b""),
+        (
+            update_client(
+                "b",
+                Id::at(index, 1),
+                request_id + 1,
+                ClientUpdate::SubscribeFilter("x.*", WhenFull::Reject),
+            ),
+            b"",
+        ),
         (update_client("b", Id(Id::at(index, 1).0 + 1), request_id + 2, ClientUpdate::SetInbox(retention)), b""),
         (send_with_options(6, Target::Topic("x.y"), false), b"to many"),
         (send_with_options(7, Target::Client("b"), true), b"with a receipt"),
@@ -228,6 +240,34 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
         (run, b"onetwothree"),
         (Command::Ack { registration, epoch, up_to: Offset(4), ranges: vec![] }, b""),
         (Command::Ack { registration, epoch, up_to: Offset(5), ranges: vec![] }, b""),
+    ];
+    let consumer = Id::at(index, of_inboxes.iter().map(|(command, _)| command.id_count() as u16).sum::<u16>() + 6);
+    [of_inboxes, queue_commands(request_id + 16, producer, consumer)].concat()
+}
+
+/// Returns commands that create the records of queues and retained topics. The seventh one creates `consumer`.
+fn queue_commands(request_id: u128, producer: Id, consumer: Id) -> Vec<(Command<'static>, &'static [u8])> {
+    const KEYED: &[u8] = b"\x01\x0bmessage-key\x01k";
+    let name = |text| Name::new(text).expect("a name");
+    let operate = |n: u128, operation| (Command::Operate { request_id: request_id + n, operation }, &b""[..]);
+    let send = |sequence: u64, to| {
+        let options =
+            SendOptions { idempotency_key: Some(request_id + u128::from(sequence)), ..SendOptions::default() };
+        Command::SendWithOptions { producer, sequence: Sequence(sequence), confirmed: Sequence(4), to, options }
+    };
+    let retry = vec![(Tag(1).into(), Settlement::Nack(Nack::Retry { delay_ms: None, error: None }))];
+    vec![
+        operate(0, Operation::CreateQueue { queue: name("q"), settings: Vec::new() }),
+        (send(15, Target::Queue("q")), b"\x00"),
+        (send(16, Target::Queue("q")), KEYED),
+        (send(17, Target::Queue("q")), b"\x00"),
+        (send(18, Target::Queue("q")), KEYED),
+        (send(19, Target::Queue("q")), b"\x00"),
+        (Command::Receive { request_id, queue: "q", max_messages: 2, max_bytes: 99, lease_ms: None }, b""),
+        (Command::Settle { request_id, consumer, started: Tag(1), settlements: retry }, b""),
+        operate(1, Operation::SetRetention { topic: name("kept"), retention: Some(Retention::default()) }),
+        (send(20, Target::Topic("kept")), KEYED),
+        operate(2, Operation::OpenCursor { topic: name("kept"), name: name("c"), start: Start::Earliest }),
     ]
 }
 
@@ -236,6 +276,8 @@ fn commands_on_sample() -> Vec<(Command<'static>, &'static [u8])> {
     let (registration, epoch) = (Id::at(1, 1), Epoch(1));
     vec![
         (Command::Ack { registration, epoch, up_to: Offset(6), ranges: vec![(Offset(8), Offset(8))] }, b""),
+        (Command::Receive { request_id: 1, queue: "q", max_messages: 9, max_bytes: 99, lease_ms: Some(10) }, b""),
+        (Command::DeleteTopic { request_id: 1, topic: "kept" }, b""),
         (Command::Deregister { request_id: 1, name: "a", registration: None }, b""),
     ]
 }

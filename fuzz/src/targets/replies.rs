@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use arbitrary::Arbitrary;
 use restante_proto::client::{self, ClientInfo, DeliveryRun, OutcomeRun, Reply, SendFailure};
+use restante_proto::queue::{LeaseStatus, Tags};
 use restante_proto::{
-    ClusterId, Epoch, ErrorCode, Id, Name, Offset, RequestId, SendOutcome, SendRejection, Sequence, ServerAddress,
+    ClusterId, Epoch, ErrorCode, Id, Name, Offset, RequestId, SendOutcome, SendRejection, Sequence, ServerAddress, Tag,
     Time, Timestamp,
 };
 
@@ -74,6 +75,32 @@ pub(super) enum ArbitraryReply {
     },
     Done(u8),
     Servers(Vec<u8>),
+    Consuming {
+        request_id: u8,
+        consumer: u8,
+        lease_ms: u16,
+    },
+    /// Each pair is a tag and the length of a run.
+    Leased {
+        consumer: u8,
+        lease_ms: u16,
+        runs: Vec<(u8, u8)>,
+    },
+    /// Each triple is a first tag, a last tag and a status.
+    Settled {
+        request_id: u8,
+        lease_ms: u16,
+        statuses: Vec<(u8, u8, u8)>,
+    },
+    LeasesExpired {
+        consumer: u8,
+        first: u8,
+        last: u8,
+    },
+    ConsumerDetached {
+        consumer: u8,
+        connection: u8,
+    },
 }
 
 #[derive(Debug, Arbitrary)]
@@ -166,19 +193,7 @@ impl ArbitraryReply {
             Self::Detached(n) => Reply::Detached { request_id: request_id(n) },
             Self::Deliver { registration, epoch, offsets, content_bytes, contents: bytes } => {
                 contents = bytes;
-                let deliveries = offsets.into_iter().map(|offset| client::Delivery {
-                    offset: Offset(offset.into()),
-                    message: id(offset),
-                    from: name(offset),
-                    producer: id(1),
-                    sequence: Sequence(offset.into()),
-                    timestamp: Timestamp(0),
-                    redelivered: offset % 2 == 0,
-                    content_bytes: (content_bytes % 4).into(),
-                    topic: None,
-                    receipt: None,
-                    ttl_ms: None,
-                });
+                let deliveries = offsets.into_iter().map(|offset| delivery(offset, (content_bytes % 4).into()));
                 let rest: Vec<u32> = (0..u32::from(content_bytes / 4 % 4)).collect();
                 let deliveries: Vec<_> = deliveries.map(|first| DeliveryRun { first, rest: rest.clone() }).collect();
                 if content_bytes < 200 {
@@ -210,9 +225,57 @@ impl ArbitraryReply {
             }
             Self::Done(n) => Reply::Done { request_id: request_id(n) },
             Self::Servers(servers) => Reply::Servers { servers: names(servers) },
+            Self::Consuming { request_id: n, consumer, lease_ms } => {
+                Reply::Consuming { request_id: request_id(n), consumer: id(consumer), lease_ms: lease_ms.into() }
+            }
+            Self::Leased { consumer, lease_ms, runs } => {
+                let run = |(first, more): (u8, u8)| {
+                    (tag(first), DeliveryRun { first: delivery(first, 1), rest: vec![1; usize::from(more % 3)] })
+                };
+                let deliveries: Vec<_> = runs.into_iter().take(8).map(run).collect();
+                contents.resize(deliveries.iter().map(|(_, run)| run.count()).sum(), 0);
+                Reply::Leased { consumer: id(consumer), lease_ms: lease_ms.into(), deliveries }
+            }
+            Self::Settled { request_id: n, lease_ms, statuses } => {
+                use LeaseStatus::{Acked, DeadLettered, Expired, Forgotten, Leased, NotGranted, Released, Retrying};
+                let all = [Leased, Acked, Released, Retrying, DeadLettered, Expired, NotGranted, Forgotten];
+                let status = |(first, last, n): (u8, u8, u8)| {
+                    (Tags { first: tag(first), last: tag(last) }, all[usize::from(n % 8)])
+                };
+                let statuses = statuses.into_iter().map(status).collect();
+                Reply::Settled { request_id: request_id(n), lease_ms: lease_ms.into(), statuses }
+            }
+            Self::LeasesExpired { consumer, first, last } => {
+                Reply::LeasesExpired { consumer: id(consumer), tags: Tags { first: tag(first), last: tag(last) } }
+            }
+            Self::ConsumerDetached { consumer, connection } => {
+                Reply::ConsumerDetached { consumer: id(consumer), connection: (connection % 4).into() }
+            }
         };
         (reply, contents)
     }
+}
+
+fn delivery(offset: u8, content_bytes: u32) -> client::Delivery {
+    client::Delivery {
+        offset: Offset(offset.into()),
+        message: id(offset),
+        from: name(offset),
+        producer: id(1),
+        sequence: Sequence(offset.into()),
+        timestamp: Timestamp(0),
+        redelivered: offset.is_multiple_of(2),
+        content_bytes,
+        topic: None,
+        receipt: None,
+        ttl_ms: None,
+        priority: 0,
+        history: None,
+    }
+}
+
+fn tag(n: u8) -> Tag {
+    Tag(if n == u8::MAX { u64::MAX } else { (n % 8).into() })
 }
 
 pub(super) fn name(n: u8) -> Name {

@@ -12,11 +12,12 @@ use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailu
 use restante_proto::command::{self, Command};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
+use restante_proto::queue::Nack;
 use restante_proto::{CLIENT_MAGIC, ClusterId, Offset, RequestId, SendOutcome};
 
 use super::replies::{ArbitraryReply, address, id, name};
-use restante_client::session::{AdminRequest, Next, Output, Response, SendAttempt, Session};
-use restante_client::{ClientSettings, Message};
+use restante_client::session::{AdminRequest, LeaseId, Next, NextJob, Output, Response, SendAttempt, Session};
+use restante_client::{ClientSettings, ConsumeOptions, Message};
 
 const STEPS_MAX: usize = 400;
 const PREFETCH: u32 = 3;
@@ -57,6 +58,11 @@ enum Step {
     ListClients,
     Status,
     Operate(u8),
+    Consume(u8),
+    TakeJob(u8),
+    /// Acks, nacks or extends a job.
+    Settle(u8, u8),
+    CloseQueueConsumer(u8),
     Close,
     Reply(ArbitraryReply),
     /// A reply frame with a raw payload.
@@ -78,6 +84,9 @@ struct Run {
     waiting: BTreeSet<usize>,
     producers: Vec<usize>,
     consumers: Vec<usize>,
+    queue_consumers: Vec<usize>,
+    /// The jobs that were taken and are not settled yet.
+    jobs: Vec<LeaseId>,
     request_ids: Vec<RequestId>,
     /// The (sequence, offset) pairs that the server acked, across all producers.
     acked_by_server: BTreeSet<(u64, u64)>,
@@ -104,6 +113,8 @@ pub fn session(data: &[u8]) {
         waiting: BTreeSet::new(),
         producers: Vec::new(),
         consumers: Vec::new(),
+        queue_consumers: Vec::new(),
+        jobs: Vec::new(),
         request_ids: Vec::new(),
         acked_by_server: BTreeSet::new(),
         settled: BTreeSet::new(),
@@ -156,6 +167,7 @@ impl Run {
                     assert!(self.waiting.remove(&token), "duplicate or unsolicited response");
                     match result {
                         Ok(Response::ProducerOpened(key)) => self.producers.push(key),
+                        Ok(Response::QueueConsumerStarted(key)) => self.queue_consumers.push(key),
                         Ok(Response::Batch(outcomes)) => {
                             for ack in outcomes.iter().flatten() {
                                 let was_acked = self.acked_by_server.contains(&(ack.sequence.0, ack.offset.0));
@@ -326,6 +338,35 @@ impl Run {
                 };
                 self.session.admin_request(now, operation, token);
             }
+            Step::Consume(n) => {
+                let token = self.token();
+                self.session.consume_queue(now, &name(n), &ConsumeOptions::default(), token);
+            }
+            Step::TakeJob(n) => {
+                let Some(key) = pick(&self.queue_consumers, n) else { return };
+                if let NextJob::Job(lease, _) = self.session.next_job(now, key) {
+                    self.jobs.push(lease);
+                }
+            }
+            Step::Settle(n, how) if !self.jobs.is_empty() => {
+                let (index, token) = (usize::from(n) % self.jobs.len(), self.token());
+                match how % 3 {
+                    0 => self.session.extend_lease(now, self.jobs[index], how.into(), token),
+                    how => self.session.settle_lease(
+                        self.jobs.remove(index),
+                        (how == 1).then_some(Nack::Release),
+                        Some(token),
+                    ),
+                }
+            }
+            Step::Settle(..) => {}
+            Step::CloseQueueConsumer(n) => {
+                if let Some(key) = pick(&self.queue_consumers, n) {
+                    self.queue_consumers.retain(|known| *known != key);
+                    let token = self.token();
+                    self.session.close_queue_consumer(key, Some(token));
+                }
+            }
             Step::Close => self.session.close(now),
             Step::Reply(generated) => {
                 let (reply, contents) = generated.reply(&self.request_ids, &self.settled);
@@ -412,6 +453,8 @@ impl Run {
             | Command::RaiseFeatureLevel { .. }
             | Command::Tick
             | Command::ConsumerLost { .. }
+            | Command::QueueConsumerLost { .. }
+            | Command::Receive { .. }
             | Command::StreamOpened { .. }
             | Command::ReadClock { .. }
             | Command::AddServer { .. }
@@ -440,6 +483,7 @@ impl Run {
             | Request::ListRetained { request_id, .. }
             | Request::Inbox { request_id, .. }
             | Request::Presence { request_id, .. }
+            | Request::Query { request_id, .. }
             | Request::Peek { request_id, .. }
             | Request::ReadBackup { request_id, .. } => self.request_ids.push(request_id),
             Request::Hello { .. } | Request::Ping(_) | Request::Flush | Request::Goodbye => {}

@@ -8,7 +8,7 @@ use arbitrary::{Arbitrary, Unstructured};
 use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
-use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target};
+use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target, WhenFull};
 use restante_proto::{Epoch, Id, Offset, Origin, Quotas, Sequence, Time, Timestamp};
 use restante_state::{MemoryStore, StateMachine};
 
@@ -221,7 +221,12 @@ impl Run {
                 }
                 let end = |index: usize| (content.len() * index / count) as u32;
                 let sizes = (0..count).map(|index| end(index + 1) - end(index)).collect();
-                put(Command::SendBatch { producer, sequence, confirmed, to: name(to), sizes }, &content);
+                let to = if to % 4 == 0 {
+                    Target::Topic(TOPICS[usize::from(to / 4) % TOPICS.len()])
+                } else {
+                    Target::Client(name(to))
+                };
+                put(Command::SendBatch { producer, sequence, confirmed, to, sizes }, &content);
             }
             Step::Ack { registration, epoch, up_to, ranges } => {
                 let ranges = ranges.into_iter().map(|(a, b)| (Offset(a.into()), Offset(b.into()))).collect();
@@ -285,6 +290,7 @@ impl Run {
                     producer_max_in_flight: max_in_flight.into(),
                     clients: clients.into(),
                     producer_idle_ms: idle.into(),
+                    idempotency_window_ms: idle.into(),
                 }),
                 b"",
             ),
@@ -304,11 +310,13 @@ impl Run {
                         confirmed,
                         to,
                         options: SendOptions {
-                            deadline: None,
+                            idempotency_key: (!receipt && ttl % 4 == 3).then_some((ttl / 64).into()),
+                            mandatory: ttl % 8 == 1,
                             receipt,
                             ttl_ms: ttl.into(),
                             delay_ms: if target < 192 { u64::from(target / 4) } else { 0 },
                             deliver_at: (target >= 192).then(|| Timestamp(self.time + u64::from(target - 192))),
+                            ..SendOptions::default()
                         },
                     },
                     &content,
@@ -335,10 +343,11 @@ impl Run {
                     retain_messages: u32::from(what / 2 % 8),
                     retain_ms: u64::from(what / 16),
                 };
+                let when_full = if change < 128 { WhenFull::Skip } else { WhenFull::Reject };
                 let change = match change % 5 {
-                    0 => ClientUpdate::Subscribe(topic),
+                    0 => ClientUpdate::Subscribe(topic, when_full),
                     1 => ClientUpdate::Unsubscribe(topic),
-                    2 => ClientUpdate::SubscribeFilter(filter),
+                    2 => ClientUpdate::SubscribeFilter(filter, when_full),
                     3 => ClientUpdate::UnsubscribeFilter(filter),
                     _ => ClientUpdate::SetInbox(settings),
                 };

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 
 use bytes::{Bytes, BytesMut};
 use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
-use restante_proto::command::{self, Command, decode_content, encode_content};
+use restante_proto::command::{self, Command, decode_content, encode_content, message_key};
 use restante_proto::frame;
 use restante_proto::limits;
 use restante_state::check_command;
@@ -38,7 +38,9 @@ fn command(payload: &Bytes) {
 }
 
 fn content(bytes: &Bytes) {
+    let key = message_key(bytes);
     let Ok((headers, body)) = decode_content(bytes) else { return };
+    assert_eq!(key, headers.iter().find(|(name, _)| name == command::MESSAGE_KEY).map(|(_, value)| value.as_bytes()));
     let encoded = encode_content(&headers, &body);
     assert_eq!(decode_content(&encoded).expect("encoded content decodes"), (headers, body));
 }
