@@ -7,6 +7,7 @@
 pub mod browser;
 pub mod http;
 pub mod mail;
+pub mod queues;
 pub mod raw;
 pub mod traffic;
 
