@@ -3,6 +3,7 @@
 mod arbitrary;
 mod flushes;
 mod link;
+mod nacks;
 mod queues;
 mod rules;
 mod runs;
