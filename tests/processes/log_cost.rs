@@ -127,7 +127,7 @@ async fn concurrent_native_operations_of_one_client_share_entries() {
     };
     try_join_all(each().map(|name| client.register(name))).await.unwrap();
     check("registrations");
-    try_join_all(each().map(|topic| client.create_topic(topic))).await.unwrap();
+    try_join_all(each().map(async |topic| client.topic(topic).create().await)).await.unwrap();
     check("topics");
     try_join_all(each().map(|topic| client.subscribe("bob", topic))).await.unwrap();
     check("subscriptions");

@@ -24,7 +24,7 @@ fn now() -> SystemTime {
 async fn delayed_messages_survive_a_full_restart() {
     let mut cluster = Cluster::start(3);
     let sender = registered(&cluster, &["alice", "bob", "carol", "dave"]).await;
-    sender.create_topic(&name("news")).await.unwrap();
+    sender.topic("news").create().await.unwrap();
     sender.subscribe(&name("bob"), &name("news")).await.unwrap();
     let producer = sender.open_producer(&name("alice")).await.unwrap();
     let delayed = |body: &str, ms| Message::from(body).delay(Duration::from_millis(ms));

@@ -23,14 +23,14 @@ async fn topic_delivers_once_and_in_order_across_failover() {
     let mut cluster = Cluster::start(3);
     let client = registered(&cluster, &["alice", "bob", "carol", "dave", "erin"]).await;
     let orders = name("orders.new.eu");
-    client.create_topic(&orders).await.unwrap();
-    assert_eq!(client.create_topic(&orders).await, Err(Error::Rejected(ErrorCode::TopicExists)));
+    client.topic(&orders).create().await.unwrap();
+    assert_eq!(client.topic(&orders).create().await, Err(Error::Rejected(ErrorCode::TopicExists)));
     for subscriber in ["alice", "bob", "carol"] {
         client.subscribe(&name(subscriber), &orders).await.unwrap();
     }
-    client.subscribe_filter(&name("carol"), "orders.>").await.unwrap();
-    client.subscribe_filter(&name("dave"), "orders.*.eu").await.unwrap();
-    client.subscribe_filter(&name("erin"), "orders.*.us").await.unwrap();
+    client.subscribe(&name("carol"), "orders.>").await.unwrap();
+    client.subscribe(&name("dave"), "orders.*.eu").await.unwrap();
+    client.subscribe(&name("erin"), "orders.*.us").await.unwrap();
     let (alice, destination) = (client.open_producer(&name("alice")).await.unwrap(), Recipients::Topic(orders.clone()));
     let bobs = client.open_producer(&name("bob")).await.unwrap();
     let mut pending = Vec::new();
@@ -62,9 +62,10 @@ async fn topic_delivers_once_and_in_order_across_failover() {
     assert_eq!(of('b'), (0..60).map(|n| format!("b{n}")).collect::<Vec<_>>());
     let rows = client.clients().await.unwrap();
     assert_eq!(rows.iter().find(|row| &*row.name == "erin").map(|row| row.backlog), Some(0));
-    let subscribers = client.subscribers(&orders).await.unwrap();
-    assert_eq!(subscribers.iter().map(|subscriber| &*subscriber.name).collect::<Vec<_>>(), ["alice", "carol"]);
-    client.delete_topic(&orders).await.unwrap();
+    let subscriptions = client.topic(&orders).subscriptions().await.unwrap();
+    let subscribers: Vec<_> = subscriptions.iter().map(|row| row.subscriber.to_string()).collect();
+    assert_eq!(subscribers, ["inbox alice", "inbox carol", "inbox carol", "inbox dave"]);
+    client.topic(&orders).delete().await.unwrap();
     let unrouted = alice.send_to(destination, "x").await.unwrap().await;
     assert_eq!(unrouted.map(|ack| ack.matched()), Ok(0));
     assert!(client.topics().await.unwrap().is_empty());

@@ -31,7 +31,7 @@ mod tests;
 
 pub use restante_proto::client::{
     ClientInfo, DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, SendFailure, ServerInfo, Status, StatusDetail,
-    Subscriber, TopicInfo,
+    TopicInfo,
 };
 pub use restante_proto::operation::{Operation, Outcome};
 pub use restante_proto::query::{

@@ -4,7 +4,7 @@ use super::client::{Client, unexpected};
 use super::manage::{PAGE_SIZE, mismatch, parse_filter};
 use crate::error::Error;
 use crate::session::{ClientChange, Response, TopicRequest};
-use restante_proto::client::{Subscriber, TopicInfo};
+use restante_proto::client::TopicInfo;
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{Answer, CursorInfo, Query, Subscription, TopicDetails};
 use restante_proto::retention::{Bookmark, Retention, Start};
@@ -99,48 +99,6 @@ impl Client {
     pub async fn subscriptions(&self, name: &str) -> Result<Vec<Subscription>, Error> {
         self.subscriptions_of(Address::Inbox(Name::new(name)?)).await
     }
-
-    // OLD-BEGIN
-    #[doc(hidden)]
-    pub async fn create_topic(&self, topic: &str) -> Result<(), Error> {
-        self.topic(topic).create().await
-    }
-
-    #[doc(hidden)]
-    pub async fn delete_topic(&self, topic: &str) -> Result<(), Error> {
-        self.topic(topic).delete().await
-    }
-
-    #[doc(hidden)]
-    pub async fn subscribe_filter(&self, name: &str, filter: &str) -> Result<(), Error> {
-        let change = ClientChange::SubscribeFilter(parse_filter(filter)?.to_string(), WhenFull::Skip);
-        self.update_client(Name::new(name)?, change).await
-    }
-
-    #[doc(hidden)]
-    pub async fn unsubscribe_filter(&self, name: &str, filter: &str) -> Result<(), Error> {
-        self.update_client(Name::new(name)?, ClientChange::UnsubscribeFilter(parse_filter(filter)?.to_string())).await
-    }
-
-    #[doc(hidden)]
-    pub async fn subscribers(&self, topic: &str) -> Result<Vec<Subscriber>, Error> {
-        let topic = Name::topic(topic)?;
-        let mut all: Vec<Subscriber> = Vec::new();
-        loop {
-            let (topic, after) = (topic.clone(), all.last().map(|row| row.registration));
-            match self.request(|session, now, token| session.subscribers(now, topic, after, PAGE_SIZE, token)).await? {
-                Response::Subscribers { subscribers, more } => {
-                    let more = more && !subscribers.is_empty();
-                    all.extend(subscribers);
-                    if !more {
-                        return Ok(all);
-                    }
-                }
-                other => return unexpected(&other),
-            }
-        }
-    }
-    // OLD-END
 
     pub(super) async fn update_client(&self, name: Name, change: ClientChange) -> Result<(), Error> {
         self.topic_request(TopicRequest::UpdateClient { name, change, expected: 0 }).await

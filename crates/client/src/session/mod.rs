@@ -49,9 +49,7 @@ use self::requests::{RequestKind, Requests};
 use crate::error::{AbortReason, Error, ReceiptError, SendError};
 use crate::message::{Delivery, PublishAck, Registration};
 use crate::settings::ClientSettings;
-use restante_proto::client::{
-    ClientInfo, PresenceEvent, REPLY_KIND, Reply, Status, StatusDetail, Subscriber, TopicInfo,
-};
+use restante_proto::client::{ClientInfo, PresenceEvent, REPLY_KIND, Reply, Status, StatusDetail, TopicInfo};
 use restante_proto::frame::Frame;
 use restante_proto::operation::Outcome;
 use restante_proto::query::Answer;
@@ -118,10 +116,6 @@ pub enum Response {
     Clock(restante_proto::Time),
     Topics {
         topics: Vec<TopicInfo>,
-        more: bool,
-    },
-    Subscribers {
-        subscribers: Vec<Subscriber>,
         more: bool,
     },
     /// A page of pending or retained messages.
@@ -336,13 +330,8 @@ impl Session {
                     Response::Topics { topics, more },
                 )?;
             }
-            Reply::Subscribers { request_id, subscribers, more } => {
-                self.respond_to(
-                    request_id,
-                    |kind| matches!(kind, RequestKind::Subscribers { .. }),
-                    Response::Subscribers { subscribers, more },
-                )?;
-            }
+            // This client lists subscriptions with a query instead.
+            Reply::Subscribers { request_id, .. } => self.respond_to(request_id, |_| false, Response::Done)?,
             Reply::Retained { request_id, registration, messages, more } => {
                 let messages = consumers::unpack_all(messages, contents)?;
                 let retained = Response::Messages { registration, messages, more, remaining: None };
@@ -605,17 +594,6 @@ impl Session {
 
     pub fn topics(&mut self, now: Duration, after: Option<Name>, limit: u32, token: Token) {
         self.request(now, RequestKind::Topics { after, limit }, token);
-    }
-
-    pub fn subscribers(
-        &mut self,
-        now: Duration,
-        topic: Name,
-        after: Option<restante_proto::RegistrationId>,
-        limit: u32,
-        token: Token,
-    ) {
-        self.request(now, RequestKind::Subscribers { topic, after, limit }, token);
     }
 
     pub fn admin_request(&mut self, now: Duration, operation: AdminRequest, token: Token) {

@@ -57,11 +57,6 @@ pub(super) enum RequestKind {
         after: Option<Name>,
         limit: u32,
     },
-    Subscribers {
-        topic: Name,
-        after: Option<RegistrationId>,
-        limit: u32,
-    },
     Query(Query),
     Operate(Box<Operation>),
     /// Nacks a message in an inbox. It is sent while its consumer is attached, under the epoch of that time.
@@ -166,7 +161,6 @@ impl RequestKind {
             }
             RequestKind::Topic(TopicRequest::UpdateClient { .. }) => "changing a subscription",
             RequestKind::Topics { .. } => "listing topics",
-            RequestKind::Subscribers { .. } => "listing subscribers",
             RequestKind::Query(Query::Retained { .. }) => "reading retained messages",
             RequestKind::Query(Query::Peek { .. }) => "peeking at an inbox",
             RequestKind::Query(Query::Inbox(_)) => "reading inbox settings",
@@ -419,11 +413,6 @@ impl Session {
             }
             RequestKind::Topics { after, limit } => {
                 let request = Request::ListTopics { request_id, after: after.clone(), limit: *limit };
-                frame::put(control, REQUEST_KIND, &request, &[]);
-            }
-            RequestKind::Subscribers { topic, after, limit } => {
-                let request =
-                    Request::ListSubscribers { request_id, topic: topic.clone(), after: *after, limit: *limit };
                 frame::put(control, REQUEST_KIND, &request, &[]);
             }
             RequestKind::Query(query) => {
