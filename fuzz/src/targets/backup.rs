@@ -9,6 +9,7 @@ use restante_broker::backup::{check, restore};
 use restante_proto::backup::{Encoder, Header};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
+use restante_proto::sharing::Target;
 use restante_proto::{ClusterId, Id, Name, Origin, Sequence, Time};
 use restante_runtime::{Disk as _, OpenMode};
 use restante_state::StateMachine;
@@ -134,7 +135,7 @@ fn valid_backup() -> &'static [Vec<u8>] {
         Command::Register { request_id: 1, name: "alice", server: "a" }.put(&mut commands, b"");
         Command::OpenProducer { request_id: 2, name: "alice" }.put(&mut commands, b"");
         let (producer, sequence, confirmed) = (Id::at(1, 1), Sequence(1), Sequence(0));
-        Command::SendBatch { producer, sequence, confirmed, to: "alice", sizes: vec![3, 3] }
+        Command::SendBatch { producer, sequence, confirmed, to: Target::Client("alice"), sizes: vec![3, 3] }
             .put(&mut commands, b"onetwo");
         let header = BatchHeader {
             scope: Default::default(),
