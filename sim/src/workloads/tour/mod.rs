@@ -97,7 +97,7 @@ const SCRIPTS: &[Script] = &[
     ("native operations", |episode| Box::pin(native::operations(episode))),
     ("native cursors", |episode| Box::pin(native::cursors(episode))),
     ("every send", |episode| Box::pin(native::every_command(episode, &["SendBatch", "SendWithOptions"]))),
-    ("every operation", |episode| Box::pin(native::every_command(episode, &["Operate"]))),
+    ("every operation", |episode| Box::pin(native::every_command(episode, &["Operate", "UpdateClient"]))),
     ("every lease command", |episode| {
         Box::pin(native::every_command(episode, &["Consume", "Settle", "CloseConsumer"]))
     }),

@@ -144,8 +144,10 @@ pub(super) async fn every_command(episode: &mut Episode, kinds: &[&str]) -> Step
         let (what, mut bytes) = (format!("{command:?}"), BytesMut::new());
         command.put(&mut bytes, if command.request_id().is_none() { &[0] } else { &[] });
         let is_malformed = check_command(command::KIND, &bytes[frame::HEADER_BYTES..]).is_err();
+        // A consumer must name the server that it is connected to, which may not be that of the sample.
+        let may_be_malformed = is_malformed || matches!(command, Command::Consume { .. });
         match episode.native_frame(&what, &bytes).await? {
-            Reply::Rejected { error_code: ErrorCode::Malformed(_), .. } if is_malformed => {}
+            Reply::Rejected { error_code: ErrorCode::Malformed(_), .. } if may_be_malformed => {}
             reply if !is_malformed && !matches!(reply, Reply::Rejected { request_id: None, .. }) => {}
             reply => return Err(Stop::Wrong(format!("{what} was answered with {reply:?}"))),
         }
