@@ -155,7 +155,13 @@ impl Topic {
 impl TopicReader {
     fn new(client: Client, topic: Name, cursor: Option<CursorGuard>, position: Bookmark, page: Page) -> Self {
         let mut reader = Self { client, topic, cursor, position, page: Page::empty(position), ahead: None };
-        reader.turn_to(page);
+        // A reader that only wants the history is dropped at its end. If it had started a long poll by then, many such
+        // readers would use up the connection's limit on reads.
+        if page.next.after < page.end {
+            reader.turn_to(page)
+        } else {
+            reader.set_page(page)
+        }
         reader
     }
 
@@ -211,14 +217,19 @@ impl TopicReader {
         }
     }
 
-    /// Makes `page` the current one, and prepares the read that follows it.
-    fn turn_to(&mut self, page: Page) {
+    /// Makes `page` the current one, and prepares the read that follows it without sending it.
+    fn set_page(&mut self, page: Page) {
         let cursor = self.cursor.as_ref().map(|cursor| cursor.id().clone());
         let fetch = fetch(self.client.clone(), self.topic.clone(), page.next, cursor);
-        let mut ahead = maybe_done(Box::pin(fetch) as BoxFuture<'static, _>);
-        // Polling sends the request, so that the server works on it while the application reads this page.
-        let _ = Pin::new(&mut ahead).poll(&mut Context::from_waker(std::task::Waker::noop()));
-        (self.page, self.ahead) = (page, Some(ahead));
+        (self.page, self.ahead) = (page, Some(maybe_done(Box::pin(fetch) as BoxFuture<'static, _>)));
+    }
+
+    /// Like [`Self::set_page`], and sends the read, so that the server works on it while the application reads `page`.
+    fn turn_to(&mut self, page: Page) {
+        self.set_page(page);
+        if let Some(ahead) = &mut self.ahead {
+            let _ = Pin::new(ahead).poll(&mut Context::from_waker(std::task::Waker::noop()));
+        }
     }
 
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<TopicEvent, Error>>> {

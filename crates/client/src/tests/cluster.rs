@@ -26,6 +26,8 @@ pub(super) struct Replica {
     pub(super) disk_full_for: usize,
     /// The number of `Ack` commands received.
     pub(super) acks: usize,
+    /// The number of `Query` requests received.
+    pub(super) queries: usize,
     /// The offset reported by the latest `Detach`.
     pub(super) detached_at: Option<Offset>,
 }
@@ -294,6 +296,7 @@ impl Handler {
                 Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::Malformed("unsupported".into()) }
             }
             Request::Query { request_id, query, .. } => {
+                self.replica.lock().queries += 1;
                 let answered = self.replica.lock().machine.answer(&query, Time(0), limits::QUERY_BYTES_MAX);
                 match answered {
                     Ok((answer, runs)) => {

@@ -136,3 +136,16 @@ async fn anonymous_publishes_report_their_matches_and_deduplicate_by_key() {
         cluster.expire_producers();
     }
 }
+
+#[tokio::test]
+async fn reader_of_a_short_history_polls_only_when_asked_for_more() {
+    let cluster = Cluster::new(1).await;
+    let client = start(settings(&cluster)).await;
+    client.operate(Operation::SetRetention { topic: name("t"), retention: Some(Default::default()) }).await.unwrap();
+    client.publish("t", "old").await.unwrap();
+    let mut reader = client.topic("t").read(Start::Earliest).await.unwrap();
+    assert!(matches!(within(reader.next()).await, Some(Ok(TopicEvent::Message(old))) if old.payload == "old"));
+    client.publish("t", "new").await.unwrap();
+    assert_eq!(cluster.replica.lock().queries, 1);
+    assert!(matches!(within(reader.next()).await, Some(Ok(TopicEvent::Message(new))) if new.payload == "new"));
+}
