@@ -683,8 +683,8 @@ pub enum ErrorCode {
         /// The current revision.
         current: u64,
     },
-    /// The log entry has used up its fan-out budget. Retry the send.
-    #[error("too many fan-out messages are in progress; retry the send")]
+    /// A log entry has used up its budget of work, or the server has no capacity for a read. Nothing was done.
+    #[error("the cluster has too much work in progress, and nothing was done; retry")]
     Busy,
     /// The requester's or the cluster's limit of reply inboxes is reached.
     #[error("the limit of {limit} open requesters and waiting requests is reached; close some, or retry later")]

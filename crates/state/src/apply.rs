@@ -50,6 +50,10 @@ pub(super) struct EntryWork {
     pub appended: u64,
     /// Removals by purges and by limits on age and size.
     pub removed: u64,
+    /// Ranges of leases that settlements have covered.
+    pub settled: u64,
+    /// Messages that redrives have moved or skipped.
+    pub redriven: usize,
     /// Calls of [`StateMachine::spare_id`].
     spare_ids: u16,
 }

@@ -156,6 +156,7 @@ impl Session {
                 Ok(Ok(Response::Rejected(code))) if retried && !is_first_result(command, &code) => {
                     return Err(RequestError::Unknown);
                 }
+                Ok(Ok(Response::Rejected(ErrorCode::Busy))) => return Err(RequestError::Busy),
                 Ok(Ok(Response::Rejected(code))) => return Err(RequestError::Rejected(code)),
                 Ok(Ok(answer)) => return Ok(answer),
                 // A snapshot replaced the state, so the answer was lost.

@@ -355,7 +355,7 @@ impl Session {
         }
         let failed = self.change_leases(id, |leases| {
             let mut entries = leases.on_rejected(request_id, now + RETRY_DELAY);
-            if is_transient(error_code) {
+            if is_transient(error_code) || *error_code == ErrorCode::Busy {
                 leases.requeue(std::mem::take(&mut entries));
             }
             entries

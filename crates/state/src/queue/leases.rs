@@ -21,6 +21,9 @@ use crate::store::inconsistent;
 
 /// Approximate limit on the leases that one entry examines for expiry. The next entry continues with the rest.
 const CHECKED_PER_ENTRY_MAX: u64 = 8192;
+/// After the settlements of one entry have covered this many ranges of leases, further `Settle` commands are rejected
+/// with `Busy`, unless they name single tags. A range of a few bytes can cover all that a consumer holds and remembers.
+const SETTLED_PER_ENTRY_MAX: u64 = 2 * IN_FLIGHT_MAX;
 /// Maximum number of old consumers that are forgotten whenever one ends.
 const FORGOTTEN_AT_ONCE_MAX: usize = 16;
 
@@ -269,16 +272,19 @@ impl StateMachine {
         started: Tag,
         settlements: &[(Tags, Settlement)],
         emit: EffectSink<'_>,
-    ) -> io::Result<Response> {
+    ) -> Result<Response, RequestError> {
+        if self.entry.settled >= SETTLED_PER_ENTRY_MAX && settlements.iter().any(|(tags, _)| tags.first != tags.last) {
+            return Err(ErrorCode::Busy.into());
+        }
         let Some(mut taken) = self.consumers.take(self.id_base.strip(consumer)) else {
             let statuses = settlements.iter().map(|(tags, _)| (*tags, self.lease_status(consumer, tags.first)));
             return Ok(Response::Settled { lease_ms: 0, statuses: statuses.collect() });
         };
         taken.consumer.started = taken.consumer.started.max(started.0.min(taken.consumer.last_tag));
         let lease_ms = self.lease_ms(&taken.consumer);
-        let mut statuses = Vec::with_capacity(settlements.len());
+        let mut statuses = Vec::<(Tags, LeaseStatus)>::with_capacity(settlements.len());
         for (tags, settlement) in settlements {
-            let mut tags = range_of(*tags);
+            let (mut tags, reported) = (range_of(*tags), statuses.len());
             match settlement {
                 Settlement::Ack => self.end_leases(&mut taken, tags.clone(), Ending::Ack, emit)?,
                 Settlement::Nack(nack) => self.end_leases(&mut taken, tags.clone(), Ending::Nack(nack), emit)?,
@@ -291,8 +297,14 @@ impl StateMachine {
             }
             while !tags.is_empty() {
                 let (status, end) = taken.consumer.status(tags.start);
-                statuses.push((tags_of(&(tags.start..end.min(tags.end))), status));
+                let part = tags_of(&(tags.start..end.min(tags.end)));
+                // Leases with consecutive tags are stored apart if their offsets or deadlines differ.
+                match statuses[reported..].last_mut() {
+                    Some((previous, same)) if *same == status => previous.last = part.last,
+                    _ => statuses.push((part, status)),
+                }
                 tags.start = end;
+                self.entry.settled += 1;
             }
         }
         self.put_consumer(taken);

@@ -13,8 +13,8 @@ use crate::apply::{CommandContext, EffectSink, RequestError};
 use crate::receipts::ReleaseReason;
 use crate::registry::Role;
 
-/// Maximum number of messages that one step of a redrive examines.
-const REDRIVEN_PER_STEP_MAX: usize = 2048;
+/// Maximum number of messages that the redrives of one entry examine. Their callers continue with further steps.
+const REDRIVEN_PER_ENTRY_MAX: usize = 2048;
 /// Length of the longest chain of dead-letter queues that is searched for a cycle.
 const DEAD_LETTER_CHAIN_MAX: usize = 64;
 
@@ -137,11 +137,12 @@ impl StateMachine {
         }
         let up_to = up_to.map_or(u64::MAX, |offset| offset.0).min(self.registry.get(key).inbox.end());
         let (mut moved, mut skipped) = (0, 0);
-        for _ in 0..REDRIVEN_PER_STEP_MAX {
+        while self.entry.redriven < REDRIVEN_PER_ENTRY_MAX {
             let Some(found) = self.first_unleased(key, from, up_to)?.map(|found| found.head()) else {
                 return Ok(Outcome::Redriven { moved, skipped, next: None });
             };
             from = found.first + 1;
+            self.entry.redriven += 1;
             let history = self.history(self.registry.get(key), found.first)?.unwrap_or_default();
             let origin = || self.registry.resolve(&history.dead_letter.as_ref()?.origin);
             let bytes = self.content_bytes(found.span)?;

@@ -1,15 +1,15 @@
 //! Work that continues over several entries, and work that must not grow with the backlog.
 
-use restante_proto::ErrorCode;
-use restante_proto::Offset;
+use bytes::Bytes;
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
 use restante_proto::limits::{FANOUT_ENTRY_MAX, RUN_MESSAGES_MAX};
 use restante_proto::operation::{Operation, Outcome};
-use restante_proto::queue::{QueueSetting, Settlement};
+use restante_proto::queue::{LeaseStatus, QueueSetting, Settlement, Tags};
 use restante_proto::retention::{Retention, Start};
 use restante_proto::sharing::{Address, Overflow, SendOptions, WhenFull};
-use restante_state::Effect;
+use restante_proto::{ErrorCode, Offset, Tag};
+use restante_state::{Effect, Response};
 
 use super::commands::name;
 use super::fixture::{EVENTS, Fixture, JOBS};
@@ -171,4 +171,40 @@ fn many_leases_expire_over_several_entries() {
     fixture.advance(1000);
     assert!(fixture.finish_work() > 0);
     assert_eq!(fixture.stats("jobs").ready, 2 * MANY as u64);
+}
+
+/// Applies commands as one entry, and returns their responses.
+fn responses(fixture: &mut Fixture, commands: impl Iterator<Item = Command<'static>>) -> Vec<Response> {
+    let response = |effect| if let Effect::Responded { response, .. } = effect { Some(response) } else { None };
+    let commands = Vec::from_iter(commands.map(|command| (command, Bytes::new())));
+    fixture.apply(&commands).into_iter().filter_map(response).collect()
+}
+
+#[test]
+fn wide_settlements_have_short_answers_and_a_budget_per_entry() {
+    let mut fixture = Fixture::with_queue(&[]);
+    // Every other message is blocked, so no two leases are stored together.
+    let keys = Vec::from_iter((0..2 * MANY).map(|n| (n / 2).to_string()));
+    fixture.send_runs(JOBS, &Vec::from_iter(keys.iter().map(String::as_str)));
+    let (consumer, extend) = (fixture.consume(MANY as u32), Settlement::Extend { lease_ms: None });
+    let settle = |last| {
+        let settlements = vec![(Tags { first: Tag(1), last: Tag(last) }, extend.clone())];
+        Command::Settle { request_id: 0, consumer, started: Tag(0), settlements }
+    };
+    let responses = responses(&mut fixture, [MANY as u64; 20].into_iter().chain([1]).map(settle));
+    assert!(matches!(&responses[0], Response::Settled { statuses, .. } if statuses.len() == 1));
+    assert_eq!(responses[19], Response::Rejected(ErrorCode::Busy));
+    assert!(matches!(responses[20], Response::Settled { .. }), "a single tag always passes");
+    assert_eq!(fixture.settle(consumer, 1..=MANY as u64, extend), [LeaseStatus::Leased]);
+}
+
+#[test]
+fn redrives_share_the_budget_of_their_entry() {
+    let mut fixture = Fixture::with_queue(&[]);
+    fixture.send_runs(JOBS, &[""; MANY]);
+    let operation = || Operation::Redrive { queue: name("jobs"), to: None, from: Offset(0), up_to: None };
+    let redrives = (100..102).map(|request_id| Command::Operate { request_id, operation: operation() });
+    let untouched = Outcome::Redriven { moved: 0, skipped: 0, next: Some((Offset(0), Offset(MANY as u64))) };
+    assert_eq!(responses(&mut fixture, redrives)[1], Response::Operated(untouched));
+    assert!(matches!(fixture.operate(operation()), Ok(Outcome::Redriven { skipped: 1.., .. })));
 }

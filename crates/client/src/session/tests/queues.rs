@@ -176,14 +176,16 @@ fn stale_ack_fails_and_a_forgotten_one_is_unknown() {
 
 #[test]
 fn settle_is_repeated_after_a_transient_rejection() {
-    let mut harness = working_on(1);
-    harness.ack_job(1);
-    let [Sent::Settle { request_id, .. }] = harness.commands()[..] else { panic!("no Settle") };
-    harness.reject(request_id, ErrorCode::DiskFull);
-    assert_eq!(harness.commands(), []);
-    harness.advance(RETRY_DELAY);
-    assert_eq!(harness.answer_settles(LeaseStatus::Acked), [(1, vec![(1, 1, Settlement::Ack)])]);
-    assert_eq!(harness.errors(), [None]);
+    for error_code in [ErrorCode::DiskFull, ErrorCode::Busy] {
+        let mut harness = working_on(1);
+        harness.ack_job(1);
+        let [Sent::Settle { request_id, .. }] = harness.commands()[..] else { panic!("no Settle") };
+        harness.reject(request_id, error_code);
+        assert_eq!(harness.commands(), []);
+        harness.advance(RETRY_DELAY);
+        assert_eq!(harness.answer_settles(LeaseStatus::Acked), [(1, vec![(1, 1, Settlement::Ack)])]);
+        assert_eq!(harness.errors(), [None]);
+    }
 }
 
 #[test]
