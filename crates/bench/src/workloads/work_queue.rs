@@ -11,7 +11,6 @@ use restante_proto::Name;
 use restante_proto::sharing::Address;
 use restante_runtime as runtime;
 use serde_json::{Value, json};
-use tokio::sync::watch;
 
 use super::super::ledger::Ledger;
 use super::super::meter::{self, Meter};
@@ -46,7 +45,7 @@ impl<C: Cluster> Bench<'_, C> {
             last_of_key: vec![vec![0; keys as usize]; WORKERS],
             reordered: 0,
         }));
-        let (stop, stopped) = watch::channel(());
+        let (stop, stopped) = runtime::watch(());
         let starting = (0..WORKERS).map(async |index| {
             let client = self.connect(index + 1).await?;
             let consumer = client.queue(&queue).consume(WORKER_PREFETCH).await?;
@@ -162,7 +161,7 @@ async fn work(
     mut consumer: QueueConsumer,
     processed: Arc<Mutex<Processed>>,
     common: Common,
-    mut stopped: watch::Receiver<()>,
+    mut stopped: runtime::WatchReceiver<()>,
 ) {
     let mut jobs = Vec::new();
     let mut error = loop {
