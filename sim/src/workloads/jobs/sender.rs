@@ -9,7 +9,7 @@ use restante_proto::limits::PRIORITY_MAX;
 use super::{INTAKE_TOPIC, PARKED_HEADER, Recorder};
 use crate::history::{JobEvent, JobMessage, JobSource, Place};
 use crate::scenario::{ClientContext, Stage};
-use crate::workloads::calls::{draw_pause_ms, id_in, name, new_message, persist, producer};
+use crate::workloads::calls::{draw_pause_ms, id_in, name, new_message, outcome_of, persist, producer};
 use crate::workloads::client::{chance, fork_context, sleep_in_faults};
 
 /// Few enough that jobs often wait for their key.
@@ -68,7 +68,12 @@ impl Sender {
             let result = async { Ok(ack?.await?) }.await;
             is_usable &= recorder.finish(id, &result);
         }
-        self.open = is_usable.then_some((producer, producer_id));
+        if is_usable {
+            self.open = Some((producer, producer_id));
+        } else {
+            // Closing waits for the sends that timed out, so that none is stored after the operator found the queues empty.
+            outcome_of(&producer.close().await);
+        }
         Ok(())
     }
 
@@ -127,7 +132,7 @@ impl Requests {
             Some(open) => open,
             None => {
                 let client = &self.client;
-                let requester = persist("opening a requester", || Requester::open(client, Place::Inbox.name())).await?;
+                let requester = persist("opening a requester", || Requester::open_anonymous(client)).await?;
                 self.open.insert((requester, self.ctx.journal.next_producer()))
             }
         };
