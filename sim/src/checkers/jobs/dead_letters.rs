@@ -8,7 +8,7 @@
 
 use restante_proto::query::Counters;
 
-use super::{Call, Found, Guarantee, Jobs, Lease, Message};
+use super::{Call, Found, Guarantee, Jobs, Lease, Message, QueueCount};
 use crate::history::{JobAction, JobDelivery, JobOperation, Place};
 
 pub(super) fn check(jobs: &Jobs<'_>, found: &mut Found) {
@@ -81,7 +81,7 @@ fn check_succession(jobs: &Jobs<'_>, lease: &Lease<'_>, next: &Lease<'_>, found:
     }
 }
 
-fn check_counters(jobs: &Jobs<'_>, count: Call, queues: &[(Place, Counters, u64)], found: &mut Found) {
+fn check_counters(jobs: &Jobs<'_>, count: Call, queues: &[QueueCount], found: &mut Found) {
     let of = |place| queues.iter().find(|queue| queue.0 == place).map_or(Counters::default(), |queue| queue.1);
     let (at, moved, arrived) = (count.confirmed, of(Place::Jobs).dead_lettered, of(Place::DeadJobs).received);
     if moved != arrived {

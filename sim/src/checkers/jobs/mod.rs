@@ -26,6 +26,9 @@ use crate::plan::Plan;
 /// Violations, each with its guarantee.
 type Found = Vec<(Guarantee, String)>;
 
+/// A queue, its counters and the number of messages that it holds.
+type QueueCount = (Place, Counters, u64);
+
 /// Returns the pipeline's violations of all guarantees.
 pub(super) fn check(history: &History, plan: &Plan) -> Found {
     let (jobs, mut found) = (Jobs::read(history, plan), Found::new());
@@ -46,7 +49,7 @@ struct Jobs<'a> {
     max_attempts: Register<u32>,
     /// Pairs of a request and its reply.
     replies: Vec<(u64, u64)>,
-    counts: Vec<(Call, &'a [(Place, Counters, u64)])>,
+    counts: Vec<(Call, &'a [QueueCount])>,
     listings: Vec<(Call, &'a [u64])>,
     is_complete: bool,
     is_undisturbed: bool,
