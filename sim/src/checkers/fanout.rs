@@ -287,7 +287,8 @@ impl<'a> Check<'a> {
                 }
             }
             (Some(FanoutRejection::SubscriberFull), Recipients::Topic(topic)) => {
-                if !self.subscription_changes.keys().any(|name| self.may_get(name, topic, from, to)) {
+                let has_any = self.subscription_changes.keys().any(|name| self.may_get(name, topic, from, to));
+                if !has_any {
                     self.report(
                         Guarantee::Honest,
                         format!("{send} was rejected by a subscriber, but {topic} has none"),
