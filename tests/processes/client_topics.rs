@@ -194,7 +194,13 @@ async fn cursors_are_durable_exclusive_and_movable() {
         last = next_message(&mut third).await;
     }
     let moved = topic.move_cursor("billing", Start::Offset(Offset(2))).await.unwrap();
-    assert_eq!(next_event(&mut third).await, Ok(TopicEvent::Moved(moved)));
+    // A commit that is rejected while the reader opens the cursor again must not end it.
+    let mut event = third.next().now_or_never().flatten();
+    assert!(third.commit().await.is_err() || event.is_some());
+    if event.is_none() {
+        event = Some(next_event(&mut third).await);
+    }
+    assert_eq!(event, Some(Ok(TopicEvent::Moved(moved))));
     last.ack();
     assert_eq!(text(&next_message(&mut third).await), "2");
     third.commit().await.unwrap();

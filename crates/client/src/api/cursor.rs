@@ -51,7 +51,7 @@ pub(super) struct CursorState {
     progress: Mutex<Progress>,
     /// Wakes the committer.
     acked: Notify,
-    /// A commit was rejected, and the reader has not reacted yet.
+    /// The cluster has rejected the epoch, and so will reject all further reads.
     fenced: AtomicBool,
 }
 
@@ -120,9 +120,9 @@ impl CursorGuard {
         &self.state
     }
 
-    /// Whether a commit was rejected since the last call.
-    pub(super) fn take_fenced(&self) -> bool {
-        self.state.fenced.load(Relaxed) && self.state.fenced.swap(false, Relaxed)
+    /// Whether the cursor is known to be moved, taken or deleted.
+    pub(super) fn is_fenced(&self) -> bool {
+        self.state.fenced.load(Relaxed)
     }
 
     /// Acks up to an offset and sends the commit at once.
@@ -174,7 +174,7 @@ impl CursorState {
             Ok(()) | Err(Error::LeaseEnded(LeaseStatus::Acked)) => {
                 (progress.acked, progress.committed) = (progress.acked.max(offset), progress.committed.max(offset));
             }
-            Err(Error::LeaseEnded(_)) => self.fenced.store(true, Relaxed),
+            Err(Error::LeaseEnded(LeaseStatus::Expired)) => self.fenced.store(true, Relaxed),
             // Acks of later messages were made in the belief that this one would succeed.
             Err(_) => progress.acked = progress.acked.min(Offset(offset.0.saturating_sub(1))),
         }
@@ -199,8 +199,10 @@ impl CursorState {
                 let mut progress = self.progress.lock();
                 progress.committed = progress.committed.max(up_to);
             }
-            Err(error) if is_temporary(error) => {}
-            Err(_) => self.fenced.store(true, Relaxed),
+            Err(Error::Rejected(
+                ErrorCode::CursorMoved | ErrorCode::CursorTaken | ErrorCode::NoSuchCursor | ErrorCode::NotRetained,
+            )) => self.fenced.store(true, Relaxed),
+            Err(_) => {}
         }
         response.map(drop)
     }

@@ -190,7 +190,8 @@ impl TopicReader {
     }
 
     /// Acks every event that was returned so far, and waits until the cursor's new position is durable. The commit
-    /// proceeds even if the future is dropped. Does nothing without a cursor.
+    /// proceeds even if the future is dropped. It stops before a message whose [`Delivery::ack_and_send`] has no
+    /// outcome yet. Does nothing without a cursor.
     ///
     /// # Errors
     /// [`Error::Rejected`] with `CursorTaken`, `CursorMoved` or `NoSuchCursor`, or a timeout.
@@ -233,11 +234,11 @@ impl TopicReader {
     }
 
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<TopicEvent, Error>>> {
-        if self.ahead.is_some() && self.cursor.as_ref().is_some_and(CursorGuard::take_fenced) {
-            // The buffered messages are not this reader's any more. A new read finds out why.
-            self.turn_to(Page::empty(self.position));
-        }
         loop {
+            if self.cursor.as_ref().is_some_and(CursorGuard::is_fenced) {
+                // The buffered messages are not this reader's any more. One of the next two reads finds out why.
+                self.page = Page { end: self.page.end, ..Page::empty(self.position) };
+            }
             if self.page.missed > 0 {
                 self.position = self.page.start();
                 return Poll::Ready(Some(Ok(TopicEvent::Missed(std::mem::take(&mut self.page.missed)))));
