@@ -15,7 +15,7 @@ use crate::common::output::{self, Output, Payload, counted, grouped, printable};
 /// Maximum number of messages taken from the consumer at once.
 const PRINT_BATCH: u64 = 256;
 /// The lines of a batch are printed together, and then acked, whenever they amount to this many bytes.
-const PRINT_BYTES: usize = 16 << 10;
+pub const PRINT_BYTES: usize = 16 << 10;
 
 /// Consume messages from an inbox and print them as they arrive.
 ///
@@ -336,7 +336,7 @@ impl MessageView<'_> {
             text.push_str(&format!("\n        dead-lettered from {origin} at {at} after {attempts}{}", cause(*error)));
         }
         if self.last_error.is_some() {
-            text.push_str(&format!("\n        attempt {} failed{}", self.attempt - 1, cause(self.last_error)));
+            text.push_str(&format!("\n        attempt {}{}", self.attempt - 1, cause(self.last_error)));
         }
         text
     }

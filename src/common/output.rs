@@ -136,9 +136,12 @@ pub fn human_duration(duration: Duration) -> String {
     }
 }
 
-/// Formats a setting in milliseconds without rounding it: `30s`, `1h 30m`.
+/// Formats a setting in milliseconds as a flag accepts it, in the largest unit that needs no rounding: `90s`, `7d`.
 pub fn exact_duration(millis: u64) -> String {
-    humantime::format_duration(Duration::from_millis(millis)).to_string()
+    let units = [("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1000)];
+    let (unit, size) =
+        units.into_iter().find(|(_, size)| millis >= *size && millis.is_multiple_of(*size)).unwrap_or(("ms", 1));
+    format!("{}{unit}", millis / size)
 }
 
 /// Prints how many messages a command has removed. `text` receives their number with its noun.
@@ -186,6 +189,7 @@ mod tests {
         assert_eq!(human_duration(Duration::from_millis(384)), "0.38 s");
         assert_eq!(human_duration(Duration::from_secs(125)), "2 min");
         assert_eq!(human_duration(Duration::from_secs(200_000)), "2 d");
+        assert_eq!([0, 1500, 90_000, 300_000, 604_800_000].map(exact_duration), ["0ms", "1500ms", "90s", "5min", "7d"]);
         assert_eq!(human_size(1023), "1023 B");
         assert_eq!(human_size(1536), "1.5 KiB");
         assert_eq!(human_size(1 << 41), "2.0 TiB");

@@ -1,6 +1,7 @@
 //! `restante topic read`.
 
 use clap::Args;
+use futures::FutureExt as _;
 use restante_client::{Client, TopicEvent, TopicReader};
 use restante_proto::Name;
 use restante_proto::retention::Start;
@@ -68,22 +69,38 @@ impl Read {
     async fn print_all(&self, reader: &mut TopicReader) -> Result<(), Failure> {
         let end = (!self.follow && self.count.is_none()).then(|| reader.end());
         let mut remaining = self.count.unwrap_or(u64::MAX);
-        while remaining > 0 && !end.is_some_and(|end| reader.is_caught_up() || (reader.bookmark().after >= end)) {
+        let wants_more = |reader: &TopicReader, remaining: u64| {
+            remaining > 0 && !end.is_some_and(|end| reader.is_caught_up() || reader.bookmark().after >= end)
+        };
+        while wants_more(reader, remaining) {
             // The events of a page are ready at once, so this lets a signal interrupt a long read.
-            tokio::task::consume_budget().await;
-            let Some(event) = reader.next().await else { break };
-            match event.context(self.cannot_read())? {
-                TopicEvent::Message(message) => {
-                    output::print(&(consume::line(&message, self.output) + "\n"))?;
-                    message.ack();
-                    remaining -= 1;
+            tokio::task::yield_now().await;
+            let Some(mut event) = reader.next().await else { break };
+            // Nothing is awaited until the lines are printed, so that a signal cannot commit a message that was not.
+            let (mut lines, mut last) = (String::new(), None);
+            let other = loop {
+                let Ok(TopicEvent::Message(message)) = event else { break Some(event) };
+                lines.push_str(&consume::line(&message, self.output));
+                lines.push('\n');
+                (last, remaining) = (Some(message), remaining - 1);
+                if lines.len() >= consume::PRINT_BYTES || !wants_more(reader, remaining) {
+                    break None;
                 }
-                TopicEvent::Missed(count) => {
+                let Some(ready) = reader.next().now_or_never().flatten() else { break None };
+                event = ready;
+            };
+            output::print(&lines)?;
+            if let Some(last) = last {
+                last.ack();
+            }
+            match other.transpose().context(self.cannot_read())? {
+                Some(TopicEvent::Missed(count)) => {
                     output::print_stderr(&format!("missed {}: removed before being read", counted(count, "message")));
                 }
-                TopicEvent::Moved(to) => {
+                Some(TopicEvent::Moved(to)) => {
                     output::print_stderr(&format!("the cursor was moved to offset {}", grouped(to.after.0 + 1)));
                 }
+                Some(TopicEvent::Message(_)) | None => {}
             }
         }
         Ok(())
