@@ -32,7 +32,7 @@ const READ_ATTEMPTS: u32 = 3;
 /// Delay before retrying a read or a quorum check.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Scrubs until damage is found.
+/// Scrubs until damage is found or the storage fails.
 pub(crate) async fn run_scrub(replica: Arc<Replica>, exit: Arc<ExitSignal>) {
     let pass = (replica.settings.scrub_period / 2).max(SLICE_PAUSE_MIN);
     // Stagger the start, so that servers started together do not find damage at the same time.
@@ -44,6 +44,8 @@ pub(crate) async fn run_scrub(replica: Arc<Replica>, exit: Arc<ExitSignal>) {
                 tracing::debug!(bytes, "scrub pass found no damage");
                 runtime::observe(|| Event::ScrubFinished { bytes });
             }
+            // After a failed write the files are closed and the node is stopping. A restart checks them again.
+            Err(_) if replica.store.failure.is_fatal() => return,
             Err(error) => return quarantine_when_safe(replica, exit, error.to_string()).await,
         }
         runtime::sleep_until(end).await;
@@ -63,18 +65,27 @@ enum Cursor {
 
 /// Reads everything once and returns the number of bytes read.
 async fn one_pass(replica: &Arc<Replica>, pass: Duration) -> io::Result<u64> {
-    let checkpoint = replica.store.checkpoint.clone();
-    let total = replica.wal.bytes_on_disk() + runtime::blocking(move || checkpoint.bytes_on_disk()).await?;
+    let checkpoint_bytes = with_retries(|| {
+        let checkpoint = replica.store.checkpoint.clone();
+        runtime::blocking(move || checkpoint.bytes_on_disk().map_err(io::Error::from))
+    });
+    let total = replica.wal.bytes_on_disk() + checkpoint_bytes.await?;
     let pause = pass.div_f64((total / replica.settings.batch_limits.scrub_bytes + 2) as f64).max(SLICE_PAUSE_MIN);
-    let mut cursor = Some(Cursor::Files);
-    let (mut bytes, mut attempts) = (0, 1);
+    let (mut cursor, mut bytes) = (Some(Cursor::Files), 0);
     while let Some(from) = cursor {
-        match read_slice(replica, from).await {
-            Ok((next, read)) => {
-                (cursor, bytes, attempts) = (next, bytes + read, 1);
-                runtime::sleep(pause).await;
-            }
-            // A persistent read error counts as damage, unless the operator can fix it.
+        let (next, read) = with_retries(|| read_slice(replica, from)).await?;
+        (cursor, bytes) = (next, bytes + read);
+        runtime::sleep(pause).await;
+    }
+    Ok(bytes)
+}
+
+/// Repeats `read` until it succeeds or its error counts as damage: invalid data, or a persistent error that the
+/// operator cannot fix.
+async fn with_retries<T, F: Future<Output = io::Result<T>>>(read: impl Fn() -> F) -> io::Result<T> {
+    let mut attempts = 1;
+    loop {
+        match read().await {
             Err(error)
                 if error.kind() != io::ErrorKind::InvalidData
                     && (attempts < READ_ATTEMPTS || is_operator_fixable(&error)) =>
@@ -83,10 +94,9 @@ async fn one_pass(replica: &Arc<Replica>, pass: Duration) -> io::Result<u64> {
                 attempts += 1;
                 runtime::sleep(RETRY_DELAY).await;
             }
-            Err(error) => return Err(error),
+            result => return result,
         }
     }
-    Ok(bytes)
 }
 
 /// Reads one slice, and returns the next position and the bytes read.
@@ -163,4 +173,29 @@ async fn is_available(replica: Arc<Replica>, id: ReplicaId, member: Member) -> b
     let hello = replica.me.hello(id, Purpose::Raft);
     let known = &replica.reachability;
     known.addresses.dial(&*replica.host.network, &member, &hello, known.connect_timeout).await.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    /// Runs a read that fails `failures` times with `kind`. Returns whether it succeeded, and the number of attempts.
+    async fn outcome(kind: io::ErrorKind, failures: u32) -> (bool, u32) {
+        let attempts = Cell::new(0);
+        let read = || {
+            attempts.set(attempts.get() + 1);
+            std::future::ready(if attempts.get() > failures { Ok(()) } else { Err(kind.into()) })
+        };
+        (with_retries(read).await.is_ok(), attempts.get())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_invalid_data_and_persistent_errors_count_as_damage() {
+        assert_eq!(outcome(io::ErrorKind::InvalidData, 1).await, (false, 1));
+        assert_eq!(outcome(io::ErrorKind::Other, READ_ATTEMPTS - 1).await, (true, READ_ATTEMPTS));
+        assert_eq!(outcome(io::ErrorKind::Other, READ_ATTEMPTS).await, (false, READ_ATTEMPTS));
+        assert_eq!(outcome(io::ErrorKind::PermissionDenied, 10).await, (true, 11));
+    }
 }
