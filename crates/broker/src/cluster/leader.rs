@@ -80,9 +80,7 @@ fn check_removal(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
 /// Checks that a majority is caught up without `server`. A replica that still needs a snapshot cannot help to commit.
 fn check_quarantine(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
     let voters = replica.raft.metrics().borrow_watched().membership_config.membership().voter_ids().count() as u64;
-    let rows = replica.servers();
-    let others = rows.iter().filter(|row| row.server.name != *server && row.voter && row.reachable);
-    let reachable = others.filter(|row| row.lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG)).count() as u64;
+    let reachable = replica.caught_up_voters_except(server).len() as u64;
     if reachable > voters / 2 { Ok(()) } else { Err(ErrorCode::WouldLoseQuorum { voters, reachable }) }
 }
 

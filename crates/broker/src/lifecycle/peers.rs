@@ -13,7 +13,7 @@ use crate::cluster::join::answer_as_member;
 use crate::cluster::leader::answer_as_leader;
 use crate::lifecycle::process::Process;
 use crate::raft::link::{FrameReader, FrameWriter, Link, decode_payload};
-use crate::raft::{AdmissionChecks, serve_raft, serve_snapshot};
+use crate::raft::{AdmissionChecks, StorageHealth, serve_raft, serve_snapshot};
 use crate::replication::proposer::serve_forward;
 use crate::replication::read_index::serve_read_index;
 
@@ -65,9 +65,9 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
                     let replica = node.replica.clone();
                     move |bytes: usize, committed: bool| replica.accept_entries(bytes as u64, committed)
                 },
-                is_disk_full: {
-                    let wal = node.replica.wal.clone();
-                    move || wal.disk_full()
+                storage_health: {
+                    let (wal, store) = (node.replica.wal.clone(), node.replica.store.clone());
+                    move || StorageHealth { is_full: wal.disk_full(), is_damaged: store.damage().is_some() }
                 },
                 is_member: {
                     let replica = node.replica.clone();

@@ -108,8 +108,13 @@ impl Drain {
         // Give a pending transfer time to complete before trying again.
         let transfer_pending = self.last_transfer.is_some_and(|at| replica.is_recent(at));
         let is_holding = self.leader_failed_at.is_some_and(|at| runtime::now() < at + TAKEOVER_HOLD);
+        // A damaged leader also hands over to a drained voter, which can send the snapshots that it cannot.
+        let has_successor = match damaged {
+            true => !replica.caught_up_voters_except(&replica.me.name).is_empty(),
+            false => replica.ready_voters_except(&replica.me.name) > 0,
+        };
         if !transfer_pending
-            && replica.ready_voters_except(&replica.me.name) > 0
+            && has_successor
             && if damaged { halted || self.backoff.should_retry(true, runtime::now()) } else { !is_holding }
         {
             self.last_transfer = Some(runtime::now());

@@ -8,7 +8,7 @@ use openraft::raft::TransferLeaderRequest;
 use parking_lot::Mutex;
 use restante_runtime as runtime;
 use restante_runtime::{Instant, WatchSender, watch};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, RwLock};
 
 use super::types::{Raft, TypeConfig, Vote};
 
@@ -74,6 +74,8 @@ pub struct LeaderContact {
     pub changed: Notify,
     /// The term and serial number of the only snapshot transfer that may continue.
     pub(super) latest_snapshot: WatchSender<(u64, u64)>,
+    /// Locked for writing while a snapshot is compared with the log and installed. Appends wait for it.
+    pub(super) installing: RwLock<()>,
 }
 
 impl Default for LeaderContact {
@@ -85,6 +87,7 @@ impl Default for LeaderContact {
             evidence: Mutex::default(),
             changed: Notify::new(),
             latest_snapshot: watch((0, 0)).0,
+            installing: RwLock::default(),
         }
     }
 }

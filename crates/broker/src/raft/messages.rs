@@ -38,8 +38,16 @@ struct AppendHead {
     is_stalled: bool,
 }
 
-/// A follower's response to an append. Its frame also carries a [`super::ClockReading`], and whether the follower's
-/// disk is full.
+/// What limits a follower's use as the next leader.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StorageHealth {
+    /// Its WAL has no space for more entries.
+    pub is_full: bool,
+    /// Its checkpoint is damaged, so it may be unable to send snapshots.
+    pub is_damaged: bool,
+}
+
+/// A follower's response to an append. Its frame also carries a [`super::ClockReading`] and a [`StorageHealth`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum AppendReply {
     /// The log is durable up to this entry.

@@ -29,6 +29,7 @@ pub use contact::{LeaderContact, LeaderEvidence, Suspicion, end_lease};
 pub use failure::{FailureCause, StorageFailure};
 pub use identity::LocalServer;
 pub use log_store::LogStore;
+pub use messages::StorageHealth;
 pub use network::{NetworkFactory, Reachability};
 pub use serve::{AdmissionChecks, serve_raft, serve_snapshot};
 pub use state_machine::{ApplyListener, CheckpointMeta, SnapshotData, StateMachineHandle, StateStore, load};

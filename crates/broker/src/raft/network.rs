@@ -27,7 +27,7 @@ use super::clock::{ClockReading, ClockSample};
 use super::failure::StorageFailure;
 use super::identity::LocalServer;
 use super::link::{Link, LinkError, transfer_time};
-use super::messages::{self, AppendReply};
+use super::messages::{self, AppendReply, StorageHealth};
 use super::types::{Member, TypeConfig};
 use restante_proto::frame::Frame;
 use restante_proto::peer::{self, PeerRejection, Purpose};
@@ -68,7 +68,7 @@ struct Contact {
     refuses: bool,
     sending: Sending,
     /// What the peer reported in its last reply to an append.
-    is_disk_full: bool,
+    storage: StorageHealth,
     /// The term for which the peer granted this server's last pre-vote, and when.
     pre_vote: Option<(u64, Instant)>,
 }
@@ -112,13 +112,13 @@ impl Reachability {
         granted.is_some_and(|(granted, at)| granted == term && runtime::now() <= at + max_age)
     }
 
-    fn record_disk_full(&self, server: ReplicaId, is_disk_full: bool) {
-        self.servers.lock().entry(server).or_default().is_disk_full = is_disk_full;
+    fn record_storage_health(&self, server: ReplicaId, health: StorageHealth) {
+        self.servers.lock().entry(server).or_default().storage = health;
     }
 
-    /// Returns whether `server` last reported a full disk.
-    pub fn is_disk_full(&self, server: ReplicaId) -> bool {
-        self.servers.lock().get(&server).is_some_and(|contact| contact.is_disk_full)
+    /// Returns what `server` last reported about its storage.
+    pub fn storage_health(&self, server: ReplicaId) -> StorageHealth {
+        self.servers.lock().get(&server).map(|contact| contact.storage).unwrap_or_default()
     }
 
     fn update_sending(&self, server: ReplicaId, update: impl FnOnce(Sending) -> Sending) {
@@ -579,14 +579,14 @@ where
                 super::link::decode_payload(&frame.payload).unwrap_or_else(|_| "an unexpected frame".to_owned());
             return Err(network(&io::Error::new(io::ErrorKind::ConnectionAborted, text)));
         }
-        let (reply, clock, is_disk_full): (AppendReply, ClockReading, bool) =
+        let (reply, clock, health): (AppendReply, ClockReading, StorageHealth) =
             super::link::decode_payload(&frame.payload).map_err(|e| network(&e))?;
         // A rejection may answer a commit-only update, whose sending time is not recorded.
         if let (Some(request), AppendReply::Appended(_)) = (self.in_flight.pop_front(), &reply) {
             self.network.reachability.record_clock(self.network.target, clock, request.since);
         }
         self.network.reachability.record_success(self.network.target);
-        self.network.reachability.record_disk_full(self.network.target, is_disk_full);
+        self.network.reachability.record_storage_health(self.network.target, health);
         if self.is_sending_entries && self.in_flight.is_empty() {
             self.is_sending_entries = false;
             self.network.reachability.update_sending(self.network.target, |_| Sending::Idle);

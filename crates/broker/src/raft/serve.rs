@@ -9,13 +9,15 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures::StreamExt;
 use openraft::errors::RaftError;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
+};
 use openraft_rt::watch::WatchReceiver as _;
 
 use super::clock::LocalClock;
 use super::contact::{LeaderContact, end_lease};
 use super::link::{FrameReader, Link, decode_payload};
-use super::messages::{self, AppendReply, SnapshotBegin};
+use super::messages::{self, AppendReply, SnapshotBegin, StorageHealth};
 use super::state_machine::{SnapshotData, StateStore};
 use super::types::{Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use restante_proto::frame::{self, Frame};
@@ -42,8 +44,8 @@ pub struct AdmissionChecks<R, F, M> {
     /// Returns whether the disk has space for this many bytes of entries, given whether some are already committed.
     /// Appends that do not fit are rejected here, because openraft treats a failed append as fatal.
     pub has_space: R,
-    /// Returns whether the disk is full. Replies tell the leader, so that it does not pick this server as its successor.
-    pub is_disk_full: F,
+    /// Returns the health of the storage. Replies carry it, so that the leader can pick a fit successor.
+    pub storage_health: F,
     /// Returns whether the peer is still a member. If not, it is disconnected and learns why in its next handshake.
     pub is_member: M,
 }
@@ -59,13 +61,17 @@ pub async fn serve_raft(
     clock: Arc<LocalClock>,
     checks: AdmissionChecks<
         impl Fn(usize, bool) -> bool + Send + 'static,
-        impl Fn() -> bool + Send + 'static,
+        impl Fn() -> StorageHealth + Send + 'static,
         impl Fn() -> bool + Send + 'static,
     >,
 ) -> io::Result<()> {
     let Link { mut reader, mut writer, .. } = link;
     let (requests, waiting) = tokio::sync::mpsc::channel::<AppendEntriesRequest<TypeConfig>>(PIPELINE_DEPTH);
-    let waiting = futures::stream::unfold(waiting, |mut waiting| async { waiting.recv().await.map(|r| (r, waiting)) });
+    let waiting = futures::stream::unfold((waiting, contact.clone()), |(mut waiting, contact)| async {
+        let request = waiting.recv().await?;
+        drop(contact.installing.read().await);
+        Some((request, (waiting, contact)))
+    });
     let mut replies = Box::pin(raft.stream_append(waiting));
     let mut out = BytesMut::new();
     // A request waiting for pipeline capacity. Reading pauses meanwhile, but replies continue, since they free that
@@ -112,7 +118,7 @@ pub async fn serve_raft(
                     Err(StreamAppendError::Conflict(id)) => AppendReply::Conflict(id),
                     Err(StreamAppendError::HigherVote(vote)) => AppendReply::HigherVote(vote),
                 };
-                frame::put(&mut out, peer::APPEND_REPLY, &(&reply, clock.read(), (checks.is_disk_full)()), &[]);
+                frame::put(&mut out, peer::APPEND_REPLY, &(&reply, clock.read(), (checks.storage_health)()), &[]);
                 writer.send(&mut out).await?;
                 if !matches!(reply, AppendReply::Appended(_)) {
                     // A rejection ends the append stream and discards the requests pipelined after it.
@@ -269,10 +275,37 @@ async fn receive_and_install(
         Ok(sealed) => sealed,
     };
     let snapshot: Snapshot = Snapshot { meta, snapshot: SnapshotData::Received(sealed) };
-    let installed = raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?;
-    // Remove the file in case openraft ignored the snapshot as outdated.
+    let vote = install_unless_in_log(raft, contact, vote, snapshot).await?;
+    // Remove the files in case the snapshot was not installed.
     store.remove_received().await;
-    Ok(installed.vote)
+    Ok(vote)
+}
+
+/// Installs `snapshot`, or commits the log up to its last entry if the log has that entry. Returns this server's vote.
+///
+/// A leader that missed the replies to its appends may send a snapshot that ends before this server's log does.
+/// Installing it would move openraft 0.10.0-alpha.37's record of the submitted entries backwards, which fails a debug
+/// assertion and otherwise leaves the later entries unapplied until another one arrives.
+async fn install_unless_in_log(
+    raft: &Raft,
+    contact: &LeaderContact,
+    vote: Vote,
+    snapshot: Snapshot,
+) -> io::Result<Vote> {
+    // An append that was delayed on an earlier connection must not extend the log after the comparison.
+    let _installing = contact.installing.write().await;
+    let last = snapshot.meta.last_log_id;
+    let is_in_log = raft.with_raft_state(move |state| last.is_some_and(|id| state.log_ids.get(id.index) == last));
+    if is_in_log.await.map_err(io::Error::other)? {
+        // An empty append checks the leader's vote, and is answered only once the entries are durable.
+        let commit = AppendEntriesRequest { vote, prev_log_id: last, entries: Vec::new(), leader_commit: last };
+        match raft.append_entries(commit).await.map_err(io::Error::other)? {
+            AppendEntriesResponse::Success => return Ok(vote),
+            AppendEntriesResponse::HigherVote(higher) => return Ok(higher),
+            AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => {}
+        }
+    }
+    Ok(raft.install_full_snapshot(vote, snapshot).await.map_err(io::Error::other)?.vote)
 }
 
 /// Registers a snapshot transfer from the leader of `term`. The future resolves when this server learns of a later term

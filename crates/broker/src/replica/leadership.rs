@@ -57,8 +57,8 @@ impl Replica {
         })
     }
 
-    /// Picks the most up-to-date voter as the next leader. One that is drained or has a full disk is chosen only if no other
-    /// is reachable.
+    /// Picks the most up-to-date voter as the next leader. One with a full disk, a damaged one or a drained one is
+    /// chosen only if no other is reachable, and they are avoided in that order.
     fn successor(&self) -> Option<ReplicaId> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let progress = metrics.replication.as_ref();
@@ -66,7 +66,8 @@ impl Replica {
         let state = self.store.state_machine.lock();
         let preference = |v: &ReplicaId| match membership.get_node(v) {
             Some(member) if self.is_reached(*v) => {
-                Some((!self.reachability.is_disk_full(*v), !state.is_drained(&member.name)))
+                let storage = self.reachability.storage_health(*v);
+                Some((!storage.is_full, !storage.is_damaged, !state.is_drained(&member.name)))
             }
             _ => None,
         };
@@ -77,7 +78,7 @@ impl Replica {
 
     /// Whether the server that would take over has reported free disk space.
     pub fn successor_has_space(&self) -> bool {
-        self.successor().is_some_and(|id| self.is_reached(id) && !self.reachability.is_disk_full(id))
+        self.successor().is_some_and(|id| self.is_reached(id) && !self.reachability.storage_health(id).is_full)
     }
 
     /// Makes one attempt to transfer leadership. This server stops proposing and sending heartbeats, so if the target

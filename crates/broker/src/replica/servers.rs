@@ -114,12 +114,19 @@ impl Replica {
         metrics.committed_membership_config.membership().voter_ids().any(|id| id == self.me.replica_id)
     }
 
+    /// Returns, as the leader, the voters other than `server` that are reachable and caught up.
+    pub fn caught_up_voters_except(&self, server: &Name) -> Vec<ServerInfo> {
+        let mut rows = self.servers();
+        rows.retain(|row| row.server.name != *server && row.voter && row.reachable);
+        rows.retain(|row| row.lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG));
+        rows
+    }
+
     /// Counts, as the leader, the voters other than `server` that could lead and serve immediately.
     pub fn ready_voters_except(&self, server: &Name) -> usize {
-        let rows = self.servers();
-        let others = rows.iter().filter(|row| row.server.name != *server && !row.drained);
-        let able = others.filter(|row| row.voter && row.reachable);
-        able.filter(|row| row.lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG)).count()
+        let is_damaged = |id| self.reachability.storage_health(id).is_damaged;
+        let voters = self.caught_up_voters_except(server);
+        voters.iter().filter(|row| !row.drained && !row.replica_id.is_some_and(is_damaged)).count()
     }
 
     /// Reports changes of this replica's voter status.
