@@ -154,6 +154,17 @@ fn final_verdict(context: &Context, ended: Result<(), Verdict>, history: &Histor
     oracle.check_availability(history).first().map_or(Verdict::Passed, |first| Verdict::Liveness(first.to_string()))
 }
 
+/// How long servers may take to release the resources of departed clients. A server that was cut off still holds the
+/// commands that it took meanwhile, and their waiters, until they have crossed the links to and from the leader.
+fn cleanup_timeout(plan: &Plan) -> Millis {
+    let syncs_ms = plan.mix.checkpoint_sync_ms.saturating_mul(CLEANUP_SYNCS);
+    let backlog_ms = match plan.mix.peer_bandwidth {
+        u64::MAX => 0,
+        bandwidth => (plan.mix.max_pending_bytes.saturating_mul(2 * 1000) / bandwidth.max(1)).min(plan.liveness.0),
+    };
+    Millis(CLEANUP_TIMEOUT.0.saturating_add(syncs_ms).saturating_add(backlog_ms))
+}
+
 fn build<'a>(plan: &Plan) -> turmoil::Sim<'a> {
     turmoil::Builder::new()
         .rng_seed(seeded_rng(plan.seed, "network").next_u64())
@@ -206,8 +217,7 @@ impl Runner<'_> {
         self.enter_stage(Stage::Stop, "stop");
         let stop_timeout = Millis(CLIENT_STOP_TIMEOUT.as_millis() as u64);
         self.step_until(stop_timeout, "the clients are told to stop", |runner| runner.hosts.check_clients_exited())?;
-        let cleanup_timeout =
-            Millis(CLEANUP_TIMEOUT.0.saturating_add(self.plan.mix.checkpoint_sync_ms.saturating_mul(CLEANUP_SYNCS)));
+        let cleanup_timeout = cleanup_timeout(&self.plan);
         self.step_until(cleanup_timeout, "all clients have left", |runner| {
             runner.scenario.check_released(&runner.view(&all))?;
             let members = runner.hosts.running().filter(|host| !host.should_leave && !host.has_retired());

@@ -279,6 +279,12 @@ pub(super) async fn connect(ctx: &mut ClientContext) -> Result<Client, String> {
     if ctx.plan.mix.port_change > 0 && ctx.plan.faults.iter().any(is_removal) {
         settings.servers.extend(all_servers(ctx));
     }
+    // Likewise if the whole core moves while the known servers stay down or cut off from it.
+    if let Some(core) = ctx.plan.viable_core().filter(|core| !servers.iter().any(|known| core.contains(known)))
+        && ctx.plan.mix.port_change > 0
+    {
+        settings.servers.extend(core.iter().take(1).flat_map(|server| addresses(&ctx.plan, server)));
+    }
     if ctx.rng.random_bool(0.7) {
         let preferred = ctx.plan.servers.choose(&mut ctx.rng);
         settings.preferred_server =
