@@ -326,8 +326,8 @@ impl Loader {
         let OwnedProducerRecord { outcomes, collected, receipts, .. } = record;
         let registry = &mut self.state.registry;
         let owner = registry.any_key(registration).ok_or(LoadError::Inconsistent("a producer has no registration"))?;
-        if collected > u64::MAX / 2 {
-            return Err(LoadError::Inconsistent("the count of collected receipts is out of range"));
+        if confirmed.max(collected) > u64::MAX / 2 {
+            return Err(LoadError::Inconsistent("a producer's sequence or receipt index is out of range"));
         }
         let producer = Producer {
             id,
