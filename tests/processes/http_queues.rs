@@ -213,6 +213,22 @@ fn delivery_receipt_reports_dead_lettering() {
 }
 
 #[test]
+fn undeclared_query_parameters_are_rejected_and_change_nothing() {
+    let (_cluster, api) = with_queue(json!({}));
+    api.post("/queues/jobs/messages", json!({ "payload": "kept" }), 201);
+    for (method, target, expected) in [
+        ("DELETE", "/queues/jobs/messages?offset=2", "`offset`: this route accepts none"),
+        ("DELETE", "/scheduled?queue=jobs&ids=5", "`ids`: this route accepts `to`, "),
+        ("POST", "/queues/jobs/receive?max_messages=5", "`max_messages`: this route accepts `wait`"),
+    ] {
+        let problem = api.bodiless(method, target, 400);
+        assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains(expected)), "{problem}");
+    }
+    api.post("/queues/jobs/messages?delay_ms=100000", json!({ "payload": "late" }), 400);
+    assert_eq!(field(&api.get("/queues/jobs/messages?unknown=1")["messages"], "payload"), json!(["kept"]));
+}
+
+#[test]
 fn scheduled_messages_are_listed_and_cancelled() {
     let (_cluster, api) = with_queue(json!({}));
     let jobs = json!({ "queue": "jobs" });

@@ -3,6 +3,7 @@
 import schemathesis
 
 DESTINATIONS = ("to", "queue", "topic", "all")
+RAW_PARAMETERS = ("from", *DESTINATIONS, "key", "priority", "mandatory", "ttl_ms", "delay_ms")
 STARTS = ("bookmark", "time", "offset", "start")
 
 
@@ -22,6 +23,9 @@ def before_call(_context, case, _kwargs):
         query.setdefault("registration", 1)
     if case.path == "/v1/scheduled" and case.method == "DELETE":
         query.setdefault("all", "clients")
+    # The document describes only JSON messages, which exclude the parameters of a raw payload.
+    if case.method in ("POST", "PUT") and case.path.endswith(("/messages", "/{sequence}")):
+        query = {name: value for name, value in query.items() if name not in RAW_PARAMETERS}
     keep_first(query, DESTINATIONS)
     keep_first(query, STARTS)
     case.query = query

@@ -1,9 +1,9 @@
-//! Middleware of `/v1` and the pages: the origin check, CORS and the connection limit.
+//! Middleware of `/v1` and the pages: the origin check, CORS, the connection limit and the query check.
 
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::Request;
+use axum::extract::{MatchedPath, Request};
 use axum::http::header::{ACCEPT, CONTENT_TYPE, HeaderMap, HeaderName, ORIGIN, RETRY_AFTER};
 use axum::http::{Method, StatusCode};
 use axum::middleware::{Next, from_fn};
@@ -11,7 +11,8 @@ use axum::response::{IntoResponse, Response};
 use tower_http::cors::{AllowOrigin, CorsLayer};
 
 use super::problem::Problem;
-use super::routes::events;
+use super::query::Query;
+use super::routes::{events, query_parameters};
 use crate::transport::context::Context;
 use crate::transport::guard;
 
@@ -34,6 +35,7 @@ pub(crate) fn with_middleware(routes: Router) -> Router {
         .vary([ORIGIN]);
     routes
         .method_not_allowed_fallback(method_not_allowed)
+        .layer(from_fn(check_query))
         .layer(from_fn(check_connection_limit))
         .layer(from_fn(keep_event_sources_reconnecting))
         .layer(cors)
@@ -63,6 +65,17 @@ async fn check_connection_limit(request: Request, next: Next) -> Result<Response
     let (head, body) = request.into_parts();
     Context::of(&head).check_connection_limit(head.uri.path())?;
     Ok(next.run(Request::from_parts(head, body)).await)
+}
+
+/// Rejects undeclared query parameters on requests that change something. Ignoring one could do more than the caller
+/// meant, such as purging a queue instead of removing one message.
+async fn check_query(request: Request, next: Next) -> Result<Response, Problem> {
+    let is_checked = !request.method().is_safe() && request.uri().query().is_some();
+    let route = request.extensions().get::<MatchedPath>().filter(|_| is_checked);
+    if let Some(accepted) = route.and_then(|route| query_parameters(request.method(), route.as_str())) {
+        Query::from_uri(request.uri()).accept_only(accepted)?;
+    }
+    Ok(next.run(request).await)
 }
 
 /// An `EventSource` never reconnects after a status other than 200, so it gets transient errors as an `end` event.

@@ -18,6 +18,10 @@ const INTEGER_DIGITS_MAX: usize = INTEGER_MAX.ilog10() as usize + 1;
 /// The default for `limit`.
 const PAGE_SIZE_DEFAULT: usize = 100;
 
+/// The parameters that hold the sender, the destination and the options of a raw payload.
+const RAW_PARAMETERS: [&str; 10] =
+    ["from", "to", "queue", "topic", "all", "key", "priority", "mandatory", "ttl_ms", "delay_ms"];
+
 /// An invalid query string.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum QueryError {
@@ -36,9 +40,13 @@ pub(super) enum QueryError {
     Value { name: &'static str, what: &'static str },
     #[error("query parameter `{name}`: {why}")]
     Name { name: &'static str, why: BadName },
+    #[error("unknown query parameter `{name}`: this route accepts {accepted}. /v1/docs lists the fields of its body")]
+    Unknown { name: String, accepted: String },
+    #[error("query parameter `{0}` applies only to a raw payload; with a JSON message, set it in the body")]
+    RawOnly(&'static str),
 }
 
-/// The decoded parameters of a query string. Unknown parameters are ignored.
+/// The decoded parameters of a query string.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Query {
     pairs: Vec<(String, String)>,
@@ -55,10 +63,23 @@ impl<S: Send + Sync> FromRequestParts<S> for Query {
 }
 
 impl Query {
-    fn from_uri(uri: &Uri) -> Self {
+    pub fn from_uri(uri: &Uri) -> Self {
         // Decoding into pairs of strings cannot fail: invalid escapes are kept, and invalid UTF-8 is replaced.
         let pairs = axum::extract::Query::try_from_uri(uri).map(|pairs| pairs.0).unwrap_or_default();
         Self { pairs, is_lossy: percent_decode_str(uri.query().unwrap_or_default()).decode_utf8().is_err() }
+    }
+
+    /// Rejects the first parameter that is not in `accepted`.
+    pub fn accept_only(&self, accepted: &[String]) -> Result<(), QueryError> {
+        let Some((name, _)) = self.pairs.iter().find(|(name, _)| !accepted.contains(name)) else { return Ok(()) };
+        let accepted = if accepted.is_empty() { "none".to_owned() } else { format!("`{}`", accepted.join("`, `")) };
+        Err(QueryError::Unknown { name: name.clone(), accepted })
+    }
+
+    /// Rejects the parameters that describe a raw payload, because a JSON message has them in its body.
+    pub fn without_raw_parameters(&self) -> Result<(), QueryError> {
+        let given = RAW_PARAMETERS.into_iter().find(|raw| self.pairs.iter().any(|(name, _)| name == raw));
+        given.map_or(Ok(()), |name| Err(QueryError::RawOnly(name)))
     }
 
     pub fn text(&self, name: &'static str) -> Result<Option<&str>, QueryError> {

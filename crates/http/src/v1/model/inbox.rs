@@ -92,6 +92,8 @@ pub enum ConsumerKind {
 pub struct Message {
     /// Its offset there.
     pub offset: u64,
+    /// The cluster-wide message id.
+    pub message_id: u64,
     /// The sender's name.
     pub from: String,
     /// The payload, if it is valid UTF-8.
@@ -147,6 +149,7 @@ impl Message {
         let history = delivery.history.as_deref();
         Self {
             offset: delivery.offset.0,
+            message_id: delivery.message.0,
             from: delivery.from.to_string(),
             payload: text,
             payload_base64: base64,

@@ -94,6 +94,7 @@ pub(super) async fn remove_server(
     ),
     responses(
         (status = 204, description = "The server is drained."),
+        (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_server`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`no_other_server`: no other server could serve the clients.", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
@@ -115,6 +116,7 @@ pub(super) async fn drain(
     ),
     responses(
         (status = 204, description = "The server is no longer drained."),
+        (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_server`", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Check `/v1/status` before retrying.", body = Problem, content_type = "application/problem+json"),
@@ -217,6 +219,7 @@ async fn administer(broker: &Broker, request: AdminRequest) -> Result<Reply, Pro
     post, path = "/v1/backups", tag = "cluster", operation_id = "createBackup",
     responses(
         (status = 200, description = "The backup file.", content_type = "application/octet-stream"),
+        (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_backups`", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),

@@ -115,6 +115,7 @@ pub(super) async fn move_to(
     ),
     responses(
         (status = 204, description = "The cursor was deleted."),
+        (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_retained`, `no_such_cursor`", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),

@@ -73,7 +73,7 @@ struct RawOptionParams {
 /// `key_reused`, and a rejected message leaves its key unused. For deduplication without a time window, use a producer.
 ///
 /// If the content type is not `application/json`, the request body is the payload and keeps its content type. The
-/// sender, the destination and the options are then query parameters, which a JSON message ignores.
+/// sender, the destination and the options are then query parameters, which are rejected with a JSON message.
 #[utoipa::path(
     post, path = "/v1/messages", tag = "messages", operation_id = "sendMessage",
     params(
@@ -194,11 +194,10 @@ async fn send_body(
 ) -> Result<Reply, Problem> {
     let session = broker.connect()?;
     let key = idempotency_key(head)?;
-    let raw_from = query.name("from")?;
     let (message, outgoing) = parse_message(head, query, body, to)?;
     let from = match message {
         Some(message) => message.from()?,
-        None => raw_from.unwrap_or_else(restante_broker::anonymous),
+        None => query.name("from")?.unwrap_or_else(restante_broker::anonymous),
     };
     Ok(Reply::json(StatusCode::CREATED, &send_one(&session, &from, key.as_deref(), outgoing).await?))
 }
@@ -211,17 +210,16 @@ fn parse_message(
     body: &[u8],
     to: Option<Recipients>,
 ) -> Result<(Option<SendRequest>, OutgoingMessage), Problem> {
-    // The parameters of a raw payload are ignored with a JSON body, but must still be valid.
-    let raw = SendRequest::from_query(query)?;
-    let named = if to.is_none() { query.destination()? } else { None };
     let (message, mut outgoing) = match raw_content_type(head)? {
         None => {
+            query.without_raw_parameters()?;
             let message: SendRequest = parse_json(body)?;
             let outgoing = to.map_or_else(|| message.outgoing(), |to| message.outgoing_to(to))?;
             (Some(message), outgoing)
         }
         content_type => {
-            let to = to.or(named.map(Recipients::from)).ok_or(QueryError::Destination)?;
+            let raw = SendRequest::from_query(query)?;
+            let to = to.or(query.destination()?.map(Recipients::from)).ok_or(QueryError::Destination)?;
             (None, SendRequest { content_type, ..raw }.encode(to, Vec::new(), body)?)
         }
     };
@@ -287,12 +285,8 @@ fn publish_ack(sent: Result<Sent, RequestError>, to: &Recipients) -> Result<Publ
 pub(super) async fn send_batch(
     Extension(broker): Extension<Broker>,
     head: Parts,
-    query: Query,
     Json(batch, _permit): Json<Batch>,
 ) -> Result<Reply, Problem> {
-    if wants_receipt(&query)? {
-        return Err(Problem::invalid("a batch cannot request delivery receipts; use a producer instead"));
-    }
     let session = broker.connect()?;
     let key = idempotency_key(&head)?;
     let from = sender("from", batch.from.as_deref())?;
@@ -504,7 +498,7 @@ pub(super) fn request_id(operation: &str, client: &Name, given: Option<&str>) ->
 }
 
 /// Whether the query asks for a delivery receipt.
-pub(super) fn wants_receipt(query: &Query) -> Result<bool, Problem> {
+fn wants_receipt(query: &Query) -> Result<bool, Problem> {
     Ok(query.choice("receipt", &["accepted", "delivered"])? == Some("delivered"))
 }
 

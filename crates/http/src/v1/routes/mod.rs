@@ -23,6 +23,7 @@ use axum::Router;
 use axum::routing::{any, delete, get, patch, post, put};
 
 pub use self::openapi::openapi_document;
+pub(super) use self::openapi::query_parameters;
 use super::problem::Problem;
 
 /// The routes of `/v1`, without middleware.

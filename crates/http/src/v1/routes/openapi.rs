@@ -1,8 +1,13 @@
 //! The OpenAPI document, generated from the handlers and their types.
 
-use axum::http::StatusCode;
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use axum::http::{Method, StatusCode};
 use restante_broker::metrics::event_log::ServerEvent;
 use utoipa::OpenApi;
+use utoipa::openapi::RefOr;
+use utoipa::openapi::path::{Operation, ParameterIn};
 
 use super::{
     admin, clients, cursors, deliveries, events, inbox, leases, messages, presence, queues, replay, requests,
@@ -19,7 +24,7 @@ use crate::v1::reply::Reply;
         description = "A durable message broker. Clients register under a name and exchange messages through \
              inboxes, work queues and topics. Any server can serve any client. Names and topic filters \
              have at most 255 bytes of UTF-8, although their schemas can only count characters. Percent-encode them \
-             in paths and queries.",
+             in paths and queries. POST, PUT, PATCH and DELETE reject query parameters that are not listed.",
     ),
     paths(
         messages::send,
@@ -124,6 +129,38 @@ pub fn openapi_document() -> serde_json::Result<String> {
     Document::openapi().to_json()
 }
 
+/// The methods of a path that change something, each with the names of its query parameters.
+type MethodParameters = Vec<(Method, Vec<String>)>;
+
+static QUERY_PARAMETERS: LazyLock<BTreeMap<String, MethodParameters>> = LazyLock::new(|| {
+    let mut paths = BTreeMap::new();
+    for (path, item) in &Document::openapi().paths.paths {
+        let methods = [
+            (Method::POST, &item.post),
+            (Method::PUT, &item.put),
+            (Method::PATCH, &item.patch),
+            (Method::DELETE, &item.delete),
+        ];
+        let methods = methods.into_iter().filter_map(|(method, it)| Some((method, query_names(it.as_ref()?))));
+        paths.insert(path.clone(), methods.collect());
+    }
+    paths
+});
+
+fn query_names(operation: &Operation) -> Vec<String> {
+    let names = operation.parameters.iter().flatten().filter_map(|parameter| match parameter {
+        RefOr::T(parameter) if parameter.parameter_in == ParameterIn::Query => Some(parameter.name.clone()),
+        _ => None,
+    });
+    names.collect()
+}
+
+/// Returns the query parameters that the document declares for a `POST`, `PUT`, `PATCH` or `DELETE` on `path`, which
+/// is a template such as `/v1/queues/{queue}`. Returns `None` if there is no such operation.
+pub(in crate::v1) fn query_parameters(method: &Method, path: &str) -> Option<&'static [String]> {
+    QUERY_PARAMETERS.get(path)?.iter().find(|(known, _)| known == method).map(|(_, names)| names.as_slice())
+}
+
 /// `GET /v1/openapi.json`
 pub(super) async fn document() -> Result<Reply, Problem> {
     let json = openapi_document();
@@ -161,6 +198,18 @@ mod tests {
             operations += documented.len();
         }
         assert_eq!(operations, 85, "the number of documented operations changed");
+    }
+
+    #[test]
+    fn every_operation_that_checks_its_query_documents_400() {
+        let document = serde_json::to_value(Document::openapi()).unwrap();
+        for (path, methods) in QUERY_PARAMETERS.iter() {
+            for (method, _) in methods {
+                let operation = &document["paths"][path][method.as_str().to_lowercase()];
+                assert!(operation["responses"]["400"].is_object(), "{method} {path}");
+            }
+        }
+        assert_eq!(query_parameters(&Method::POST, "/v1/queues/{queue}/receive").unwrap(), ["wait"]);
     }
 
     /// The schema attributes take only literals, so a changed limit does not reach the document by itself.

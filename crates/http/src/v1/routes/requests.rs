@@ -12,7 +12,7 @@ use restante_proto::internal::reply_name;
 use restante_proto::sharing::Recipients;
 use restante_runtime as runtime;
 
-use super::messages::{idempotency_key, wants_receipt};
+use super::messages::idempotency_key;
 use crate::v1::extract::Json;
 use crate::v1::model::{Message, MessageSchema, SendRequest};
 use crate::v1::problem::{Outcome, Problem};
@@ -52,8 +52,8 @@ pub(super) async fn request(
     Json(message, permit): Json<SendRequest>,
 ) -> Result<Reply, Problem> {
     // Ignoring the key would make a retry look safe, although it is a second request.
-    if idempotency_key(&head)?.is_some() || wants_receipt(&query)? {
-        return Err(Problem::invalid("a request can have neither an `Idempotency-Key` nor a delivery receipt"));
+    if idempotency_key(&head)?.is_some() {
+        return Err(Problem::invalid("a request cannot have an `Idempotency-Key`"));
     }
     let session = broker.connect()?;
     let from = message.from()?;
