@@ -7,6 +7,7 @@ use restante_proto::sharing::Address;
 use restante_proto::{Id, Name, Offset, Timestamp, limits};
 use serde::Serialize;
 
+use crate::commands::queue::suggest_if_queue;
 use crate::common::connection::ConnectArgs;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::interrupt::Interrupt;
@@ -50,7 +51,9 @@ pub struct Consume {
 /// A message, as printed by `--json`. Ids are strings because they exceed JavaScript's safe integer range.
 #[derive(Serialize)]
 pub struct MessageView<'a> {
-    offset: u64,
+    /// `None` for a scheduled message, which gets its offset when it is due.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    offset: Option<u64>,
     message_id: String,
     from: &'a str,
     producer: String,
@@ -127,8 +130,9 @@ impl Consume {
         let attaching = async {
             let client = connection.connect(None).await?;
             let prefetch = if self.no_ack { limits::PREFETCH_MAX } else { limits::PREFETCH_DEFAULT };
-            let consumer =
-                client.consume(&self.name, prefetch).await.map_err(|error| self.add_context(error.into()))?;
+            let consumer = client.consume(&self.name, prefetch).await;
+            let consumer = suggest_if_queue(&client, &self.name, "work", consumer).await;
+            let consumer = consumer.map_err(|failure| self.add_context(failure))?;
             Ok::<_, Failure>((client, consumer))
         };
         let (client, mut consumer) = interrupt.race(attaching).await?;
@@ -241,6 +245,7 @@ impl Peek {
         let (mut cursor, mut remaining) = (self.cursor.cursor(), self.count);
         loop {
             let page = client.peek(&self.name, cursor, u32::try_from(remaining).unwrap_or(u32::MAX)).await;
+            let page = suggest_if_queue(client, &self.name, "queue peek", page).await;
             let page = page.context(format_args!("cannot peek at the inbox of {}", self.name))?;
             page.messages.iter().try_for_each(|message| output::print(&(line(message, self.output) + "\n")))?;
             remaining = remaining.saturating_sub(page.messages.len() as u64);
@@ -263,7 +268,7 @@ impl Peek {
 /// The fields that `--json` prints for a message.
 pub fn message_view(delivery: &Delivery) -> MessageView<'_> {
     MessageView {
-        offset: delivery.offset.0,
+        offset: Some(delivery.offset.0).filter(|offset| *offset > 0),
         message_id: delivery.message_id.to_string(),
         from: &delivery.from,
         producer: delivery.producer.to_string(),
@@ -309,9 +314,9 @@ fn text(shown: &MessageView<'_>, bytes: usize) -> String {
             lost.push_str(&format!(", {dead_lettered} dead-lettered"));
         }
         let of = format!("sequence {sequence} of producer {producer}");
-        return format!("{:>6}  receipt for {of}: {acked} acked{lost}", shown.offset);
+        return format!("{:>6}  receipt for {of}: {acked} acked{lost}", shown.offset.unwrap_or_default());
     }
-    format!("{:>6}  {}{}", shown.offset, shown.summary(bytes), shown.failures())
+    format!("{:>6}  {}{}", shown.offset.unwrap_or_default(), shown.summary(bytes), shown.failures())
 }
 
 impl MessageView<'_> {
@@ -348,7 +353,7 @@ mod tests {
 
     fn sample(payload: &[u8], redelivered: bool) -> MessageView<'static> {
         MessageView {
-            offset: 12,
+            offset: Some(12),
             message_id: "65536".into(),
             from: "alice",
             producer: "131072".into(),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use restante_client::Client;
+use restante_client::{Client, Error, ErrorCode};
 use restante_proto::Name;
 use restante_proto::query::{CursorInfo, Stats};
 use restante_proto::retention::Start;
@@ -26,7 +26,7 @@ use crate::common::{stats, values};
 Examples:
   restante cursor list orders
   restante cursor move orders billing earliest              read everything again
-  restante cursor move orders billing 2030-01-31T09:00:00Z
+  restante cursor move orders billing 2025-01-31T09:00:00Z
   restante cursor delete orders billing")]
 pub struct Cursor {
     #[command(subcommand)]
@@ -104,10 +104,13 @@ impl Command {
                 target.output.print(&target.view(client).await?, |cursor| show(&target.topic, cursor))
             }
             Self::Move { target: target @ Target { topic, name, output }, to } => {
+                let before = client.topic(topic).cursor_info(name).await;
+                let created = matches!(before, Err(Error::Rejected(ErrorCode::NoSuchCursor)));
+                let (action, preposition) = if created { ("created", "at") } else { ("moved", "to") };
                 client.topic(topic).move_cursor(name, *to).await.context(target.cannot("move"))?;
                 output.print(&target.view(client).await?, |cursor| {
                     let (offset, lag) = (grouped(cursor.next_offset), counted(cursor.lag, "message"));
-                    format!("moved cursor {name} to offset {offset} of {topic}; {lag} to read")
+                    format!("{action} cursor {name} {preposition} offset {offset} of {topic}; {lag} to read")
                 })
             }
             Self::Delete(target @ Target { topic, name, output }) => {

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use futures::TryStreamExt as _;
-use restante_client::{Address, Client};
+use restante_client::{Address, Client, Error, ErrorCode};
 use restante_proto::{Id, Name, Timestamp};
 use serde::Serialize;
 
@@ -103,7 +103,11 @@ impl Command {
             Self::List { destination, count, output } => list(client, destination.address(), *count, *output).await,
             Self::Cancel { destination, id, output, .. } => {
                 let Some(to) = destination.address() else { unreachable!("clap requires a destination") };
-                let cancelled = client.cancel_scheduled(to.clone(), id.map(Id)).await;
+                let cancelled = client.cancel_scheduled(to.clone(), id.map(Id)).await.map_err(|error| match error {
+                    Error::Rejected(ErrorCode::NoSuchMessage) => Failure::from(error)
+                        .hint("The id may belong to another destination; see `restante scheduled list`."),
+                    error => error.into(),
+                });
                 let cancelled = cancelled.context(format_args!("cannot cancel messages for {to}"))?;
                 output::print_removed(*output, cancelled, |messages| format!("cancelled {messages} for {to}"))
             }

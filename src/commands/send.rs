@@ -5,7 +5,7 @@ use std::io::IsTerminal as _;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use clap::Args;
+use clap::{ArgGroup, Args};
 use restante_client::{
     DeliveryOutcome, Error, Message, Producer, PublishAck, PublishAckFuture, Recipients, SendError, TrackedSend,
 };
@@ -50,9 +50,10 @@ Examples:
   restante send --from alice --to bob --file photo.jpg --content-type image/jpeg
   date | restante send --from alice --to bob -
   seq 10000 | restante send --from alice --to bob --lines")]
+#[command(group = ArgGroup::new("destination").args(["to", "queue", "topic", "broadcast"]).required(true).multiple(true))]
 pub struct Send {
     /// Client name of the recipient. If repeated, the message goes to all of them or none
-    #[arg(long, value_name = "NAME", required_unless_present_any = ["queue", "topic", "broadcast"])]
+    #[arg(long, value_name = "NAME")]
     to: Vec<Name>,
     /// Send to this queue
     #[arg(long, value_name = "QUEUE", conflicts_with = "to")]

@@ -89,7 +89,7 @@ impl Work {
         }
         let mut interrupt = Interrupt::new()?;
         let (client, mut jobs) = interrupt.race(self.start(connection, prefetch)).await?;
-        let worked = self.work(&mut jobs, &mut interrupt).await;
+        let worked = self.work(&client, &mut jobs, &mut interrupt).await;
         interrupt.exit_on_next_signal();
         let closed = jobs.close().await.context("cannot return the prefetched messages");
         client.close().await;
@@ -107,7 +107,7 @@ impl Work {
         Ok((client, jobs.context(self.cannot_work())?))
     }
 
-    async fn work(&self, jobs: &mut QueueConsumer, interrupt: &mut Interrupt) -> Result<(), Failure> {
+    async fn work(&self, client: &Client, jobs: &mut QueueConsumer, interrupt: &mut Interrupt) -> Result<(), Failure> {
         let program = Program {
             path: self.command[0].clone(),
             arguments: self.command[1..].to_vec(),
@@ -138,7 +138,7 @@ impl Work {
                 next = jobs.next(), if to_start > 0 && running.len() < self.concurrency as usize => match next {
                     Some(Ok(job)) => {
                         to_start -= 1;
-                        running.push(self.handle(&program, job));
+                        running.push(self.handle(client, &program, job));
                     }
                     Some(Err(error)) => (to_start, failure) = (0, Some(Failure::from(error).context(self.cannot_work()))),
                     None => to_start = 0,
@@ -152,7 +152,7 @@ impl Work {
     }
 
     /// Runs the program for a job, and waits until the outcome is durable.
-    async fn handle(&self, program: &Program, job: Job) -> Result<Ending, Failure> {
+    async fn handle(&self, client: &Client, program: &Program, job: Job) -> Result<Ending, Failure> {
         let results = self.send_to.clone().map(Address::Queue).or(self.publish_to.clone().map(Address::Topic));
         let message = Delivery::clone(&job);
         let report = |what: &str| program::report(&message, what);
@@ -161,15 +161,11 @@ impl Work {
                 Ok(()) => (Ending::Acked, Ok(())),
                 Err(AckAndSendError { error, job: Some(job), .. }) => {
                     let error = format!("cannot send the result: {error}");
-                    report(&error);
-                    (Ending::Failed, job.retry(error).await)
+                    (Ending::Failed, self.retry(client, *job, error).await)
                 }
                 Err(failed) => (Ending::Unsettled, Err(Error::from(failed))),
             },
-            Ok(Verdict::Retry(error)) => {
-                report(&error);
-                (Ending::Failed, job.retry(error).await)
-            }
+            Ok(Verdict::Retry(error)) => (Ending::Failed, self.retry(client, job, error).await),
             Ok(Verdict::DeadLetter(reason)) => {
                 report(&format!("dead-lettering: {reason}"));
                 (Ending::Failed, job.dead_letter(reason).await)
@@ -186,6 +182,21 @@ impl Work {
             },
             |()| ending,
         ))
+    }
+
+    /// Reports and settles a failed attempt, and says so if it was the last.
+    async fn retry(&self, client: &Client, job: Job, error: String) -> Result<(), Error> {
+        let message = Delivery::clone(&job);
+        program::report(&message, &error);
+        job.retry(error).await?;
+        // The settings are read each time, because they can change while the worker runs.
+        if let Ok(queue) = client.queue(&self.queue).info().await
+            && queue.settings.retry.is_exhausted(message.attempt())
+        {
+            let to = queue.dead_letter_queue;
+            program::report(&message, &format!("that was the last attempt; dead-lettering to queue {to}"));
+        }
+        Ok(())
     }
 
     fn cannot_work(&self) -> String {

@@ -101,10 +101,10 @@ pub struct RetryArgs {
     /// Dead-letter a message after this many failed attempts, or `none` [initially: 5 for a queue, none for an inbox]
     #[arg(long, value_name = "N", value_parser = number_or_none::<u32>)]
     max_attempts: Option<Optional<u32>>,
-    /// Delay after the first failed attempt; it doubles with each further one [initially: 1s]
+    /// Delay after the first failed attempt; it doubles with each further one, up to --max-backoff [initially: 1s]
     #[arg(long, value_name = "DURATION", value_parser = millis_or_zero)]
     backoff: Option<u64>,
-    /// The longest delay between attempts [initially: 5min]
+    /// The longest delay between attempts, even if --backoff is longer [initially: 5min]
     #[arg(long, value_name = "DURATION", value_parser = millis_or_zero)]
     max_backoff: Option<u64>,
     /// An existing queue for dead-lettered messages, or `default` for one that is created when needed

@@ -98,6 +98,8 @@ fn invalid_arguments_exit_with_2_and_a_reason() {
         (&["send", "--from", "a", "--to", "b", "text", "--header", "novalue"], "NAME=VALUE"),
         (&["send", "--queue", "q", "--priority", "4", "text"], "4 is not in"),
         (&["send", "--queue", "q", "--mandatory", "text"], "cannot be used with"),
+        (&["send", "text"], "--broadcast"),
+        (&["topic", "read", "orders.>"], "a filter cannot be read"),
         (&["queue", "set", "q"], "no setting was given"),
         (&["queue", "create", "q", "--max-attempts", "many"], "or use `none`"),
         (&["work", "q"], "<COMMAND>"),

@@ -117,6 +117,7 @@ fn exit_code_decides_between_ack_retry_and_dead_letter() {
     let script = r#"code=$(cat); echo "$RESTANTE_QUEUE $code $RESTANTE_ATTEMPT"; echo "oops $code" >&2; exit $code"#;
     let worked = run_briefly(&mut worker(&cluster, "jobs --count 4", script));
     assert!(worked.stderr.ends_with("1 job acked, 3 failed\n"), "{worked:#?}");
+    assert_eq!(worked.stderr.matches("last attempt; dead-lettering to queue jobs.dlq").count(), 1, "{worked:#?}");
     let mut runs: Vec<_> = worked.ok().lines().map(str::to_owned).collect();
     runs.sort();
     assert_eq!(runs, ["jobs 0 1", "jobs 1 1", "jobs 1 2", "jobs 65 1"]);
@@ -132,6 +133,20 @@ fn exit_code_decides_between_ack_retry_and_dead_letter() {
     assert_eq!(cli(&cluster, "queue redrive jobs.dlq").ok(), "redrove 2 messages from queue jobs.dlq\n");
     run_briefly(&mut worker(&cluster, "jobs --count 2 --concurrency 2", "true")).ok();
     assert_eq!(stats(&cluster, "jobs")["counters"]["acked"], 3);
+}
+
+#[test]
+fn errors_recognize_queues_and_unused_dead_letter_queues() {
+    let cluster = Cluster::start(1);
+    cli(&cluster, "queue create jobs").ok();
+    cli(&cluster, "register alice").ok();
+    for line in ["queue peek jobs.dlq", "queue redrive jobs.dlq", "queue peek alice.inbox.dlq"] {
+        cli(&cluster, line).fails(3, "nothing has been dead-lettered");
+    }
+    cli(&cluster, "queue peek other.dlq").fails(3, "the queue does not exist");
+    for line in ["consume jobs", "peek jobs", "topic subscribe jobs orders"] {
+        cli(&cluster, line).fails(3, "jobs is a queue, not a client");
+    }
 }
 
 #[test]
@@ -275,6 +290,8 @@ fn retained_topic_is_read_from_any_start_and_through_cursors() {
     assert_eq!(following.exit_code(), Some(0));
     assert_eq!(cli(&cluster, "cursor show events billing --json").json()["next_offset"], 7);
     cli(&cluster, "cursor delete events billing").ok();
+    assert!(cli(&cluster, "cursor move events audit 5").ok().starts_with("created cursor audit at offset 5"));
+    cli(&cluster, "cursor delete events audit").ok();
 
     let changed = cli(&cluster, "topic retain events --last-per-key --json").json();
     assert_eq!(
@@ -296,6 +313,7 @@ fn scheduled_messages_are_listed_and_cancelled() {
     cli(&cluster, "send --topic news --delay 1h d").ok();
     assert_eq!(objects(&cluster, "scheduled list").len(), 4);
     let first = objects(&cluster, "scheduled list --queue jobs").remove(0);
+    assert_eq!(first.get("offset"), None);
     let cancel = format!("scheduled cancel --queue jobs {}", first["id"].as_str().expect("an id"));
     assert_eq!(cli(&cluster, &cancel).ok(), "cancelled 1 message for queue jobs\n");
     cli(&cluster, &cancel).fails(3, "no such message");

@@ -3,7 +3,7 @@
 mod view;
 
 use clap::{Args, Subcommand};
-use restante_client::{Client, Recipients};
+use restante_client::{Client, Error, ErrorCode, Recipients};
 use restante_proto::queue::QueueSetting;
 use restante_proto::retention::Bookmark;
 use restante_proto::{Id, Name, Offset};
@@ -282,6 +282,21 @@ impl Command {
     }
 }
 
+/// Converts the result of a command for the client `name`. If a queue has that name and no client does, the failure
+/// suggests `command` instead of a registration.
+pub async fn suggest_if_queue<T>(
+    client: &Client,
+    name: &Name,
+    command: &str,
+    result: Result<T, Error>,
+) -> Result<T, Failure> {
+    if matches!(result, Err(Error::Rejected(ErrorCode::NotRegistered))) && client.queue(name).info().await.is_ok() {
+        let failure = Failure::new(Exit::Rejected, format!("{name} is a queue, not a client"));
+        return Err(failure.hint(format!("For a queue, use `restante {command}`.")));
+    }
+    Ok(result?)
+}
+
 impl Target {
     fn of(&self, client: &Client) -> restante_client::Queue {
         client.queue(&self.queue)
@@ -300,11 +315,35 @@ impl Target {
         Ok(self.of(client).info().await.context(self.cannot("read"))?.into())
     }
 
+    /// Replaces the advice to create this queue if it is a dead-letter queue, which is created when it is needed.
+    async fn explain_missing<T>(&self, client: &Client, result: Result<T, Error>) -> Result<T, Failure> {
+        if matches!(result, Err(Error::Rejected(ErrorCode::NoSuchQueue)))
+            // The missing queue may also be the destination of a redrive.
+            && matches!(self.of(client).info().await, Err(Error::Rejected(ErrorCode::NoSuchQueue)))
+            && let Some(origin) = self.dead_letter_origin(client).await
+        {
+            let hint = format!("It is the dead-letter queue of {origin}, and is created when it is first needed.");
+            return Err(Failure::new(Exit::Rejected, "nothing has been dead-lettered to it yet").hint(hint));
+        }
+        Ok(result?)
+    }
+
+    /// Describes an inbox or a queue that dead-letters to this queue, if one can be found.
+    async fn dead_letter_origin(&self, client: &Client) -> Option<String> {
+        if let Some(name) = self.queue.strip_suffix(".inbox.dlq")
+            && client.inbox_info(name).await.is_ok_and(|inbox| inbox.dead_letter_queue == self.queue)
+        {
+            return Some(format!("{name}'s inbox"));
+        }
+        let origin = client.queues().await.ok()?.into_iter().find(|queue| queue.dead_letter_queue == self.queue)?;
+        Some(format!("queue {}", origin.name))
+    }
+
     async fn peek(&self, client: &Client, mut after: Option<Bookmark>, count: u64) -> Result<(), Failure> {
         let mut remaining = count;
         loop {
             let page = self.of(client).peek(after, u32::try_from(remaining).unwrap_or(u32::MAX)).await;
-            let page = page.context(self.cannot("peek at"))?;
+            let page = self.explain_missing(client, page).await.context(self.cannot("peek at"))?;
             for queued in &page.messages {
                 self.output.print(&view::Peeked::new(queued), |shown| shown.text(&queued.message))?;
             }
@@ -324,7 +363,8 @@ impl Target {
     }
 
     async fn redrive(&self, client: &Client, to: Option<&str>) -> Result<(), Failure> {
-        let redriven = self.of(client).redrive(to).await.context(self.cannot("redrive"))?;
+        let redriven = self.of(client).redrive(to).await;
+        let redriven = self.explain_missing(client, redriven).await.context(self.cannot("redrive"))?;
         let (moved, skipped) = (redriven.moved, redriven.skipped);
         self.output.print(&json!({ "moved": moved, "skipped": skipped }), |_| {
             let to = to.map_or(String::new(), |to| format!(" to queue {to}"));

@@ -11,6 +11,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::commands::consume::AddressView;
+use crate::commands::queue::suggest_if_queue;
 use crate::common::connection::ConnectArgs;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::output::{self, Output, counted, exact_duration, grouped, human_size};
@@ -162,12 +163,14 @@ impl Command {
             }
             Self::Subscribe { subscription: SubscriptionArgs { name, topic, output }, when_full } => {
                 let subscribed = client.subscribe_with(name, topic, (*when_full).into()).await;
+                let subscribed = suggest_if_queue(client, name, "queue subscribe", subscribed).await;
                 subscribed.context(format_args!("cannot subscribe {name} to {topic}"))?;
                 let done = json!({ "action": "subscribed", "name": name, "topic": topic });
                 output.print(&done, |_| format!("subscribed {name} to {topic}"))
             }
             Self::Unsubscribe(SubscriptionArgs { name, topic, output }) => {
                 let unsubscribed = client.unsubscribe(name, topic).await;
+                let unsubscribed = suggest_if_queue(client, name, "queue unsubscribe", unsubscribed).await;
                 unsubscribed.context(format_args!("cannot unsubscribe {name} from {topic}"))?;
                 let done = json!({ "action": "unsubscribed", "name": name, "topic": topic });
                 output.print(&done, |_| format!("unsubscribed {name} from {topic}"))

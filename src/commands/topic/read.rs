@@ -21,13 +21,13 @@ use crate::common::values;
 Examples:
   restante topic read orders                                 everything that is retained
   restante topic read orders --from latest --follow          only new messages, until Ctrl-C
-  restante topic read orders --from 2030-01-31T09:00:00Z
+  restante topic read orders --from 2025-01-31T09:00:00Z
   restante topic read orders --cursor billing                what billing has not read yet
 
 The --json format is that of `restante consume`.")]
 pub struct Read {
     /// Topic name
-    #[arg(value_parser = Name::topic)]
+    #[arg(value_parser = single_topic)]
     topic: Name,
     /// The first message: earliest, latest, an offset, or a timestamp in RFC 3339. An existing cursor overrides it
     #[arg(long, value_name = "START", default_value = "earliest", value_parser = values::start)]
@@ -43,6 +43,14 @@ pub struct Read {
     count: Option<u64>,
     #[command(flatten)]
     output: Output,
+}
+
+/// Parses a topic name, with a specific error for a filter.
+fn single_topic(text: &str) -> Result<Name, String> {
+    Name::topic(text).map_err(|error| match values::filter(text) {
+        Ok(_) => "a filter cannot be read; name one topic from `restante topic list`".to_owned(),
+        Err(_) => error.to_string(),
+    })
 }
 
 impl Read {
