@@ -114,7 +114,7 @@ fn bench_cleans_up_an_existing_cluster() {
 
 #[test]
 fn invalid_arguments_give_helpful_errors() {
-    run(restante().args(["bench", "w7"])).fails(2, "w1 to w6");
+    run(restante().args(["bench", "w9"])).fails(2, "w1 to w8");
     run(restante().args(["bench", "--local", "1", "w5"])).fails(2, "at least three servers");
     run(restante().args(["bench", "--local", "3", "--ports", "9001"]))
         .fails(2, "--ports lists 1 ports, but --local is 3");

@@ -67,7 +67,7 @@ async fn topic_delivers_once_and_in_order_across_failover() {
     assert_eq!(subscribers, ["inbox alice", "inbox carol", "inbox carol", "inbox dave"]);
     client.topic(&orders).delete().await.unwrap();
     let unrouted = alice.send_to(destination, "x").await.unwrap().await;
-    assert_eq!(unrouted.map(|ack| ack.matched()), Ok(0));
+    assert_eq!(unrouted.map(|ack| ack.matched()), Ok(2), "subscriptions by filter outlive the topic");
     assert!(client.topics().await.unwrap().is_empty());
 }
 
