@@ -56,6 +56,8 @@ pub struct LeaderEvidence {
     pub answer_due: Option<Instant>,
     /// Whether the address at which it last answered now refuses connections.
     pub refuses: bool,
+    /// When a chunk of its snapshot last arrived.
+    pub snapshot_chunk_at: Option<Instant>,
     /// When another server last asked for a pre-vote to replace it.
     pub challenged_at: Option<Instant>,
     /// The failure detector's conclusion.
@@ -138,6 +140,12 @@ impl LeaderContact {
             }
             (evidence.heard_at, evidence.is_stalled) = (Some(runtime::now()), is_stalled);
         });
+    }
+
+    /// Records the arrival of a snapshot chunk.
+    pub(super) fn record_snapshot_chunk(&self, term: u64) {
+        self.record();
+        self.update(term, |evidence| evidence.snapshot_chunk_at = Some(runtime::now()));
     }
 
     /// Records that the leader owes an answer from `due` on, unless it already owes one.

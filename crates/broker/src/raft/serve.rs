@@ -34,6 +34,8 @@ const PIPELINE_DEPTH: usize = 64;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A snapshot transfer is abandoned after this long without data.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+/// A snapshot counts as arriving for this long after each chunk. It covers a full chunk on the slowest supported link.
+const SNAPSHOT_PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 /// How often the receiver of a snapshot reports progress.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -182,8 +184,10 @@ async fn pre_vote(
         contact.record_challenge(vote.leader_id.term);
     }
     // Falling behind is no reason to campaign, because the leader may not be at fault. But such a server has no use for
-    // that leader either, so it must not block the others.
-    let has_failed = evidence.suspicion.is_some() || has_restarted || contact.is_late();
+    // that leader either, so it must not block the others. A snapshot that is arriving is the exception: every new leader
+    // would start it again.
+    let is_catching_up = evidence.snapshot_chunk_at.is_some_and(|at| runtime::now() < at + SNAPSHOT_PROGRESS_INTERVAL);
+    let has_failed = evidence.suspicion.is_some() || has_restarted || (contact.is_late() && !is_catching_up);
     if follows && has_failed {
         end_lease(raft, vote).await?;
     }
@@ -257,7 +261,7 @@ async fn receive_and_install(
     };
     let _receiving = unless_superseded(ready, superseded.as_mut()).await?;
     runtime::observe(|| Event::SnapshotReceiving { index: meta.last_log_id.map_or(0, |id| id.index) });
-    let sealed = match receive_snapshot(store, reader, contact, &meta, superseded).await {
+    let sealed = match receive_snapshot(store, reader, contact, vote.leader_id.term, &meta, superseded).await {
         Err(error) if is_full(&error) => {
             tracing::warn!(
                 %error,
@@ -354,6 +358,7 @@ async fn receive_snapshot(
     store: &StateStore,
     reader: &mut FrameReader,
     contact: &LeaderContact,
+    term: u64,
     meta: &SnapshotMeta,
     mut superseded: Pin<&mut impl Future<Output = ()>>,
 ) -> io::Result<SealedSnapshot> {
@@ -370,7 +375,7 @@ async fn receive_snapshot(
         let (written, frame) = futures::join!(write, read);
         writer = written.map_err(io::Error::from)?;
         let frame = frame?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        contact.record();
+        contact.record_snapshot_chunk(term);
         match frame.kind {
             peer::SNAPSHOT_CHUNK => chunk = Some(frame.payload),
             peer::SNAPSHOT_END => break,
