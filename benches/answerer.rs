@@ -19,6 +19,7 @@ use restante_proto::client::{ClientInfo, Delivery, DeliveryRun, OutcomeRun, REPL
 use restante_proto::command::{self, Command};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
+use restante_proto::sharing::Target;
 use restante_proto::{
     ClusterId, Epoch, ErrorCode, Id, Name, Offset, ProducerId, SendOutcome, SendRejection, Sequence, ServerAddress,
     Time, Timestamp,
@@ -222,7 +223,7 @@ impl Session {
             Command::Send { producer, sequence, to, .. } => {
                 self.send(state, *producer, *sequence, to, &[content.len() as u32], content)?;
             }
-            Command::SendBatch { producer, sequence, to, sizes, .. } => {
+            Command::SendBatch { producer, sequence, to: Target::Client(to), sizes, .. } => {
                 self.send(state, *producer, *sequence, to, sizes, content)?;
             }
             Command::Attach { request_id, name, .. } => {
@@ -278,6 +279,8 @@ impl Session {
                         topic: None,
                         receipt: None,
                         ttl_ms: None,
+                        priority: 0,
+                        history: None,
                     };
                     let run = DeliveryRun { first, rest: rest.to_vec() };
                     consumer.backlog.borrow_mut().push((Id(inbox.id), Epoch(inbox.epoch), run, content));

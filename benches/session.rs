@@ -173,6 +173,8 @@ fn deliver(before: u64, registration: Id, epoch: Epoch, contents: &Bytes) -> Fra
         topic: None,
         receipt: None,
         ttl_ms: None,
+        priority: 0,
+        history: None,
     };
     let deliveries = (1..=IN_FLIGHT).map(|n| delivery(n).into()).collect();
     reply(&Reply::Deliver { registration, epoch, deliveries }, contents)

@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use divan::counter::ItemsCount;
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
+use restante_proto::sharing::Target;
 use restante_proto::{Epoch, Offset, Origin, ProducerId, Quotas, RegistrationId, Sequence, Time};
 use restante_state::{Effect, Response, StateMachine};
 
@@ -167,7 +168,13 @@ fn runs_and_acks(bencher: divan::Bencher<'_, '_>) {
     for sent in (0..COMMANDS).step_by(RUN as usize) {
         let (sequence, confirmed) = (Sequence(sent + 1), Sequence(sent));
         writer.put(
-            &Command::SendBatch { producer, sequence, confirmed, to: "recipient-0", sizes: sizes.clone() },
+            &Command::SendBatch {
+                producer,
+                sequence,
+                confirmed,
+                to: Target::Client("recipient-0"),
+                sizes: sizes.clone(),
+            },
             &contents,
         );
         let (registration, up_to) = (registrations[0], Offset(sent + RUN));

@@ -106,6 +106,8 @@ fn put_deliveries(bencher: Bencher<'_, '_>) {
                 topic: None,
                 receipt: None,
                 ttl_ms: None,
+                priority: 0,
+                history: None,
             };
             let deliveries = (1..=512).map(delivery).map(Into::into).collect();
             let reply = Reply::Deliver { registration: Id(1 << 16), epoch: Epoch(1), deliveries };

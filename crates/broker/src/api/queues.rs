@@ -120,8 +120,8 @@ impl Session {
     /// Leases messages that are ready, waiting for one if necessary. Returns `None` if there was none in time. A poll
     /// that finds no message writes nothing to the log.
     ///
-    /// The leases end by [`Self::settle`] or at their deadline. After [`RequestError::Unknown`], messages may be leased
-    /// to nobody until then.
+    /// The leases end by [`Self::settle`] or at their deadline. After [`RequestError::Unknown`], messages may stay
+    /// leased until then.
     pub async fn receive(&self, queue: &Name, options: ReceiveOptions) -> Result<Option<Received>, RequestError> {
         let deadline = runtime::now() + options.wait.min(limits::HTTP_WAIT_MAX);
         options.lease_ms.map(check_lease).transpose().map_err(RequestError::Rejected)?;

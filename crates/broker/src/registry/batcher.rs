@@ -316,7 +316,7 @@ impl Batcher {
 /// Whether a delayed copy of `command` could do harm: recreate something that was deleted since, delete a newer object
 /// of the same name, displace a consumer or replica, or undo a later administrative change. The state machine
 /// recognises delayed copies of most other commands by their sequence, epoch or registration. It recognises an
-/// operation only if that was retried under the same request id, and a late receive leases messages to nobody.
+/// operation only if that was retried under the same request id, and a late receive leases messages that no caller gets.
 pub(crate) fn is_replay_unsafe(command: &Command<'_>) -> bool {
     if let Command::Operate { operation, .. } = command {
         return !matches!(operation, Operation::CommitCursor { .. });

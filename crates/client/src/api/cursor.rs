@@ -24,7 +24,7 @@ use restante_proto::{ErrorCode, Name, Offset};
 use restante_runtime as runtime;
 use restante_runtime::JoinHandle;
 
-/// Minimum time between two commits that nobody waits for.
+/// Minimum time between two commits that no caller waits for.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay before a read or an opening is repeated after a temporary error.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -141,7 +141,7 @@ impl RetryOptions {
         self.with(Ok(RetrySetting::MaxBackoffMs(millis(longest))))
     }
 
-    /// An existing queue that takes the messages that have failed for good. `None` chooses the default, which is created
+    /// An existing queue that takes the messages that have used up their attempts. `None` chooses the default, which is created
     /// when it is first needed: for an inbox, the client's name followed by `.inbox.dlq`.
     pub fn dead_letter_queue<'a>(self, queue: impl Into<Option<&'a str>>) -> Self {
         self.with(queue.into().map(Name::new).transpose().map(RetrySetting::DeadLetterQueue))

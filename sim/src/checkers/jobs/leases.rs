@@ -18,7 +18,7 @@ use crate::history::{JobAction, JobDelivery, Place};
 
 pub(super) fn check(jobs: &Jobs<'_>, found: &mut Found) {
     for JobDelivery { message, place, .. } in &jobs.strays {
-        found.push((Guarantee::Honest, format!("{place} delivered message {message}, which nobody sent")));
+        found.push((Guarantee::Honest, format!("{place} delivered message {message}, which was never sent")));
     }
     for message in jobs.messages.values() {
         for (index, lease) in message.leases.iter().enumerate() {

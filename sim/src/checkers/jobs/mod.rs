@@ -41,7 +41,7 @@ pub(super) fn check(history: &History, plan: &Plan) -> Found {
 /// The pipeline's history.
 struct Jobs<'a> {
     messages: BTreeMap<u64, Message<'a>>,
-    /// Deliveries of messages that nobody sent.
+    /// Deliveries of messages that were never sent.
     strays: Vec<&'a JobDelivery>,
     operations: Vec<(JobOperation, Call)>,
     /// The settings of [`Place::Jobs`].

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn everybody_agrees_on_offsets() {
+    fn readers_agree_on_offsets() {
         let mut script = reads(NONE, ReadFrom::Latest, 0, &[]);
         let message = script.call(TopicRequest::Publish { producer: 1, key: None }, Some(3));
         script.expect(Some("holds both"));
