@@ -24,6 +24,7 @@ const UNREACHABLE_PROBES: &[(&str, &str)] = &[
     ("ClusterRestored", "restores are checked outside the run, where probes are not counted"),
     ("AbandonedReplyInboxRemoved", "needs an hour of elapsed time"),
     ("HttpBatchRemainderResent", "needs more inboxes than one entry may reach"),
+    ("SnapshotOfUnreadableCheckpoint", "a damaged leader hands over before a follower asks it for a snapshot"),
 ];
 
 #[test]
