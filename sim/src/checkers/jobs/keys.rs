@@ -13,7 +13,9 @@ pub(super) fn check(jobs: &Jobs<'_>, found: &mut Found) {
     let mut by_key: BTreeMap<(Place, u8), Vec<&Lease<'_>>> = BTreeMap::new();
     let mut last_sent: BTreeMap<(JobSource, Place), &Lease<'_>> = BTreeMap::new();
     for message in jobs.messages.values() {
-        for lease in message.leases.iter().filter(|lease| lease.delivery.place != Place::Inbox) {
+        // An inbox does not record keys, so they do not order the messages that it dead-letters either.
+        let has_keys = |lease: &&Lease<'_>| !matches!(lease.delivery.place, Place::Inbox | Place::DeadInbox);
+        for lease in message.leases.iter().filter(has_keys) {
             if let Some(key) = message.sent.key {
                 by_key.entry((lease.delivery.place, key)).or_default().push(lease);
             }
