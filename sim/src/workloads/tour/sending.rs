@@ -247,9 +247,11 @@ pub(super) async fn path_fields(episode: &mut Episode) -> Step {
             "payload_base64": BINARY.1, "content_type": "x/y", "headers": { "colour": "red" }, "key": "k",
             "priority": 1, "ttl_ms": WEEK_MS,
         });
+        // All episodes share the keys of the anonymous sender.
+        let key = format!("{a}-{key}");
         for _ in 0..2 {
             episode
-                .expect(post(&target, typed.clone()).header("idempotency-key", key), 201, json!({ "inboxes": 1 }))
+                .expect(post(&target, typed.clone()).header("idempotency-key", &key), 201, json!({ "inboxes": 1 }))
                 .await?;
         }
         let tracked = post(format!("{target}?receipt=delivered"), json!({ "from": a, "payload": "tracked" }));
