@@ -366,7 +366,7 @@ async fn scheduled_messages_are_listed_cancelled_and_go_with_their_destination()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn idempotency_keys_survive_a_restart_and_lock_nobody_out() {
+async fn idempotency_keys_survive_a_restart_and_block_no_sender() {
     const KEYS: u64 = 5000;
     let mut cluster = single_server(&[]);
     let client = registered(&cluster, &["shop", "bob"]).await;

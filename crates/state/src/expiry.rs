@@ -24,7 +24,7 @@ pub(super) fn expiry_key(deadline: Deadline, message: MessageId) -> TimerKey {
 }
 
 impl StateMachine {
-    /// Has a message withdrawn from these logs and offsets at `deadline`, as well as from those given earlier.
+    /// Schedules the expiry of a message at these logs and offsets. Adds them to its expiry timer if it has one.
     pub(super) fn expire_later(
         &mut self,
         message: MessageId,
