@@ -26,7 +26,8 @@ pub struct EntryHeader {
 /// The header of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchHeader {
-    /// The shard that applies the batch, and the namespace of all names in its commands.
+    /// The shard that applies the batch, and the namespace of its commands up to the first
+    /// [`ActAs`](crate::command::Command::ActAs).
     pub scope: Scope,
     /// The server process that formed the batch.
     pub origin: Origin,

@@ -8,6 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::auth::{Credentials, Secret, TokenId};
 use super::frame;
 use super::operation::Outcome;
 use super::query::{Answer, Query};
@@ -37,6 +38,10 @@ pub enum Request {
         cluster: Option<ClusterId>,
         /// Name and version of the client software, for the server's log.
         agent: String,
+        /// The client's credentials. `None` if it has none, or relies on its certificate.
+        credentials: Option<Credentials>,
+        /// The namespace to act in, or `None` for that of the user.
+        namespace: Option<Name>,
     },
     /// Keepalive, answered immediately with [`Reply::Pong`].
     Ping(u64),
@@ -184,6 +189,29 @@ pub enum Request {
         /// How long a [`Query::Read`] at the end of its topic waits for a message, in milliseconds. Capped at
         /// [`crate::limits::READ_WAIT_MAX`].
         wait_ms: u32,
+    },
+    /// Sets or removes a user's password. Answered with [`Reply::Done`].
+    SetPassword {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The user's name.
+        user: Name,
+        /// The password, of [`crate::limits::PASSWORD_BYTES_MIN`] to [`crate::limits::PASSWORD_BYTES_MAX`] bytes.
+        password: Option<Secret>,
+    },
+    /// Stores an API token. The client generates it, so that a retry cannot create a second one. Answered with
+    /// [`Reply::TokenCreated`].
+    CreateToken {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The user that the token authenticates.
+        user: Name,
+        /// The token; see [`Secret::token`].
+        token: Secret,
+        /// A note on what the token is for, of at most [`crate::limits::DESCRIPTION_BYTES_MAX`] bytes.
+        description: String,
+        /// When it stops being accepted.
+        expires_at: Option<Timestamp>,
     },
 }
 
@@ -491,6 +519,28 @@ pub enum Reply {
         consumer: ConsumerId,
         /// The `connection` of the command that attached it here.
         connection: u32,
+    },
+    /// Reply to [`Request::CreateToken`].
+    TokenCreated {
+        /// The request being answered.
+        request_id: RequestId,
+        /// The token's id.
+        id: TokenId,
+    },
+    /// Explains the publish acks that will follow for some sends, if those say
+    /// [`PermissionDenied`](crate::SendRejection::PermissionDenied). It is not an outcome itself: an earlier copy of a
+    /// send may have been accepted.
+    SendDenied {
+        /// The sending producer.
+        producer: ProducerId,
+        /// The sequence of the first send.
+        first: Sequence,
+        /// Number of sends.
+        count: u32,
+        /// The user's name.
+        user: String,
+        /// The missing permission.
+        permission: String,
     },
 }
 

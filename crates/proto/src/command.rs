@@ -9,6 +9,7 @@
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use super::auth::Actor;
 use super::frame;
 use super::operation::Operation;
 use super::queue::{Settlement, Tags};
@@ -402,15 +403,33 @@ pub enum Command<'a> {
         /// closed it or restarted, and the client needs time to find another one.
         closed_by_client: bool,
     },
+    /// Says on whose behalf the following commands of its batch are applied. Before the first of these, that is the
+    /// server itself, in the namespace of the batch's header. Inserted by servers; has no reply and takes no id.
+    ActAs(Actor),
+    /// Takes the place of sends that the user has no permission for. It consumes their sequences, so that the producer's
+    /// later sends can follow. A sequence that was used before the permission was revoked keeps its outcome. Proposed by
+    /// servers.
+    DenySends {
+        /// The sending producer.
+        producer: ProducerId,
+        /// The sequence of the first send.
+        sequence: Sequence,
+        /// As in [`Self::Send`].
+        confirmed: Sequence,
+        /// Number of sends: 1 to [`crate::limits::RUN_MESSAGES_MAX`].
+        count: u32,
+    },
 }
 
 impl<'a> Command<'a> {
-    /// How many ids the command takes in its log entry: one per message that it sends, and at least one. Limits
-    /// on the number of commands count these.
+    /// How many ids the command takes in its log entry: one per message that it sends, and at least one unless it
+    /// is an [`Self::ActAs`]. Limits on the number of commands count these.
     pub fn id_count(&self) -> u32 {
         match self {
             Command::SendBatch { sizes, .. } => sizes.len() as u32,
             Command::SendWithOptions { to: Target::AckAndSend(operation), .. } => operation.results.len().max(1) as u32,
+            Command::DenySends { count, .. } => *count,
+            Command::ActAs(_) => 0,
             _ => 1,
         }
     }
@@ -454,6 +473,8 @@ impl<'a> Command<'a> {
             | Command::Settle { .. }
             | Command::CloseConsumer { .. }
             | Command::QueueConsumerLost { .. }
+            | Command::ActAs(_)
+            | Command::DenySends { .. }
             | Command::RaiseFeatureLevel { .. } => FeatureLevel::INITIAL,
         }
     }
@@ -511,6 +532,8 @@ impl<'a> Command<'a> {
             | Command::DeclareFeatureLevel { .. }
             | Command::RaiseFeatureLevel { .. }
             | Command::QueueConsumerLost { .. }
+            | Command::ActAs(_)
+            | Command::DenySends { .. }
             | Command::ReassignClients { .. } => None,
         }
     }

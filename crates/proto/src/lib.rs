@@ -11,11 +11,14 @@
 //! * [`queue`]: queue settings, leases, acks and nacks.
 //! * [`retention`]: retained topics and the places from which they are read.
 //! * [`operation`] and [`query`]: changes to, and reads of, queues, retained topics and scheduled messages.
+//! * [`auth`], [`permission`] and [`access`]: credentials, permissions, and the management of users and namespaces.
 //! * [`topic`]: topics and filters, in their native and MQTT spellings.
 //! * [`limits`]: protocol limits and the defaults of quotas and settings.
 //! * [`records`]: changes to a checkpoint, and the chunks in which snapshots carry its records.
 //! * [`backup`]: the backup file format.
 
+pub mod access;
+pub mod auth;
 pub mod backup;
 pub mod batch;
 pub mod client;
@@ -26,6 +29,7 @@ pub mod internal;
 pub mod limits;
 pub mod operation;
 pub mod peer;
+pub mod permission;
 pub mod query;
 pub mod queue;
 pub mod records;

@@ -254,6 +254,30 @@ pub const BACKUP_GROWTH_BYTES: u64 = 1 << 30;
 /// Default period of one full scrub of the data directory.
 pub const SCRUB_PERIOD_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// Maximum size of a client's hello, which may hold a JWT, in bytes. It is all that is read before authentication.
+pub const HELLO_BYTES_MAX: usize = 16 << 10;
+/// Minimum size of a password, in bytes.
+pub const PASSWORD_BYTES_MIN: usize = 8;
+/// Maximum size of a password, in bytes.
+pub const PASSWORD_BYTES_MAX: usize = 1024;
+/// Maximum size of a token's description, in bytes.
+pub const DESCRIPTION_BYTES_MAX: usize = 255;
+/// Maximum number of namespaces.
+pub const NAMESPACES_MAX: u64 = 10_000;
+/// Maximum number of stored users per namespace.
+pub const USERS_MAX: u64 = 1_000_000;
+/// Maximum number of roles per namespace.
+pub const ROLES_MAX: u64 = 10_000;
+/// Maximum number of roles per user, stored or claimed.
+pub const ROLES_PER_USER_MAX: usize = 16;
+/// Maximum number of permissions per role.
+pub const PERMISSIONS_PER_ROLE_MAX: usize = 128;
+/// Maximum number of API tokens per user. A user may also have this many sessions and this many tickets, of which a new
+/// one replaces the oldest.
+pub const TOKENS_PER_USER_MAX: usize = 64;
+/// What an inbox, a queue or a retained topic counts against the storage quota of its namespace, in bytes.
+pub const DESTINATION_COST_BYTES: u64 = 1024;
+
 const _: () = {
     assert!(CLIENT_FRAME_BYTES_MAX + 4096 < ENTRY_BYTES_MAX, "the largest send must fit an entry");
     assert!(CLIENT_FRAME_BYTES_MAX * 8 <= FRAMES_BYTES_MAX, "several large frames must fit the frame budget");

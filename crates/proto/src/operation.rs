@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::AccessChange;
 use crate::queue::{LeaseStatus, Nack, QueueSetting, RetrySetting};
 use crate::retention::{Bookmark, OpenCursor, Retention, Start};
 use crate::sharing::{Address, WhenFull};
@@ -148,6 +149,8 @@ pub enum Operation {
         /// The window in milliseconds. At least 1.
         window_ms: u64,
     },
+    /// Changes users, roles, tokens or namespaces.
+    Access(AccessChange),
 }
 
 /// The result of a successful [`Operation`].

@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::{AccessAnswer, AccessQuery};
 use crate::queue::{QueueSettings, RetryPolicy};
 use crate::retention::{Bookmark, OpenCursor, Retention, Start};
 use crate::sharing::{Address, WhenFull};
@@ -92,6 +93,8 @@ pub enum Query {
     },
     /// Reads the settings and counters of the whole cluster.
     Totals,
+    /// Reads users, roles, tokens or namespaces.
+    Access(AccessQuery),
 }
 
 /// The answer to a [`Query`]. Messages, if it has any, accompany it as a list of runs.
@@ -146,6 +149,8 @@ pub enum Answer {
         /// How long an idempotency key is remembered, in milliseconds.
         idempotency_window_ms: u64,
     },
+    /// Users, roles, tokens or namespaces.
+    Access(AccessAnswer),
 }
 
 /// Part of a listing.
@@ -342,6 +347,9 @@ pub struct Subscription {
     pub filter: Name,
     /// What a publish does if the subscriber is full.
     pub when_full: WhenFull,
+    /// Whether it is passed over, because the user who made it may still consume from the subscriber, but may no longer
+    /// subscribe to the filter. The messages count as skipped.
+    pub suspended: bool,
 }
 
 /// A named cursor of a retained topic.

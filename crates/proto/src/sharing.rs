@@ -82,6 +82,8 @@ pub enum Delivered {
     },
     /// A message in an inbox.
     Inbox {
+        /// The inbox's client.
+        client: Name,
         /// The inbox.
         registration: RegistrationId,
         /// The inbox's current epoch.

@@ -162,6 +162,25 @@ pub fn matches_filter(topic: &str, filter: &str) -> bool {
     }
 }
 
+/// Whether every topic that matches `filter` also matches `cover`. Both are in the native spelling.
+pub fn covers_filter(cover: &str, filter: &str) -> bool {
+    let (mut levels, mut covering) = (filter.split('.'), cover.split('.'));
+    loop {
+        match (levels.next(), covering.next()) {
+            (Some(_), Some(">")) | (None, None) => return true,
+            (Some(level), Some(cover)) if level != ">" && (cover == "*" || cover == level) => {}
+            _ => return false,
+        }
+    }
+}
+
+/// The native spelling of one level that consists of exactly `text`.
+pub fn escape_level(text: &str) -> String {
+    let mut level = String::with_capacity(text.len());
+    Spelling::Native.escape(text, &mut level);
+    level
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::collection::vec;

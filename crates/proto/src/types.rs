@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::auth::AuthFailure;
 use super::queue::LeaseStatus;
 use super::sharing::Unreached;
 use super::time::Timestamp;
@@ -307,9 +308,14 @@ impl fmt::Debug for ClusterId {
 /// Identifies a shard, which is one Raft group.
 pub type ShardId = u16;
 
-/// Identifies a namespace: a set of client and topic names. It is unique in the cluster and never reused.
+/// Identifies a namespace: a tenant's own names, users and quotas. It is unique in the cluster and never reused.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NamespaceId(pub u32);
+
+impl NamespaceId {
+    /// The id of the [default namespace](crate::auth::DEFAULT_NAMESPACE).
+    pub const DEFAULT: Self = Self(0);
+}
 
 /// Where the names and ids in a command are resolved.
 ///
@@ -324,8 +330,8 @@ pub struct Scope {
 }
 
 impl Scope {
-    /// The only scope that this version supports.
-    pub const DEFAULT: Self = Self { shard: 0, namespace: NamespaceId(0) };
+    /// The default namespace, in the only shard that this version supports.
+    pub const DEFAULT: Self = Self { shard: 0, namespace: NamespaceId::DEFAULT };
 }
 
 impl fmt::Display for Scope {
@@ -492,6 +498,18 @@ pub enum SendRejection {
     /// through another producer finds.
     #[error("nothing was sent: {0}")]
     DeliveryEnded(LeaseStatus),
+    /// The user lacks a permission, which a preceding [`crate::client::Reply::SendDenied`] names.
+    #[error("the user lacks a permission for this send; check with `restante auth can-i`")]
+    PermissionDenied,
+    /// The namespace has reached its storage quota.
+    #[error(
+        "the namespace has reached its storage quota of {limit} bytes; consume or purge messages, or raise it with \
+         `restante namespace set`"
+    )]
+    StorageQuota {
+        /// The quota, in bytes.
+        limit: u64,
+    },
 }
 
 /// Why a request or a connection was rejected. Sends use [`SendRejection`].
@@ -777,12 +795,104 @@ pub enum ErrorCode {
         /// The limit.
         limit: u64,
     },
+    /// The client is not authenticated, or no longer is.
+    #[error("authentication failed: {0}")]
+    Unauthenticated(AuthFailure),
+    /// The user lacks a permission. The request had no effect.
+    #[error(
+        "user {user} lacks the permission `{permission}`; an administrator can add it to one of the user's roles with \
+         `restante role grant`"
+    )]
+    PermissionDenied {
+        /// The user's name.
+        user: String,
+        /// The missing permission.
+        permission: String,
+    },
+    /// The user has lost a permission, so the server closes the connection. A new one gets the remaining permissions.
+    #[error("the user's permissions have changed; reconnect")]
+    PermissionsChanged,
+    /// The cursor or reply inbox was made by another user.
+    #[error("that name belongs to another user; choose another one")]
+    NotOwner,
+    /// The user, role, token or namespace does not exist.
+    #[error("the {kind} {name} does not exist")]
+    NotFound {
+        /// What was looked for.
+        kind: AccessKind,
+        /// Its name or id.
+        name: String,
+    },
+    /// The user, role, token or namespace exists already.
+    #[error("the {kind} {name} already exists")]
+    AlreadyExists {
+        /// What was to be created.
+        kind: AccessKind,
+        /// Its name or id.
+        name: String,
+    },
+    /// The role or namespace cannot be changed or deleted.
+    #[error("the {kind} cannot be changed or deleted: {reason}")]
+    InUse {
+        /// What was to be changed or deleted.
+        kind: AccessKind,
+        /// Why not, and what to do.
+        reason: String,
+    },
+    /// The limit of users, roles, tokens or namespaces is reached.
+    #[error("the limit of {limit} {kind}s is reached; delete some")]
+    TooMany {
+        /// What was to be created.
+        kind: AccessKind,
+        /// The limit.
+        limit: u64,
+    },
+    /// The namespace has reached one of its quotas, which is given here.
+    #[error("the namespace has reached its quota of {0}; use less, or raise it with `restante namespace set`")]
+    QuotaExceeded(ExceededQuota),
+    /// The connection is not encrypted, but the server accepts only TLS.
+    #[error("this server requires TLS; connect with its CA certificate, for example through `restante context`")]
+    TlsRequired,
     /// Stands for an error code of a newer server, which the client cannot decode. Servers never send it.
     #[error("the server returned error code {code}, which this client does not know; upgrade the client")]
     Unrecognized {
         /// The code's index on the wire.
         code: u32,
     },
+}
+
+/// The kinds of object that access control consists of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum AccessKind {
+    /// A user.
+    #[error("user")]
+    User,
+    /// A role.
+    #[error("role")]
+    Role,
+    /// A permission of a role.
+    #[error("permission")]
+    Permission,
+    /// A token.
+    #[error("token")]
+    Token,
+    /// A namespace.
+    #[error("namespace")]
+    Namespace,
+}
+
+/// The quota of a namespace that a request ran into.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum ExceededQuota {
+    /// See [`crate::access::NamespaceQuotas::storage_bytes`].
+    #[error("{0} bytes of storage")]
+    StorageBytes(u64),
+    /// See [`crate::access::NamespaceQuotas::connections`].
+    #[error("{0} connections per server")]
+    Connections(u64),
+    /// See [`crate::access::NamespaceQuotas::messages_per_second`].
+    #[error("{0} messages per second and server")]
+    MessagesPerSecond(u64),
 }
 
 /// The source of batches: one boot of one server. Its batches are numbered from 1.

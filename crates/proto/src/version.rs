@@ -11,9 +11,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// The versions of the client protocol that this build supports.
-pub const CLIENT_VERSIONS: VersionRange = VersionRange { min: 4, max: 4 };
+pub const CLIENT_VERSIONS: VersionRange = VersionRange { min: 5, max: 5 };
 /// The versions of the peer protocol that this build supports.
-pub const PEER_VERSIONS: VersionRange = VersionRange { min: 5, max: 5 };
+pub const PEER_VERSIONS: VersionRange = VersionRange { min: 6, max: 6 };
 
 /// An inclusive range of protocol versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

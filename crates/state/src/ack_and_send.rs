@@ -10,7 +10,7 @@ use restante_proto::sharing::{AckAndSend, Delivered};
 use restante_proto::{Id, Offset, SendOutcome, SendRejection};
 
 use super::StateMachine;
-use super::apply::EffectSink;
+use super::apply::{CommandContext, EffectSink};
 use super::fanout::{Claims, NotSent, Outgoing, too_many};
 use super::queue::Ending;
 
@@ -22,7 +22,7 @@ impl StateMachine {
         operation: &AckAndSend,
         emit: EffectSink<'_>,
     ) -> Result<SendOutcome, NotSent> {
-        match self.delivery_status(&operation.ack)? {
+        match self.delivery_status(send.context, &operation.ack)? {
             LeaseStatus::Leased => {}
             ended => return Err(SendRejection::DeliveryEnded(ended).into()),
         }
@@ -47,7 +47,7 @@ impl StateMachine {
             }
             results.push((result, route));
         }
-        self.ack_delivery(&operation.ack, emit)?;
+        self.ack_delivery(send.context, &operation.ack, emit)?;
         for (result, route) in results {
             self.store(&result, &route, emit)?;
         }
@@ -55,11 +55,13 @@ impl StateMachine {
     }
 
     /// [`LeaseStatus::Leased`] if the delivery can be acked, or else why not.
-    fn delivery_status(&self, delivered: &Delivered) -> io::Result<LeaseStatus> {
+    fn delivery_status(&self, context: CommandContext<'_>, delivered: &Delivered) -> io::Result<LeaseStatus> {
         Ok(match delivered {
-            Delivered::Lease { consumer, tag } => self.lease_status(*consumer, *tag),
-            Delivered::Inbox { registration, epoch, offset: Offset(offset) } => {
-                match self.registry.find(*registration).map(|client| &client.inbox) {
+            Delivered::Lease { consumer, tag } => self.lease_status(context.principal(), *consumer, *tag),
+            Delivered::Inbox { client, registration, epoch, offset: Offset(offset) } => {
+                let client = self.registry.key_of(context.namespace(), client).map(|key| self.registry.get(key));
+                let client = client.filter(|client| client.id == *registration && context.acting.may_use(client.owner));
+                match client.map(|client| &client.inbox) {
                     Some(inbox) if inbox.epoch() != *epoch => LeaseStatus::Expired,
                     Some(inbox) if !(1..=inbox.end()).contains(offset) => LeaseStatus::NotGranted,
                     Some(inbox) if inbox.log.first(&self.messages.spans, *offset, *offset)?.is_some() => {
@@ -70,7 +72,7 @@ impl StateMachine {
                     None => LeaseStatus::Expired,
                 }
             }
-            Delivered::Cursor { cursor, offset } => match self.check_cursor(cursor) {
+            Delivered::Cursor { cursor, offset } => match self.check_cursor(context.acting, cursor) {
                 Ok((_, position)) if offset.0 <= position => LeaseStatus::Acked,
                 Ok((key, _)) if offset.0 > self.registry.get(key).inbox.end() => LeaseStatus::NotGranted,
                 Ok(_) => LeaseStatus::Leased,
@@ -80,7 +82,12 @@ impl StateMachine {
     }
 
     /// Acks a delivery whose status is [`LeaseStatus::Leased`].
-    fn ack_delivery(&mut self, delivered: &Delivered, emit: EffectSink<'_>) -> io::Result<()> {
+    fn ack_delivery(
+        &mut self,
+        context: CommandContext<'_>,
+        delivered: &Delivered,
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
         match delivered {
             Delivered::Lease { consumer, tag } => {
                 if let Some(mut taken) = self.consumers.take(self.id_base.strip(*consumer)) {
@@ -93,7 +100,7 @@ impl StateMachine {
                     self.apply_ack(key, Offset(0), &[(*offset, *offset)], emit)?;
                 }
             }
-            Delivered::Cursor { cursor, offset } => drop(self.commit_cursor(cursor, *offset, false)),
+            Delivered::Cursor { cursor, offset } => drop(self.commit_cursor(context, cursor, *offset, false)),
         }
         Ok(())
     }

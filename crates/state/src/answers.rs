@@ -4,15 +4,17 @@ use std::io;
 use std::ops::Bound;
 
 use restante_proto::limits::{QUERY_RESULTS_MAX, READ_MESSAGES_MAX};
+use restante_proto::permission::{Action, Grants, Kind, Permission};
 use restante_proto::query::{
     Answer, ConsumerInfo, CursorInfo, InboxInfo, MessageState, Page, Query, QueueInfo, Scheduled, Stats, Subscription,
     TopicDetails, TopicLog,
 };
 use restante_proto::retention::{Bookmark, Start};
-use restante_proto::sharing::{Address, WhenFull};
-use restante_proto::{ConsumerId, ErrorCode, Id, Name, Offset, Tag, Time};
+use restante_proto::sharing::Address;
+use restante_proto::{ConsumerId, ErrorCode, Id, Name, NamespaceId, Offset, Tag, Time};
 
 use super::StateMachine;
+use super::actor::{Acting, Principal};
 use super::apply::RequestError;
 use super::deadline::Deadline;
 use super::delayed::{DelayedTo, delay_key};
@@ -22,10 +24,15 @@ use super::registry::{Destination, Role};
 use super::store::inconsistent;
 use super::timers::Timer;
 use super::topic_logs::Cursor;
+use super::topics::Subscribed;
 
 /// A queue consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QueueConsumerView {
+    /// Who added it.
+    pub principal: Principal,
+    /// The name of its queue, unless that was deleted.
+    pub queue_name: Option<Name>,
     /// The id of its queue, unless that was deleted.
     pub queue: Option<Id>,
     /// The server that it is connected to, and the `connection` of the command that attached it there.
@@ -44,13 +51,38 @@ fn capped(limit: u32) -> usize {
     (limit as usize).clamp(1, QUERY_RESULTS_MAX)
 }
 
-fn page_of<T>(mut items: impl Iterator<Item = io::Result<T>>, limit: u32) -> io::Result<Page<T>> {
+/// Maximum number of destinations that one page of scheduled messages passes over.
+const SKIPPED_PER_PAGE_MAX: usize = 4096;
+
+/// Whether listings show a destination to the holder of `grants`.
+pub(super) fn is_visible(grants: &Grants, destination: &Destination) -> bool {
+    let kind = match destination.role {
+        Role::Client => Kind::Client,
+        Role::Queue => Kind::Queue,
+        Role::Topic => Kind::Topic,
+        Role::ReplyInbox | Role::Anonymous => return false,
+    };
+    destination.namespace == grants.namespace() && grants.allows(Action::Monitor, kind, &destination.name)
+}
+
+/// Whether the holder of `grants` may see the contents of the delayed messages for `to`.
+fn may_read(grants: &Grants, to: &Address) -> bool {
+    match to {
+        Address::Inbox(name) => grants.allows(Action::Consume, Kind::Client, name),
+        Address::Queue(name) => grants.allows(Action::Consume, Kind::Queue, name),
+        Address::Topic(name) => grants.allows(Action::Subscribe, Kind::Topic, name),
+        Address::Broadcast => grants.includes(&Permission::on_all(Action::Consume, Kind::Client)),
+    }
+}
+
+pub(super) fn page_of<T>(mut items: impl Iterator<Item = io::Result<T>>, limit: u32) -> io::Result<Page<T>> {
     let taken = items.by_ref().take(capped(limit)).collect::<io::Result<_>>()?;
     Ok(Page { items: taken, more: items.next().is_some() })
 }
 
 impl StateMachine {
-    /// Answers a query, with the messages that belong to the answer.
+    /// Answers a query in the namespace of `grants`, with the messages that belong to the answer. Listings leave out
+    /// what `grants` may not see. The caller must have checked the permission for whatever the query names.
     ///
     /// `now` is the current elapsed time, for ages and rates. The messages and their metadata take at most `max_bytes`,
     /// except that the first one is always returned.
@@ -59,48 +91,57 @@ impl StateMachine {
     /// [`RequestError`] if the query is rejected or the checkpoint cannot be read.
     pub fn answer(
         &self,
+        grants: &Grants,
         query: &Query,
         now: Time,
         max_bytes: usize,
     ) -> Result<(Answer, Vec<PendingRun>), RequestError> {
         self.check_usable()?;
-        let now = now.max(self.time);
+        let (now, namespace) = (now.max(self.time), grants.namespace());
         let answer = match query {
+            Query::Access(query) => Answer::Access(self.answer_access(grants, query)?),
             Query::Queues { after, limit } => {
-                let queues = self.registry.queues_after(after.as_ref());
+                let queues =
+                    self.registry.queues_after(namespace, after.as_ref()).filter(|queue| is_visible(grants, queue));
                 Answer::Queues(page_of(queues.map(|queue| self.queue_info(queue, now)), *limit)?)
             }
             Query::Queue(name) => {
-                Answer::Queue(Box::new(self.queue_info(self.registry.get(self.queue_key(name)?), now)?))
+                Answer::Queue(Box::new(self.queue_info(self.registry.get(self.queue_key(namespace, name)?), now)?))
             }
             Query::Consumers { queue, after, limit } => {
-                let queue = self.registry.get(self.queue_key(queue)?).log_id();
+                let queue = self.registry.get(self.queue_key(namespace, queue)?).log_id();
                 let ids = self.consumers.of_queue(queue, after.map_or(Id(0), |id| self.id_base.strip(id)));
                 Answer::Consumers(page_of(ids.filter_map(|id| self.consumer_info(id, now)).map(Ok), *limit)?)
             }
             Query::Peek { queue, after, limit } => {
                 return Ok(self.peek(
-                    self.queue_key(queue)?,
+                    self.queue_key(namespace, queue)?,
                     *after,
                     MessagePage::answer(capped(*limit), max_bytes),
                 )?);
             }
             Query::Inbox(name) => {
-                let client = self.registry.get(self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?);
+                let client =
+                    self.registry.get(self.registry.client_key_of(namespace, name).ok_or(ErrorCode::NotRegistered)?);
                 let (retry, dead_letter_queue) = (client.retry_policy().clone(), client.dead_letter_queue());
                 Answer::Inbox(Box::new(InboxInfo { retry, dead_letter_queue, stats: self.stats(client, now)? }))
             }
             Query::Topic(name) => {
-                self.topics.id_of(name).ok_or(ErrorCode::NoSuchTopic)?;
-                let log = self.registry.topic_key(name).map(|key| self.topic_log_info(self.registry.get(key), now));
+                self.topics.id_of(namespace, name).ok_or(ErrorCode::NoSuchTopic)?;
+                let log = self
+                    .registry
+                    .topic_key(namespace, name)
+                    .map(|key| self.topic_log_info(self.registry.get(key), now));
                 Answer::Topic(Box::new(TopicDetails { name: name.clone(), log: log.transpose()? }))
             }
             Query::Subscriptions { of, after, limit } => {
-                Answer::Subscriptions(self.list_subscriptions(of, after.as_ref(), *limit)?)
+                Answer::Subscriptions(self.list_subscriptions(grants, of, after.as_ref(), *limit)?)
             }
             Query::Read { topic, start, cursor, limit } => {
-                let key = self.topic_log(topic)?;
-                cursor.iter().try_for_each(|cursor| self.check_cursor(cursor).map(drop))?;
+                let key = self.topic_log(namespace, topic)?;
+                cursor
+                    .iter()
+                    .try_for_each(|cursor| self.check_cursor(&Acting::new(grants.actor().clone()), cursor).map(drop))?;
                 return self.read(
                     key,
                     *start,
@@ -108,7 +149,7 @@ impl StateMachine {
                 );
             }
             Query::Cursors { topic, after, limit } => {
-                let topic = self.registry.get(self.topic_log(topic)?);
+                let topic = self.registry.get(self.topic_log(namespace, topic)?);
                 let range = (after.as_ref().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
                 let cursors = self.cursors.by_log.get(&topic.log_id()).into_iter();
                 let cursors = cursors.flat_map(|cursors| cursors.range::<Name, _>(range));
@@ -118,12 +159,17 @@ impl StateMachine {
                 )?)
             }
             Query::Cursor { topic, name } => {
-                let topic = self.registry.get(self.topic_log(topic)?);
+                let topic = self.registry.get(self.topic_log(namespace, topic)?);
                 let cursor = self.cursors.get(topic.log_id(), name).ok_or(ErrorCode::NoSuchCursor)?;
                 Answer::Cursor(self.cursor_info(topic, name, cursor, now)?)
             }
             Query::Scheduled { to, after, limit } => {
-                return self.list_scheduled(to.as_ref(), *after, MessagePage::answer(capped(*limit), max_bytes));
+                return self.list_scheduled(
+                    grants,
+                    to.as_ref(),
+                    *after,
+                    MessagePage::answer(capped(*limit), max_bytes),
+                );
             }
             Query::Totals => Answer::Totals {
                 counters: self.messages.counts.counters,
@@ -135,19 +181,21 @@ impl StateMachine {
     }
 
     /// The id of an inbox, a queue or a retained topic's log, as [`crate::Effect`]s name it.
-    pub fn id_of(&self, address: &Address) -> Option<Id> {
-        self.registry.resolve(address).map(|key| self.registry.get(key).id)
+    pub fn id_of(&self, namespace: NamespaceId, address: &Address) -> Option<Id> {
+        self.registry.resolve(namespace, address).map(|key| self.registry.get(key).id)
     }
 
     /// How many messages a `Receive` on the queue could lease now. `None` if the queue does not exist.
-    pub fn leasable_in(&self, queue: &str) -> Option<u64> {
-        self.leasable(self.registry.queue_key(queue)?).ok()
+    pub fn leasable_in(&self, namespace: NamespaceId, queue: &str) -> Option<u64> {
+        self.leasable(self.registry.queue_key(namespace, queue)?).ok()
     }
 
     /// A queue consumer, unless it is unknown or forgotten.
     pub fn queue_consumer(&self, consumer: ConsumerId) -> Option<QueueConsumerView> {
         let consumer = self.consumers.get(self.id_base.strip(consumer))?;
         Some(QueueConsumerView {
+            principal: consumer.principal,
+            queue_name: self.owner_of(consumer.queue).map(|key| self.registry.get(key).name.clone()),
             queue: self.owner_of(consumer.queue).map(|key| self.registry.get(key).id),
             connection: consumer.server().map(|server| (server.clone(), consumer.connection)),
             has_ended: consumer.has_ended(),
@@ -309,67 +357,86 @@ impl StateMachine {
 
     fn list_subscriptions(
         &self,
+        grants: &Grants,
         of: &Address,
         after: Option<&(Id, Name)>,
         limit: u32,
     ) -> Result<Page<Subscription>, RequestError> {
-        let mut found: Vec<(u32, &str, WhenFull)> = match of {
+        let namespace = grants.namespace();
+        let mut found = match of {
             Address::Topic(topic) => {
-                self.topics.subscriptions(topic, after.map_or(Id(0), |after| after.0), capped(limit) + 2)
+                let from = after.map_or(Id(0), |after| after.0);
+                self.topics.subscriptions(namespace, topic, from, capped(limit) + 2, |key| {
+                    is_visible(grants, self.registry.get(key))
+                })
             }
             Address::Broadcast => Vec::new(),
             Address::Inbox(name) => {
-                self.subscriptions_of(self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?)
+                self.subscriptions_of(self.registry.client_key_of(namespace, name).ok_or(ErrorCode::NotRegistered)?)
             }
-            Address::Queue(name) => self.subscriptions_of(self.queue_key(name)?),
+            Address::Queue(name) => self.subscriptions_of(self.queue_key(namespace, name)?),
         };
-        let order = |(key, filter, _): &(u32, &'_ str, WhenFull)| (self.registry.get(*key).id, filter.to_string());
+        let order = |(key, filter, _): &(u32, &str, &Subscribed)| (self.registry.get(*key).id, filter.to_string());
         found.retain(|item| after.is_none_or(|(id, filter)| order(item) > (*id, filter.to_string())));
         found.sort_by_cached_key(order);
-        let subscriptions = found.into_iter().filter_map(|(key, filter, when_full)| {
+        let subscriptions = found.into_iter().filter_map(|(key, filter, Subscribed { when_full, by })| {
             let (subscriber, filter) = (self.registry.get(key), Name::new(filter).ok()?);
-            Some(Ok(Subscription { subscriber: subscriber.address(), subscriber_id: subscriber.id, filter, when_full }))
+            let suspended = by.as_ref().is_some_and(|by| self.is_suspended(by, subscriber, &filter));
+            Some(Ok(Subscription {
+                subscriber: subscriber.address(),
+                subscriber_id: subscriber.id,
+                filter,
+                when_full: *when_full,
+                suspended,
+            }))
         });
         Ok(page_of(subscriptions, limit)?)
     }
 
-    fn subscriptions_of(&self, key: u32) -> Vec<(u32, &str, WhenFull)> {
+    fn subscriptions_of(&self, key: u32) -> Vec<(u32, &str, &Subscribed)> {
         let Some(config) = &self.registry.get(key).config else { return Vec::new() };
-        let topics = config.topics.iter().filter_map(|(id, policy)| Some((key, &*self.topics.get(*id)?.name, *policy)));
-        topics.chain(config.filters.iter().map(|(filter, policy)| (key, &**filter, *policy))).collect()
+        let topics =
+            config.topics.iter().filter_map(|(id, subscribed)| Some((key, &*self.topics.get(*id)?.name, subscribed)));
+        topics.chain(config.filters.iter().map(|(filter, subscribed)| (key, &**filter, subscribed))).collect()
     }
 
     fn list_scheduled(
         &self,
+        grants: &Grants,
         to: Option<&Address>,
         start: Option<(u64, u64)>,
         mut page: MessagePage,
     ) -> Result<(Answer, Vec<PendingRun>), RequestError> {
-        let only = to.map(|to| self.schedule_of(to)).transpose()?;
+        let namespace = grants.namespace();
+        let only = to.map(|to| self.schedule_of(namespace, to)).transpose()?;
         let (mut from, last) = only.map_or(([0; 2], [u64::MAX; 2]), |only| ([only, 0], [only, u64::MAX]));
         from = from.max(start.map_or(from, <[u64; 2]>::from));
-        let mut items = Vec::new();
+        let (mut items, mut skipped) = (Vec::new(), 0);
         let next = loop {
             let Some((row @ [schedule, id], due)) = self.messages.schedule.first(from, last)? else { break None };
             let timer = self.messages.timers.get(delay_key(row, *due))?;
             let Some(Timer::Delay(delayed)) = timer.as_deref() else {
                 return Err(inconsistent("a scheduled message has no timer").into());
             };
-            let owner = if let DelayedTo::Log(log) = delayed.to { Some(self.owner_of(log)) } else { None };
-            let to = match owner.map(|key| key.map(|key| self.registry.get(key))) {
-                None => self
-                    .messages
-                    .runs
-                    .get(delayed.span.run)?
-                    .topic()
-                    .cloned()
-                    .map_or(Address::Broadcast, Address::Topic),
-                Some(Some(owner)) if owner.role != Role::ReplyInbox => owner.address(),
-                // The destination is internal, or was deleted and is losing its messages.
-                Some(_) => {
-                    from = [schedule.saturating_add(1), 0];
-                    continue;
+            let to = match delayed.to {
+                DelayedTo::Log(log) => {
+                    let owner = self.owner_of(log).map(|key| self.registry.get(key));
+                    owner.filter(|owner| is_visible(grants, owner)).map(Destination::address)
                 }
+                DelayedTo::Subscribers { namespace: of, .. } if of != namespace => None,
+                DelayedTo::Subscribers { .. } => {
+                    let run = self.messages.runs.get(delayed.span.run)?;
+                    Some(run.topic().cloned().map_or(Address::Broadcast, Address::Topic))
+                }
+            };
+            // A destination that was deleted may still be losing its messages.
+            let Some(to) = to.filter(|to| may_read(grants, to)) else {
+                let Some(following) = schedule.checked_add(1) else { break None };
+                (from, skipped) = ([following, 0], skipped + 1);
+                if skipped == SKIPPED_PER_PAGE_MAX {
+                    break Some(from.into());
+                }
+                continue;
             };
             let history = delayed.history.clone();
             if !self.add_to_page(&mut page, Located { first: 0, span: delayed.span }, history.is_some(), history)? {

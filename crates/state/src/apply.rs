@@ -3,11 +3,13 @@
 use std::io;
 
 use bytes::Bytes;
+use restante_proto::auth::Actor;
 use restante_proto::batch::{self, BadEntry, Batch};
 use restante_proto::command::Command;
 use restante_proto::sharing::{DeliveryReceipt, SendOptions, Target};
-use restante_proto::{ErrorCode, FeatureLevel, Id, Origin, Stamp};
+use restante_proto::{ErrorCode, FeatureLevel, Id, NamespaceId, Origin, Stamp};
 
+use super::actor::{Acting, Principal};
 use super::effect::{BatchOutcome, Effect};
 use super::fanout::SendWithOptions;
 use super::features::Unsupported;
@@ -72,13 +74,25 @@ pub enum RequestError {
 /// The callback that receives effects.
 pub(super) type EffectSink<'a> = &'a mut dyn FnMut(Effect<'_>);
 
-/// The log entry and origin of the command being applied.
+/// The log entry, origin and actor of the command being applied.
 #[derive(Clone, Copy)]
 pub(super) struct CommandContext<'a> {
     pub entry: &'a Bytes,
     pub origin: Origin,
     /// The id for whatever the command creates.
     pub id: Id,
+    pub acting: &'a Acting,
+}
+
+impl CommandContext<'_> {
+    /// The namespace of the command's names.
+    pub fn namespace(self) -> NamespaceId {
+        self.acting.actor.namespace
+    }
+
+    pub fn principal(self) -> Principal {
+        self.acting.principal
+    }
 }
 
 impl StateMachine {
@@ -134,12 +148,12 @@ impl StateMachine {
         self.forget_results()?;
         let mut first = 0u32;
         for batch in batches {
-            let Batch { header, frames } = batch;
+            let header = batch.header;
             Unsupported::check_scope(header.scope)?;
             let verdict = self.servers.admit_batch(header.origin, header.sequence);
             effect(Effect::Batch { origin: header.origin, sequence: header.sequence, outcome: verdict });
             if verdict == BatchOutcome::Applied {
-                self.apply_batch(entry, header.origin, frames, first, header.commands, effect)?;
+                self.apply_batch(entry, batch, first, effect)?;
             }
             let before = std::mem::replace(&mut acked, self.messages.counts.counters.acked);
             if acked > before {
@@ -148,6 +162,7 @@ impl StateMachine {
             first = first.saturating_add(header.commands);
         }
         self.review_logs(effect)?;
+        self.measure_touched();
         self.entry = EntryWork::default();
         Ok(())
     }
@@ -164,17 +179,11 @@ impl StateMachine {
     }
 
     /// Applies a batch whose first command has ordinal `first` in the entry. Commands that take more than
-    /// the declared number of `ids` are skipped, because their ids would collide with those of the next batch.
-    fn apply_batch(
-        &mut self,
-        entry: &Bytes,
-        origin: Origin,
-        mut frames: &[u8],
-        first: u32,
-        ids: u32,
-        emit: EffectSink<'_>,
-    ) -> io::Result<()> {
-        let (mut ordinal, end) = (first, first.saturating_add(ids).min(ENTRY_IDS_MAX));
+    /// the declared number of ids are skipped, because their ids would collide with those of the next batch.
+    fn apply_batch(&mut self, entry: &Bytes, batch: &Batch, first: u32, emit: EffectSink<'_>) -> io::Result<()> {
+        let (origin, mut frames) = (batch.header.origin, &batch.frames[..]);
+        let (mut ordinal, end) = (first, first.saturating_add(batch.header.commands).min(ENTRY_IDS_MAX));
+        let mut acting = Acting::new(Actor { namespace: batch.header.scope.namespace, subject: None });
         while let Some(next) = next_frame(&mut frames) {
             let checked = next.and_then(|(kind, payload)| Ok((payload, check_command(kind, payload)?)));
             let is_unknown = match &checked {
@@ -188,8 +197,10 @@ impl StateMachine {
                 ordinal.saturating_add(checked.as_ref().map_or(1, |(_, (command, _))| command.id_count()));
             let too_many = MalformedCommand("the batch holds more commands than its header declares");
             match checked.and_then(|checked| if next_ordinal <= end { Ok(checked) } else { Err(too_many) }) {
+                Ok((_, (Command::ActAs(actor), _))) => acting = Acting::new(actor),
                 Ok((payload, (command, content))) => {
-                    let context = CommandContext { entry, origin, id: Id::at(self.applied, ordinal as u16) };
+                    let id = Id::at(self.applied, ordinal as u16);
+                    let context = CommandContext { entry, origin, id, acting: &acting };
                     self.apply_command(context, command, payload, content, emit)?;
                 }
                 Err(MalformedCommand(reason)) => {
@@ -238,7 +249,12 @@ impl StateMachine {
             }
             Command::CollectReceipts { producer, up_to } => self.collect_receipts(context, producer, up_to, emit),
             Command::Ack { registration, epoch, up_to, ranges } => {
-                self.ack(registration, epoch, up_to, &ranges, emit)?;
+                if let Some(key) = self.attached_inbox(context, registration, epoch) {
+                    self.apply_ack(key, up_to, &ranges, emit)?;
+                }
+            }
+            Command::DenySends { producer, sequence, confirmed, count } => {
+                self.deny_sends(context, producer, sequence, confirmed, count, emit)
             }
             Command::ConsumerLost { registration, epoch, server } => {
                 self.consumer_lost(registration, epoch, server, emit)?
@@ -247,7 +263,7 @@ impl StateMachine {
                 self.stream_opened(registration, epoch, server, emit)
             }
             Command::Confirm { producer, confirmed } => {
-                if let Some(key) = self.producers.key(producer) {
+                if let Some(key) = self.producers.own_key(producer, context.principal()) {
                     self.touch_producer(key);
                     self.producers.get_mut(key).confirm(confirmed);
                 }
@@ -286,11 +302,18 @@ impl StateMachine {
         self.enqueue_receipts(producer, emit);
     }
 
+    /// Closes all producers of the sender at `key`.
+    pub(super) fn close_producers_of(&mut self, key: u32, emit: EffectSink<'_>) {
+        let mut producers: Vec<u32> = self.registry.get(key).producers.values().copied().collect();
+        producers.sort_unstable_by_key(|producer| self.producers.get(*producer).id);
+        producers.into_iter().for_each(|producer| self.close_producer(producer, emit));
+    }
+
     fn remove_producer(&mut self, key: u32, emit: EffectSink<'_>) -> Producer {
         let producer = self.producers.remove(key);
         self.registry.get_mut(producer.owner).producers.remove(&producer.request_id);
         self.changes.producer_removed(producer.id, self.id_base);
-        emit(Effect::ProducerClosed { producer: producer.id });
+        emit(Effect::ProducerClosed { principal: producer.principal, producer: producer.id });
         producer
     }
 

@@ -11,6 +11,7 @@ use std::io;
 
 pub use restante_proto::records::Change;
 
+use super::access::AccessKey;
 use super::log::LogId;
 use super::messages::MessagesRecord;
 use super::producers::Producer;
@@ -48,6 +49,7 @@ pub(super) enum DirtyKey {
     Settings(RegistrationId),
     Consumer(Id),
     Cursor(LogId, Name),
+    Access(AccessKey),
 }
 
 /// Everything that changed since the last flush started.
@@ -55,6 +57,8 @@ pub(super) enum DirtyKey {
 pub(super) struct Changes {
     /// Keys of dirty clients. A key may have been freed or reused since.
     clients: Vec<u32>,
+    /// Keys of the destinations that the current entry has touched. See [`crate::usage`].
+    pub unmeasured: Vec<u32>,
     producers: Vec<u32>,
     dirty_keys: BTreeSet<DirtyKey>,
     removed: Removed,
@@ -94,6 +98,9 @@ impl Changes {
 
 /// Marks a client dirty.
 pub(super) fn touch_destination(changes: &mut Changes, key: u32, client: &mut Destination) {
+    if !std::mem::replace(&mut client.is_unmeasured, true) {
+        changes.unmeasured.push(key);
+    }
     if !client.dirty {
         client.dirty = true;
         changes.clients.push(key);

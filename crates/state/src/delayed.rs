@@ -13,13 +13,16 @@ use restante_proto::limits::FANOUT_MAX;
 use restante_proto::operation::Outcome;
 use restante_proto::queue::History;
 use restante_proto::sharing::{Address, SendOptions, Target, WhenFull};
-use restante_proto::{ErrorCode, Id, Offset};
+use restante_proto::{ErrorCode, Id, NamespaceId, Offset};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::StateMachine;
+use super::access::AccessKey;
+use super::actor::secure_hash;
 use super::annotations::KeyHash;
 use super::apply::{EffectSink, RequestError};
+use super::capacity::counted_bytes;
+use super::checkpoint::DirtyKey;
 use super::deadline::Deadline;
 use super::fanout::{Outgoing, Route};
 use super::log::{CopyKind, LogId, Span};
@@ -51,7 +54,7 @@ pub(super) enum DelayedTo {
     /// An inbox or a queue, in which capacity is reserved.
     Log(LogId),
     /// The subscribers of the message's topic at the due time, or all clients if it has no topic.
-    Subscribers { sender: LogId, schedule: u64 },
+    Subscribers { namespace: NamespaceId, sender: LogId, schedule: u64 },
 }
 
 impl DelayedTo {
@@ -65,8 +68,8 @@ impl DelayedTo {
 
 /// The number under which the schedule lists a topic's messages, or broadcasts for `None`. No log has such an id. A topic
 /// need not exist to have delayed messages, so this is a hash of its name.
-pub(super) fn topic_schedule(topic: Option<&str>) -> u64 {
-    topic.map_or(0, |name| xxh3_64(name.as_bytes()) | 1 << 63)
+pub(super) fn topic_schedule(namespace: NamespaceId, topic: Option<&str>) -> u64 {
+    secure_hash(&[&namespace.0.to_le_bytes(), topic.unwrap_or_default().as_bytes()]) as u64 | 1 << 63
 }
 
 /// When a delayed copy is due. Its row key is the [`DelayedTo::schedule`] and the message's id.
@@ -99,10 +102,14 @@ impl StateMachine {
         key: Option<KeyHash>,
         due: Deadline,
     ) -> io::Result<()> {
-        let sender = self.registry.get(send.sender).log_id();
+        let (namespace, sender) = (send.context.namespace(), self.registry.get(send.sender).log_id());
         let copies: Vec<DelayedTo> = match send.to {
-            Target::Topic(name) => vec![DelayedTo::Subscribers { sender, schedule: topic_schedule(Some(name)) }],
-            Target::Broadcast => vec![DelayedTo::Subscribers { sender, schedule: topic_schedule(None) }],
+            Target::Topic(name) => {
+                vec![DelayedTo::Subscribers { namespace, sender, schedule: topic_schedule(namespace, Some(name)) }]
+            }
+            Target::Broadcast => {
+                vec![DelayedTo::Subscribers { namespace, sender, schedule: topic_schedule(namespace, None) }]
+            }
             _ => route.recipients.iter().map(|key| DelayedTo::Log(self.registry.get(*key).log_id())).collect(),
         };
         self.store_run(send, copies.len() as u32, false);
@@ -128,8 +135,16 @@ impl StateMachine {
 
     fn change_reservation(&mut self, delayed: &Delayed, by: i32) -> io::Result<()> {
         let (DelayedTo::Log(log) | DelayedTo::Subscribers { sender: log, .. }) = delayed.to;
-        let Some(key) = self.owner_of(log) else { return Ok(()) };
         let bytes = self.content_bytes(delayed.span)? as u32;
+        let counted = counted_bytes(1, bytes.into());
+        if let DelayedTo::Subscribers { namespace: id, .. } = delayed.to
+            && let Some(namespace) = self.access.namespaces.get_mut(&id)
+        {
+            let total = &mut namespace.record.delayed_bytes;
+            *total = total.saturating_add_signed(counted as i64 * i64::from(by));
+            self.changes.touch(DirtyKey::Access(AccessKey::Namespace(id)));
+        }
+        let Some(key) = self.owner_of(log) else { return Ok(()) };
         let destination = self.destination_mut(key);
         if let DelayedTo::Subscribers { .. } = delayed.to {
             destination.scheduled = destination.scheduled.saturating_add_signed(by);
@@ -143,6 +158,9 @@ impl StateMachine {
         let details = destination.details_mut();
         let count = if delayed.history.is_some() { &mut details.retrying } else { &mut details.delayed };
         *count = count.saturating_add_signed(by.into());
+        if by > 0 {
+            self.registry.add_usage(key, counted);
+        }
         Ok(())
     }
 
@@ -170,15 +188,18 @@ impl StateMachine {
         let (topic, expires_at) = (run.topic().cloned(), run.expiry_of(span));
         let arrival =
             Arrival { span, bytes: run.sizes.sum(run.indexes(span)?), priority: run.priority(), keys: &[key] };
-        let DelayedTo::Log(log) = to else {
-            let (route, lookups) = self.late_route(topic.as_deref(), arrival.bytes, emit)?;
-            self.add_copies(span, route.recipients.len() as u32)?;
-            self.add_copies(Span { copy: CopyKind::Retained, ..span }, route.log.is_some().into())?;
-            self.distribute(arrival, &route, expires_at, emit)?;
-            // The schedule's own copy has ended, without an outcome.
-            self.release(span, None)?;
-            self.issue_due_receipts(emit);
-            return Ok(lookups);
+        let log = match to {
+            DelayedTo::Log(log) => log,
+            DelayedTo::Subscribers { namespace, .. } => {
+                let (route, lookups) = self.late_route(namespace, topic.as_deref(), arrival.bytes, emit)?;
+                self.add_copies(span, route.recipients.len() as u32)?;
+                self.add_copies(Span { copy: CopyKind::Retained, ..span }, route.log.is_some().into())?;
+                self.distribute(arrival, &route, expires_at, emit)?;
+                // The schedule's own copy has ended, without an outcome.
+                self.release(span, None)?;
+                self.issue_due_receipts(emit);
+                return Ok(lookups);
+            }
         };
         match (self.owner_of(log), &delayed.history) {
             (None, _) => self.end_delayed(&delayed, ReleaseReason::Deregistered, emit)?,
@@ -198,11 +219,18 @@ impl StateMachine {
 
     /// The route of a publish or broadcast that is due, and the lookups that it took. The message is already accepted,
     /// so nothing rejects it.
-    fn late_route(&mut self, topic: Option<&str>, bytes: u64, emit: EffectSink<'_>) -> io::Result<(Route, usize)> {
-        let (subscribers, lookups) = self.subscribers(topic);
-        let mut route = Route { log: topic.and_then(|name| self.registry.topic_key(name)), ..Route::default() };
+    fn late_route(
+        &mut self,
+        namespace: NamespaceId,
+        topic: Option<&str>,
+        bytes: u64,
+        emit: EffectSink<'_>,
+    ) -> io::Result<(Route, usize)> {
+        let (subscribers, lookups) = self.subscribers(namespace, topic);
+        let mut route =
+            Route { log: topic.and_then(|name| self.registry.topic_key(namespace, name)), ..Route::default() };
         for (key, when_full) in subscribers.into_iter().take(FANOUT_MAX) {
-            let skips = when_full == WhenFull::Skip && self.is_full(key, bytes, 0);
+            let skips = when_full.is_none_or(|when_full| when_full == WhenFull::Skip && self.is_full(key, bytes, 0));
             if skips { &mut route.skipped } else { &mut route.recipients }.push(key);
         }
         for key in &route.recipients {
@@ -231,23 +259,26 @@ impl StateMachine {
     }
 
     /// The number under which the schedule lists the messages for `address`.
-    pub(super) fn schedule_of(&self, address: &Address) -> Result<u64, ErrorCode> {
-        let log = |missing| self.registry.resolve(address).map(|key| self.registry.get(key).log_id().0).ok_or(missing);
+    pub(super) fn schedule_of(&self, namespace: NamespaceId, address: &Address) -> Result<u64, ErrorCode> {
+        let log = |missing| {
+            self.registry.resolve(namespace, address).map(|key| self.registry.get(key).log_id().0).ok_or(missing)
+        };
         match address {
             Address::Inbox(_) => log(ErrorCode::NotRegistered),
             Address::Queue(_) => log(ErrorCode::NoSuchQueue),
-            Address::Topic(name) => Ok(topic_schedule(Some(name))),
-            Address::Broadcast => Ok(topic_schedule(None)),
+            Address::Topic(name) => Ok(topic_schedule(namespace, Some(name))),
+            Address::Broadcast => Ok(topic_schedule(namespace, None)),
         }
     }
 
     pub(super) fn cancel_scheduled(
         &mut self,
+        namespace: NamespaceId,
         to: &Address,
         id: Option<Id>,
         emit: EffectSink<'_>,
     ) -> Result<Outcome, RequestError> {
-        let schedule = self.schedule_of(to)?;
+        let schedule = self.schedule_of(namespace, to)?;
         let ids = id.map(|id| self.id_base.strip(id).0).map_or((0, u64::MAX), |id| (id, id));
         let mut work_left = CANCELLED_PER_COMMAND_MAX;
         let rest = self.cancel(schedule, ids, ReleaseReason::Cancelled, &mut work_left, emit)?;

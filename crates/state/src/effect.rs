@@ -5,9 +5,11 @@ use restante_proto::operation::Outcome;
 use restante_proto::queue::{LeaseStatus, Tags};
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{
-    ConsumerId, Epoch, ErrorCode, Id, Name, Offset, Origin, ProducerId, RegistrationId, ReplicaId, RequestId,
-    SendOutcome, Sequence, Time,
+    ConsumerId, Epoch, ErrorCode, Id, Name, NamespaceId, Offset, Origin, ProducerId, RegistrationId, ReplicaId,
+    RequestId, SendOutcome, Sequence, Time,
 };
+
+use super::actor::Principal;
 
 /// Something that happened while an entry was applied. Effects are emitted in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +27,8 @@ pub enum Effect<'a> {
     Sent {
         /// The server that is waiting for the result.
         origin: Origin,
+        /// Who made the sends. Only that principal may be shown the result.
+        principal: Principal,
         /// The sending producer.
         producer: ProducerId,
         /// The first send's sequence.
@@ -40,6 +44,8 @@ pub enum Effect<'a> {
     Responded {
         /// The server that is waiting for the response.
         origin: Origin,
+        /// Who made the request. Different principals may use the same request id.
+        principal: Principal,
         /// The command's request id.
         request_id: RequestId,
         /// The command's result.
@@ -85,6 +91,8 @@ pub enum Effect<'a> {
     },
     /// A producer was closed explicitly, by its idle timeout or by deregistration.
     ProducerClosed {
+        /// Who had opened it.
+        principal: Principal,
         /// The closed producer.
         producer: ProducerId,
     },
@@ -99,6 +107,8 @@ pub enum Effect<'a> {
     },
     /// A delivery receipt was issued or is being resent.
     DeliveryReceipt {
+        /// Who opened the producer.
+        principal: Principal,
         /// The producer that sent the message.
         producer: ProducerId,
         /// Index among the producer's receipts, starting at 1.
@@ -141,8 +151,10 @@ pub enum Effect<'a> {
         /// The id of the queue or the topic's log.
         id: Id,
     },
-    /// A client's presence changed.
-    Presence(Box<PresenceEvent>),
+    /// The presence of a client in this namespace changed.
+    Presence(NamespaceId, Box<PresenceEvent>),
+    /// A login may have ended, or permissions or quotas have changed.
+    AccessChanged,
     /// A malformed command was skipped. Servers validate commands before forwarding them, so this indicates a bug and
     /// should be logged.
     Skipped {

@@ -5,7 +5,7 @@ use std::io;
 use restante_proto::client::SendFailure;
 use restante_proto::limits::{FANOUT_ENTRY_MAX, FANOUT_MAX, SCHEDULED_MAX};
 use restante_proto::sharing::{DeliveryOutcome, SendOptions, Target, Unreached, WhenFull};
-use restante_proto::{ErrorCode, Name, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
+use restante_proto::{ErrorCode, Name, NamespaceId, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
 use rustc_hash::FxHashMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -55,7 +55,7 @@ pub(super) struct Outgoing<'a> {
 pub(super) struct Route {
     /// The inboxes and queues that get a copy, in the order of their ids.
     pub recipients: Vec<u32>,
-    /// Those that get none because they are full.
+    /// Those that get none because they are full, or their subscriptions are suspended.
     pub skipped: Vec<u32>,
     /// The log of the topic, if it is retained.
     pub log: Option<u32>,
@@ -96,19 +96,20 @@ impl StateMachine {
     ) -> io::Result<()> {
         let SendWithOptions { producer, sequence, confirmed, to, options, content: contents, payload } = send;
         let digest = xxh3_64_with_seed(digest_input(payload), DIGEST_SEED);
-        let Some((key, sender)) = self.admit(context, producer, sequence, confirmed, digest, emit) else {
+        let Some((key, sender)) = self.admit(context, producer, sequence, confirmed, Some(digest), emit) else {
             return Ok(());
         };
         let sizes = &[contents.len() as u32];
         let send = Outgoing { context, producer, sequence, sender, digest, to, options, sizes, contents };
-        let earlier = options.idempotency_key.map(|hash| self.check_key(sender, hash, digest)).transpose()?.flatten();
+        let row = options.idempotency_key.map(|hash| self.key_row(sender, context.principal(), hash));
+        let earlier = row.map(|row| self.check_key(sender, row, digest)).transpose()?.flatten();
         let result = match (earlier, &send.to) {
             (Some(outcome), _) => Ok(outcome),
             (None, Target::AckAndSend(operation)) => self.ack_and_send(&send, operation, emit),
             (None, _) => self.fan_out(&send, emit),
         };
-        if let (Some(hash), None, Ok(outcome)) = (options.idempotency_key, earlier, &result) {
-            self.store_key(sender, hash, digest, *outcome);
+        if let (Some(row), None, Ok(outcome)) = (row, earlier, &result) {
+            self.store_key(sender, row, digest, *outcome);
         }
         let duplicate = earlier.is_some_and(|outcome| !matches!(outcome, SendOutcome::Rejected(_)));
         self.duplicates += u64::from(duplicate);
@@ -140,13 +141,25 @@ impl StateMachine {
             self.producers.get_mut(key).push(send.digest, outcome);
         }
         let (origin, producer, sequence) = (send.context.origin, send.producer, send.sequence);
-        emit(Effect::Sent { origin, producer, sequence, count: 1, result, duplicate });
+        emit(Effect::Sent {
+            origin,
+            principal: send.context.principal(),
+            producer,
+            sequence,
+            count: 1,
+            result,
+            duplicate,
+        });
         self.issue_due_receipts(emit);
         Ok(())
     }
 
     /// Finds the route of a message of `bytes` bytes. Changes nothing but the entry's budget.
     pub(super) fn route(&mut self, send: &Outgoing<'_>, bytes: u64, claims: &Claims) -> Result<Route, NotSent> {
+        let namespace = send.context.namespace();
+        if let Some(limit) = self.reached_quota(namespace, 0) {
+            return Err(SendRejection::StorageQuota { limit }.into());
+        }
         if send.options.receipt && self.lacks_capacity(send.sender, 0, 0) {
             return Err(SendRejection::NoCapacityForReceipt.into());
         }
@@ -161,15 +174,15 @@ impl StateMachine {
         };
         let mut route = match &send.to {
             Target::Client(name) => {
-                one(self.registry.key_of(name), SendRejection::NoSuchClient, SendRejection::InboxFull)?
+                one(self.registry.key_of(namespace, name), SendRejection::NoSuchClient, SendRejection::InboxFull)?
             }
             Target::Queue(name) => {
-                one(self.registry.queue_key(name), SendRejection::NoSuchQueue, SendRejection::QueueFull)?
+                one(self.registry.queue_key(namespace, name), SendRejection::NoSuchQueue, SendRejection::QueueFull)?
             }
             Target::Clients(names) => {
                 let (mut route, mut unreached) = (Route::default(), Unreached::default());
                 for (index, name) in names.iter().enumerate() {
-                    match self.registry.key_of(name) {
+                    match self.registry.key_of(namespace, name) {
                         None => unreached.unknown |= 1 << index,
                         Some(key) if is_full(self, key) => unreached.full |= 1 << index,
                         Some(key) => route.recipients.push(key),
@@ -186,25 +199,26 @@ impl StateMachine {
             Target::Topic(_) | Target::Broadcast if self.entry.lookups >= FANOUT_ENTRY_MAX => {
                 return Err(NotSent::Busy);
             }
-            Target::Broadcast if self.registry.len() > FANOUT_MAX as u64 => {
-                return Err(too_many(u32::try_from(self.registry.len()).unwrap_or(u32::MAX)));
+            Target::Broadcast if self.registry.names(namespace).client_count() > FANOUT_MAX as u64 => {
+                return Err(too_many(u32::try_from(self.registry.names(namespace).client_count()).unwrap_or(u32::MAX)));
             }
             Target::Topic(_) | Target::Broadcast => {
                 let topic = if let Target::Topic(name) = send.to { Some(name) } else { None };
-                let (subscribers, lookups) = self.subscribers(topic);
+                let (subscribers, lookups) = self.subscribers(namespace, topic);
                 self.entry.lookups += lookups;
                 if subscribers.len() > FANOUT_MAX {
                     return Err(too_many(subscribers.len() as u32));
                 }
-                let mut route = Route { log: topic.and_then(|name| self.registry.topic_key(name)), ..Route::default() };
+                let mut route =
+                    Route { log: topic.and_then(|name| self.registry.topic_key(namespace, name)), ..Route::default() };
                 if send.options.mandatory && subscribers.is_empty() && route.log.is_none() {
                     return Err(SendRejection::NoSubscribers.into());
                 }
                 for (key, when_full) in subscribers {
                     match (is_full(self, key), when_full) {
+                        (_, None) | (true, Some(WhenFull::Skip)) => route.skipped.push(key),
                         (false, _) => route.recipients.push(key),
-                        (true, WhenFull::Skip) => route.skipped.push(key),
-                        (true, WhenFull::Reject) => return Err(SendRejection::SubscriberFull.into()),
+                        (true, Some(WhenFull::Reject)) => return Err(SendRejection::SubscriberFull.into()),
                     }
                 }
                 route
@@ -225,14 +239,23 @@ impl StateMachine {
         Ok(route)
     }
 
-    /// The subscribers of a topic, or all clients for `None`, with the number of lookups that it took to find them. The
-    /// search stops one past the fan-out limit.
-    pub(super) fn subscribers(&self, topic: Option<&str>) -> (Vec<(u32, WhenFull)>, usize) {
+    /// The subscribers of a topic, or all clients for `None`, with the number of lookups that it took to find them. A
+    /// subscriber has no policy if all of its matching subscriptions are suspended. The search stops one past the fan-out
+    /// limit.
+    pub(super) fn subscribers(
+        &self,
+        namespace: NamespaceId,
+        topic: Option<&str>,
+    ) -> (Vec<(u32, Option<WhenFull>)>, usize) {
         match topic {
-            Some(topic) => self.topics.recipients(topic),
+            Some(topic) => self
+                .topics
+                .recipients(namespace, topic, |subject, key| self.is_suspended(subject, self.registry.get(key), topic)),
             None => {
-                let clients = self.registry.oldest(FANOUT_MAX);
-                (clients.iter().map(|(_, key)| (*key, WhenFull::Skip)).collect(), clients.len())
+                let clients = self.registry.names(namespace).oldest_clients().take(FANOUT_MAX);
+                let clients: Vec<_> = clients.map(|key| (key, Some(WhenFull::Skip))).collect();
+                let lookups = clients.len();
+                (clients, lookups)
             }
         }
     }

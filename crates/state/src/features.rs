@@ -25,8 +25,8 @@ pub enum Unsupported {
         /// The entry's log index.
         index: u64,
     },
-    /// A batch or record belongs to another shard or namespace than the only one.
-    #[error("found data of {0}, but this version supports only {only}; upgrade this server", only = Scope::DEFAULT)]
+    /// A batch or record belongs to another shard than the only one.
+    #[error("found data of {0}, but this version supports only shard {only}; upgrade this server", only = Scope::DEFAULT.shard)]
     Scope(Scope),
     /// The checkpoint's records have another version.
     #[error("the checkpoint has record version {found}, but this version supports {known}; use the one that wrote it")]
@@ -49,7 +49,7 @@ impl Unsupported {
     }
 
     pub(super) fn check_scope(scope: Scope) -> Result<(), Self> {
-        if scope == Scope::DEFAULT { Ok(()) } else { Err(Self::Scope(scope)) }
+        if scope.shard == Scope::DEFAULT.shard { Ok(()) } else { Err(Self::Scope(scope)) }
     }
 }
 

@@ -1,17 +1,19 @@
-//! The replicated state machine: clients, producers, inboxes, queues, topics and cluster members. It is
+//! The replicated state machine: clients, producers, inboxes, queues, topics, users and cluster members. It is
 //! deterministic: it has no clock and no async code, and reads nothing but its own checkpoint.
 //!
 //! Every server applies the same log entries in the same order to its own [`StateMachine`] and reaches the same state.
 //! [`StateMachine::apply_entry`] reports what happened as [`Effect`]s, which the broker routes to waiting clients.
 //!
-//! The **catalog** (clients, queues, leases, producers, topics, cursors, servers and the counters of each log) is kept
+//! The **catalog** (clients, queues, leases, producers, topics, cursors, users, servers and the counters of each log) is kept
 //! in memory. The **message state** (runs, spans, annotations, timers and idempotency keys)
 //! grows with the backlog, so it is read on demand through a
 //! [`RecordStore`]; memory holds only what changed since the last checkpoint.
 //!
 //! An id combines the log index with the ordinal of the creating command within its entry, so ids are never reused.
 
+mod access;
 mod ack_and_send;
+mod actor;
 mod annotations;
 mod answers;
 mod apply;
@@ -57,11 +59,14 @@ mod tests;
 mod timers;
 mod topic_logs;
 mod topics;
+mod usage;
 mod validate;
 mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use access::TokenUse;
+pub use actor::Principal;
 pub use answers::QueueConsumerView;
 pub use apply::{ApplyError, RequestError, required_level};
 pub use checkpoint::Change;
@@ -100,6 +105,7 @@ pub struct StateMachine {
     failed: bool,
     store: store::SharedStore,
     servers: servers::Servers,
+    access: access::Access,
     registry: registry::Registry,
     producers: producers::Producers,
     messages: messages::Messages,

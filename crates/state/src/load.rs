@@ -5,11 +5,13 @@ use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use restante_proto::sharing::{InboxSettings, WhenFull, is_filter};
-use restante_proto::{BadName, FeatureLevel, Id, IdBase, Name, ReplicaId, RequestId, Scope, ShardId};
+use restante_proto::sharing::{InboxSettings, is_filter};
+use restante_proto::{BadName, FeatureLevel, Id, IdBase, Name, NamespaceId, ReplicaId, RequestId, Scope, ShardId};
 use rustc_hash::FxHashMap;
 
 use super::StateMachine;
+use super::access::{Namespace, Token};
+use super::actor::Principal;
 use super::checkpoint::Changes;
 use super::features::Unsupported;
 use super::inbox::{Consumer, Inbox};
@@ -24,7 +26,7 @@ use super::records::{
 use super::registry::{Destination, Role};
 use super::servers::{Progress, ServerEntry, ServerHistory};
 use super::store::{RecordStore, SharedStore};
-use super::topics::{ClientConfig, Subscribers, Topic};
+use super::topics::{ClientConfig, Subscribed, Subscribers, Topic};
 
 /// Counters in a checkpoint must be below this, so that adding to them cannot overflow.
 const COUNTER_MAX: u64 = u64::MAX / 8;
@@ -68,7 +70,7 @@ pub(super) struct Loader {
     last_key: Vec<u8>,
     meta: bool,
     /// Registrations whose inbox record has not been read yet.
-    names: BTreeMap<Id, (Role, Name, RequestId)>,
+    names: BTreeMap<Id, (Role, NamespaceId, Name, RequestId, Option<Principal>)>,
     /// Interned server names.
     known_names: FxHashMap<Name, ()>,
 }
@@ -155,10 +157,9 @@ impl Loader {
             }
             Kind::Registration => {
                 let record = records::decode_all::<RegistrationRecord<'_>>(value).map_err(bad("registration"))?;
-                Unsupported::check_scope(Scope { namespace: record.namespace, ..Scope::DEFAULT })?;
                 let name = Name::new(record.name)?;
                 let id = self.checked_id(ids, self.state.id_base)?;
-                self.names.insert(id, (record.role, name, record.request_id));
+                self.names.insert(id, (record.role, record.namespace, name, record.request_id, record.owner));
             }
             Kind::Inbox => {
                 let record = records::decode_all(value).map_err(bad("inbox"))?;
@@ -171,24 +172,28 @@ impl Loader {
             }
             Kind::Topic => {
                 let record = records::decode_all::<TopicRecord<'_>>(value).map_err(bad("topic"))?;
-                Unsupported::check_scope(Scope { namespace: record.namespace, ..Scope::DEFAULT })?;
                 let id = self.checked_id(ids, IdBase(0))?;
                 let name = self.name(record.name)?;
-                if self.state.topics.id_of(&name).is_some() {
+                if self.state.topics.id_of(record.namespace, &name).is_some() {
                     return Err(LoadError::Inconsistent("two topics have the same name"));
                 }
-                let topic = Topic { name, request_id: record.request_id, subscribers: Subscribers::new() };
+                let topic = Topic {
+                    namespace: record.namespace,
+                    name,
+                    request_id: record.request_id,
+                    subscribers: Subscribers::new(),
+                };
                 self.state.topics.insert(id, topic);
             }
             Kind::Subscriber => {
-                let when_full = records::decode_all(value).map_err(bad("subscriber"))?;
-                self.subscriber(Id(records::id_at(ids, 0)), Id(records::id_at(ids, 1)), when_full)?;
+                let subscribed = records::decode_all(value).map_err(bad("subscriber"))?;
+                self.subscriber(Id(records::id_at(ids, 0)), Id(records::id_at(ids, 1)), subscribed)?;
             }
             Kind::Subscription => {
-                let when_full = records::decode_all(value).map_err(bad("subscription"))?;
+                let subscribed = records::decode_all(value).map_err(bad("subscription"))?;
                 let filter = std::str::from_utf8(&ids[8..]).ok().filter(|filter| is_filter(filter));
                 let filter = filter.ok_or(LoadError::Inconsistent("a subscription has an invalid filter"))?;
-                self.subscription(Id(records::id_at(ids, 0)), filter, when_full)?;
+                self.subscription(Id(records::id_at(ids, 0)), filter, subscribed)?;
             }
             Kind::Settings => {
                 let settings = records::decode_all::<InboxSettings>(value).map_err(bad("settings"))?;
@@ -206,12 +211,45 @@ impl Loader {
                 topic.ok_or(LoadError::Inconsistent("a cursor has no retained topic"))?;
                 *self.state.cursors.entry(log, &name) = records::decode_all(value).map_err(bad("cursor"))?;
             }
+            Kind::Access => self.state.access.summary = records::decode_all(value).map_err(bad("access"))?,
+            Kind::Namespace => {
+                let id = u32::try_from(records::id_at(ids, 0))
+                    .ok()
+                    .filter(|id| *id <= self.state.access.summary.last_namespace);
+                let record = records::decode_all(value).map_err(bad("namespace"))?;
+                if !id.is_some_and(|id| self.state.access.insert_namespace(NamespaceId(id), record)) {
+                    return Err(LoadError::Inconsistent("a namespace has an invalid id or the name of another one"));
+                }
+            }
+            Kind::Role => {
+                let (namespace, name) = self.member_of_namespace(ids)?;
+                namespace.roles.insert(name, records::decode_all(value).map_err(bad("role"))?);
+            }
+            Kind::User => {
+                let (namespace, name) = self.member_of_namespace(ids)?;
+                namespace.users.insert(name, records::decode_all(value).map_err(bad("user"))?);
+            }
+            Kind::Token => {
+                let token: Token = records::decode_all(value).map_err(bad("token"))?;
+                if token.hash.id().0 != records::id_at(ids, 0) || self.state.check_namespace(token.namespace).is_err() {
+                    return Err(LoadError::Inconsistent("a token has another id than its key, or no namespace"));
+                }
+                self.state.access.insert_token(token);
+            }
             Kind::Messages => self.messages = Some(records::decode_all(value).map_err(bad("messages"))?),
             Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => {}
             Kind::Annotation | Kind::Chain | Kind::Ready | Kind::Schedule | Kind::IdempotencyKey | Kind::Request => {}
         }
         key.clone_into(&mut self.last_key);
         Ok(kind)
+    }
+
+    /// The namespace and the name in the key of a role or a user.
+    fn member_of_namespace(&mut self, ids: &[u8]) -> Result<(&mut Namespace, Name), LoadError> {
+        let id = u32::try_from(records::id_at(ids, 0)).ok();
+        let namespace = id.and_then(|id| self.state.access.namespaces.get_mut(&NamespaceId(id)));
+        let namespace = namespace.ok_or(LoadError::Inconsistent("a role or a user has no namespace"))?;
+        Ok((namespace, Name::new(&String::from_utf8_lossy(&ids[8..]))?))
     }
 
     /// Adds a queue consumer, and its leases to its queue.
@@ -244,24 +282,27 @@ impl Loader {
         Ok(())
     }
 
-    fn subscriber(&mut self, id: Id, registration: Id, when_full: WhenFull) -> Result<(), LoadError> {
+    fn subscriber(&mut self, id: Id, registration: Id, subscribed: Subscribed) -> Result<(), LoadError> {
         let state = &mut self.state;
         let client = state.registry.any_key(registration);
         let (Some(key), Some(topic)) = (client, state.topics.get_mut(id)) else {
             return Err(LoadError::Inconsistent("a subscriber record refers to a missing client or topic"));
         };
-        topic.subscribers.insert(registration, (key, when_full));
-        config(state, key)?.topics.insert(id, when_full);
+        if topic.namespace != state.registry.get(key).namespace {
+            return Err(LoadError::Inconsistent("a subscriber is in another namespace than its topic"));
+        }
+        topic.subscribers.insert(registration, (key, subscribed.clone()));
+        config(state, key)?.topics.insert(id, subscribed);
         Ok(())
     }
 
-    fn subscription(&mut self, registration: Id, filter: &str, when_full: WhenFull) -> Result<(), LoadError> {
+    fn subscription(&mut self, registration: Id, filter: &str, subscribed: Subscribed) -> Result<(), LoadError> {
         let state = &mut self.state;
         let key = state.registry.any_key(registration);
         let key = key.ok_or(LoadError::Inconsistent("a subscription has no registration"))?;
         let filter: super::topics::Filter = filter.into();
-        config(state, key)?.filters.insert(filter.clone(), when_full);
-        state.topics.subscribe(filter, registration, key, when_full);
+        config(state, key)?.filters.insert(filter.clone(), subscribed.clone());
+        state.topics.subscribe(state.registry.get(key).namespace, filter, registration, key, subscribed);
         Ok(())
     }
 
@@ -275,9 +316,9 @@ impl Loader {
     }
 
     fn inbox(&mut self, id: Id, record: InboxRecord<'_>) -> Result<(), LoadError> {
-        let (role, name, request_id) =
+        let (role, namespace, name, request_id, owner) =
             self.names.remove(&id).ok_or(LoadError::Inconsistent("an inbox has no registration"))?;
-        if self.state.registry.has(role, &name) {
+        if self.state.registry.has(role, namespace, &name) {
             return Err(LoadError::Inconsistent("a name is registered twice"));
         }
         let details = record.details.as_deref();
@@ -304,6 +345,11 @@ impl Loader {
         let client = Destination {
             id,
             role,
+            namespace,
+            owner,
+            attached_by: record.attached_by,
+            accounted: 0,
+            is_unmeasured: false,
             meter: record.meter.into_owned(),
             details: record.details.map(|details| Box::new(details.into_owned())),
             name,
@@ -323,7 +369,7 @@ impl Loader {
     fn producer(&mut self, id: Id, record: OwnedProducerRecord) -> Result<(), LoadError> {
         let OwnedProducerRecord { registration, request_id, confirmed, last_used: used, last_checked: checked, .. } =
             record;
-        let OwnedProducerRecord { outcomes, collected, receipts, .. } = record;
+        let OwnedProducerRecord { principal, outcomes, collected, receipts, .. } = record;
         let registry = &mut self.state.registry;
         let owner = registry.any_key(registration).ok_or(LoadError::Inconsistent("a producer has no registration"))?;
         if confirmed.max(collected) > u64::MAX / 2 {
@@ -332,6 +378,7 @@ impl Loader {
         let producer = Producer {
             id,
             owner,
+            principal,
             registration,
             request_id,
             confirmed,

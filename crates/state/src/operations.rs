@@ -29,41 +29,47 @@ impl StateMachine {
         operation: Operation,
         emit: EffectSink<'_>,
     ) -> Result<Outcome, RequestError> {
+        let namespace = context.namespace();
         match operation {
+            Operation::Access(change) => self.change_access(context, change, emit).map(|()| Outcome::Done),
             Operation::CreateQueue { queue, settings } => self.create_queue(context, queue, settings),
-            Operation::UpdateQueue { queue, settings } => self.update_queue(&queue, settings),
-            Operation::DeleteQueue { queue } => self.delete_queue(&queue, emit),
-            Operation::Purge(address) => self.purge(&address, emit),
-            Operation::DeleteMessage { queue, id, offset } => self.delete_message(&queue, id, offset, emit),
-            Operation::Redrive { queue, to, from, up_to } => self.redrive(&queue, to.as_deref(), from, up_to, emit),
+            Operation::UpdateQueue { queue, settings } => self.update_queue(namespace, &queue, settings),
+            Operation::DeleteQueue { queue } => self.delete_queue(namespace, &queue, emit),
+            Operation::Purge(address) => self.purge(namespace, &address, emit),
+            Operation::DeleteMessage { queue, id, offset } => self.delete_message(namespace, &queue, id, offset, emit),
+            Operation::Redrive { queue, to, from, up_to } => {
+                self.redrive(namespace, &queue, to.as_deref(), from, up_to, emit)
+            }
             Operation::SubscribeQueue { queue, filter, when_full } => {
                 let change = match is_topic(&filter) {
                     true => ClientUpdate::Subscribe(&filter, when_full),
                     false => ClientUpdate::SubscribeFilter(&filter, when_full),
                 };
-                self.update_config(context, self.queue_key(&queue)?, change)?;
+                self.update_config(context, self.queue_key(namespace, &queue)?, change)?;
                 Ok(Outcome::Done)
             }
             Operation::UnsubscribeQueue { queue, filter } => {
-                let change = match self.topics.id_of(&filter) {
+                let change = match self.topics.id_of(namespace, &filter) {
                     Some(_) => ClientUpdate::Unsubscribe(&filter),
                     None => ClientUpdate::UnsubscribeFilter(&filter),
                 };
-                self.update_config(context, self.queue_key(&queue)?, change)?;
+                self.update_config(context, self.queue_key(namespace, &queue)?, change)?;
                 Ok(Outcome::Done)
             }
-            Operation::UpdateInboxRetry { client, settings } => Ok(self.update_inbox_retry(&client, settings)?),
+            Operation::UpdateInboxRetry { client, settings } => {
+                Ok(self.update_inbox_retry(namespace, &client, settings)?)
+            }
             Operation::NackInbox { client, registration, epoch, offset, nack } => {
-                self.nack_inbox((&client, registration, epoch), offset, &nack, emit)
+                self.nack_inbox(namespace, (&client, registration, epoch), offset, &nack, emit)
             }
             Operation::SetRetention { topic, retention } => self.set_retention(context, &topic, retention, emit),
             Operation::OpenCursor { topic, name, start } => {
                 self.place_cursor(context, (&topic, &name), start, true, emit)
             }
             Operation::MoveCursor { topic, name, to } => self.place_cursor(context, (&topic, &name), to, false, emit),
-            Operation::CommitCursor { cursor, up_to, close } => Ok(self.commit_cursor(&cursor, up_to, close)?),
-            Operation::DeleteCursor { topic, name } => Ok(self.delete_cursor(&topic, &name, emit)?),
-            Operation::CancelScheduled { to, id } => self.cancel_scheduled(&to, id, emit),
+            Operation::CommitCursor { cursor, up_to, close } => Ok(self.commit_cursor(context, &cursor, up_to, close)?),
+            Operation::DeleteCursor { topic, name } => Ok(self.delete_cursor(namespace, &topic, &name, emit)?),
+            Operation::CancelScheduled { to, id } => self.cancel_scheduled(namespace, &to, id, emit),
             Operation::SetIdempotencyWindow { window_ms: 0 } => {
                 Err(ErrorCode::InvalidSetting("the idempotency window must be at least 1 ms".into()).into())
             }

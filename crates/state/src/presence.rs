@@ -58,7 +58,10 @@ impl StateMachine {
     pub(super) fn emit_presence(&self, key: u32, change: PresenceChange, emit: EffectSink<'_>) {
         let client = self.registry.get(key);
         if !client.is_reply_inbox() {
-            emit(Effect::Presence(Box::new(PresenceEvent { index: self.applied, change, client: client.info() })));
+            emit(Effect::Presence(
+                client.namespace,
+                Box::new(PresenceEvent { index: self.applied, change, client: client.info() }),
+            ));
         }
     }
 }

@@ -6,11 +6,12 @@ use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use slab::Slab;
 
+use super::actor::Principal;
 use super::serialize::at_or_after;
 use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::internal::is_internal_request_id;
 use restante_proto::sharing::DeliveryOutcome;
-use restante_proto::{MessageId, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence, Time};
+use restante_proto::{MessageId, ProducerId, RegistrationId, RequestId, SendOutcome, SendRejection, Sequence, Time};
 
 /// A send's digest and outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +19,13 @@ pub(super) struct StoredOutcome {
     #[serde(with = "postcard::fixint::le")]
     digest: u64,
     outcome: SendOutcome,
+}
+
+impl StoredOutcome {
+    fn matches(self, digest: Option<u64>) -> bool {
+        digest.is_none_or(|digest| digest == self.digest)
+            || self.outcome == SendOutcome::Rejected(SendRejection::PermissionDenied)
+    }
 }
 
 /// Adds the digest of one more message to that of a run. The digest of a run of one is that of its message.
@@ -39,6 +47,8 @@ pub(super) struct Producer {
     pub id: ProducerId,
     /// The owning client's key.
     pub owner: u32,
+    /// Who opened it.
+    pub principal: Principal,
     pub registration: RegistrationId,
     pub request_id: RequestId,
     pub confirmed: u64,
@@ -64,10 +74,18 @@ pub(super) enum SequenceCheck {
 }
 
 impl Producer {
-    pub fn new(id: ProducerId, owner: u32, registration: RegistrationId, request_id: RequestId, time: Time) -> Self {
+    pub fn new(
+        id: ProducerId,
+        owner: u32,
+        principal: Principal,
+        registration: RegistrationId,
+        request_id: RequestId,
+        time: Time,
+    ) -> Self {
         Self {
             id,
             owner,
+            principal,
             registration,
             request_id,
             confirmed: 0,
@@ -103,8 +121,8 @@ impl Producer {
         }
     }
 
-    /// Deduplicates a send by its sequence and content digest.
-    pub fn check_sequence(&self, sequence: Sequence, digest: u64, max_in_flight: u32) -> SequenceCheck {
+    /// Deduplicates a send by its sequence and content digest. A denied send has no digest, and matches any other.
+    pub fn check_sequence(&self, sequence: Sequence, digest: Option<u64>, max_in_flight: u32) -> SequenceCheck {
         let last = self.last();
         let failure = if sequence.0 > last + 1 {
             SendFailure::Gap { expected: Sequence(last + 1) }
@@ -116,7 +134,7 @@ impl Producer {
         } else {
             match self.stored_outcome(sequence) {
                 None => SendFailure::AlreadyConfirmed,
-                Some(existing) if existing.digest == digest => return SequenceCheck::Resolved(Ok(existing.outcome)),
+                Some(existing) if existing.matches(digest) => return SequenceCheck::Resolved(Ok(existing.outcome)),
                 Some(_) => SendFailure::ContentMismatch,
             }
         };
@@ -168,6 +186,12 @@ impl Producers {
 
     pub fn internal(&self) -> u64 {
         self.internal
+    }
+
+    /// Like [`Self::key`], for a producer that `principal` has opened.
+    #[inline]
+    pub fn own_key(&self, id: ProducerId, principal: Principal) -> Option<u32> {
+        self.key(id).filter(|key| self.get(*key).principal == principal)
     }
 
     pub fn key(&self, id: ProducerId) -> Option<u32> {

@@ -1,12 +1,14 @@
 //! Read-only queries of the state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::{Bound, Range};
 
 use bytes::Bytes;
 
 use super::StateMachine;
+use super::actor::Principal;
+use super::answers::is_visible;
 use super::log::{CopyKind, Located};
 use super::registry::{Destination, Role};
 use super::servers::ServerEntry;
@@ -14,11 +16,12 @@ use super::timers::TimerKind;
 use super::topics::Topic;
 use restante_proto::client::{ClientInfo, Delivery, DeliveryRun, Subscriber, TopicInfo};
 use restante_proto::limits;
+use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::queue::History;
 use restante_proto::sharing::{DeliveryOutcome, InboxSettings};
 use restante_proto::{
-    Epoch, Id, MessageId, Name, Offset, Origin, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, SendOutcome,
-    Sequence, Stamp, Tag, Time, Timestamp,
+    Epoch, Id, MessageId, Name, NamespaceId, Offset, Origin, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId,
+    SendOutcome, Sequence, Stamp, Tag, Time, Timestamp,
 };
 
 /// A registration.
@@ -45,6 +48,10 @@ pub struct RegistrationView {
 /// An open producer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProducerView {
+    /// Who opened it. It does not exist for any other principal.
+    pub principal: Principal,
+    /// The sender's namespace.
+    pub namespace: NamespaceId,
     /// The sender's registration.
     pub registration: RegistrationId,
     /// The sender's name.
@@ -62,6 +69,12 @@ pub struct ProducerView {
 /// The consumer side of an inbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConsumerView {
+    /// The inbox's namespace.
+    pub namespace: NamespaceId,
+    /// The inbox's name.
+    pub name: Name,
+    /// The user who registered it, if it is a reply inbox.
+    pub owner: Option<Principal>,
     /// The current epoch; 0 if the inbox never had a consumer.
     pub epoch: Epoch,
     /// The kind of consumer.
@@ -275,13 +288,13 @@ impl StateMachine {
     }
 
     /// The registration of the client or reply inbox called `name`.
-    pub fn inbox_of(&self, name: &str) -> Option<RegistrationId> {
-        self.registry.key_of(name).map(|key| self.registry.get(key).id)
+    pub fn inbox_of(&self, namespace: NamespaceId, name: &str) -> Option<RegistrationId> {
+        self.registry.key_of(namespace, name).map(|key| self.registry.get(key).id)
     }
 
     /// The current registration of the client `name`.
-    pub fn registration(&self, name: &str) -> Option<RegistrationView> {
-        let client = self.registry.get(self.registry.client_key_of(name)?);
+    pub fn registration(&self, namespace: NamespaceId, name: &str) -> Option<RegistrationView> {
+        let client = self.registry.get(self.registry.client_key_of(namespace, name)?);
         Some(RegistrationView {
             registration: client.id,
             name: client.name.clone(),
@@ -298,6 +311,8 @@ impl StateMachine {
     pub fn producer(&self, producer: ProducerId) -> Option<ProducerView> {
         let producer = self.producers.find(producer)?;
         Some(ProducerView {
+            principal: producer.principal,
+            namespace: self.registry.get(producer.owner).namespace,
             registration: producer.registration,
             name: self.registry.get(producer.owner).name.clone(),
             last: Sequence(producer.last()),
@@ -317,6 +332,9 @@ impl StateMachine {
         let client = self.registry.find(registration)?;
         let inbox = &client.inbox;
         Some(ConsumerView {
+            namespace: client.namespace,
+            name: client.name.clone(),
+            owner: client.owner,
             epoch: inbox.epoch(),
             kind: match inbox.consumer() {
                 None => ConsumerKind::None,
@@ -391,13 +409,14 @@ impl StateMachine {
     /// Fails if the checkpoint cannot be read.
     pub fn retained(
         &self,
+        namespace: NamespaceId,
         name: &str,
         from: Offset,
         max_messages: usize,
         max_bytes: usize,
     ) -> io::Result<Option<(RegistrationId, Vec<PendingRun>, bool)>> {
         self.check_usable()?;
-        let Some(key) = self.registry.client_key_of(name) else { return Ok(None) };
+        let Some(key) = self.registry.client_key_of(namespace, name) else { return Ok(None) };
         let Destination { id, inbox, .. } = self.registry.get(key);
         let mut page = MessagePage::new(max_messages, max_bytes, limits::DELIVERY_BYTES_MAX);
         let (log, mut from) = (inbox.log.id().0, from.0.max(inbox.retained.from));
@@ -412,8 +431,8 @@ impl StateMachine {
     }
 
     /// An inbox's settings and its number of retained messages, or `None` if `name` is not registered.
-    pub fn inbox_settings_of(&self, name: &str) -> Option<(InboxSettings, u64)> {
-        let key = self.registry.client_key_of(name)?;
+    pub fn inbox_settings_of(&self, namespace: NamespaceId, name: &str) -> Option<(InboxSettings, u64)> {
+        let key = self.registry.client_key_of(namespace, name)?;
         Some((self.inbox_settings(key), self.registry.get(key).inbox.retained.messages))
     }
 
@@ -487,23 +506,32 @@ impl StateMachine {
         Ok(up_to(to.0)?.saturating_sub(up_to(from.0.saturating_sub(1))?))
     }
 
-    /// Up to `limit` clients after the name `after`, in name order, and whether more follow. Clients of a failed server
-    /// stay online until the leader reassigns them.
-    pub fn list_clients(&self, after: Option<&Name>, limit: usize) -> (Vec<ClientInfo>, bool) {
-        let mut clients = self.registry.after(after);
-        let infos = clients.by_ref().take(limit).map(Destination::info).collect();
-        (infos, clients.next().is_some())
+    /// Up to `limit` clients that `grants` may see after the name `after`, in name order, and whether more follow.
+    /// Clients of a failed server stay online until the leader reassigns them.
+    pub fn list_clients(&self, grants: &Grants, after: Option<&Name>, limit: usize) -> (Vec<ClientInfo>, bool) {
+        let mut found = BTreeMap::new();
+        for (pattern, is_prefix) in grants.visible_clients() {
+            let clients = self.registry.clients_with_prefix(grants.namespace(), pattern, after);
+            let clients =
+                clients.take_while(|client| is_prefix || *client.name == *pattern).take(limit.saturating_add(1));
+            found.extend(clients.map(|client| (&client.name, client)));
+        }
+        (found.values().take(limit).map(|client| client.info()).collect(), found.len() > limit)
     }
 
     /// The client `name`, as [`Self::list_clients`] shows it.
-    pub fn client(&self, name: &str) -> Option<ClientInfo> {
-        self.registry.client_key_of(name).map(|key| self.registry.get(key).info())
+    pub fn client(&self, namespace: NamespaceId, name: &str) -> Option<ClientInfo> {
+        self.registry.client_key_of(namespace, name).map(|key| self.registry.get(key).info())
     }
 
-    /// Like [`Self::list_clients`], for the reply inboxes.
-    pub fn list_reply_inboxes(&self, after: Option<&Name>, limit: usize) -> (Vec<ClientInfo>, bool) {
+    /// Like [`Self::list_clients`], for the reply inboxes of all namespaces.
+    pub fn list_reply_inboxes(
+        &self,
+        after: Option<(NamespaceId, &Name)>,
+        limit: usize,
+    ) -> (Vec<(NamespaceId, ClientInfo)>, bool) {
         let mut inboxes = self.registry.reply_inboxes_after(after);
-        let infos = inboxes.by_ref().take(limit).map(Destination::info).collect();
+        let infos = inboxes.by_ref().take(limit).map(|inbox| (inbox.namespace, inbox.info())).collect();
         (infos, inboxes.next().is_some())
     }
 
@@ -523,13 +551,17 @@ impl StateMachine {
         (clients.iter().filter_map(attached).collect(), clients.last().copied().filter(|_| clients.len() == limit))
     }
 
-    /// Up to `limit` topics after the name `after`, in name order, and whether more follow.
-    pub fn list_topics(&self, after: Option<&Name>, limit: usize) -> (Vec<TopicInfo>, bool) {
-        let mut topics = self.topics.after(after);
+    /// Up to `limit` topics that `grants` may see after the name `after`, in name order, and whether more follow.
+    pub fn list_topics(&self, grants: &Grants, after: Option<&Name>, limit: usize) -> (Vec<TopicInfo>, bool) {
+        let topics = self.topics.after(grants.namespace(), after);
+        let mut topics = topics.filter(|topic| grants.allows(Action::Monitor, Kind::Topic, &topic.name));
         let info = |topic: &Topic| TopicInfo {
             name: topic.name.clone(),
             subscribers: topic.subscribers.len() as u64,
-            retained: self.registry.topic_key(&topic.name).map(|key| self.registry.get(key).inbox.backlog()),
+            retained: self
+                .registry
+                .topic_key(topic.namespace, &topic.name)
+                .map(|key| self.registry.get(key).inbox.backlog()),
         };
         let infos = topics.by_ref().take(limit).map(info).collect();
         (infos, topics.next().is_some())
@@ -539,29 +571,31 @@ impl StateMachine {
     /// Returns `None` if the topic does not exist.
     pub fn list_subscribers(
         &self,
+        grants: &Grants,
         topic: &str,
         after: Option<RegistrationId>,
         limit: usize,
     ) -> Option<(Vec<Subscriber>, bool)> {
-        let topic = self.topics.get(self.topics.id_of(topic)?)?;
+        let topic = self.topics.get(self.topics.id_of(grants.namespace(), topic)?)?;
         let after = after.map_or(Bound::Unbounded, Bound::Excluded);
         let subscribers =
             topic.subscribers.range((after, Bound::Unbounded)).map(|(_, (key, _))| self.registry.get(*key));
-        let mut subscribers = subscribers.filter(|subscriber| subscriber.role == Role::Client);
+        let mut subscribers =
+            subscribers.filter(|subscriber| subscriber.role == Role::Client && is_visible(grants, subscriber));
         let info = |client: &Destination| Subscriber { name: client.name.clone(), registration: client.id };
         let infos = subscribers.by_ref().take(limit).map(info).collect();
         Some((infos, subscribers.next().is_some()))
     }
 
     /// The revision of a client's configuration. Returns `None` if `name` is not registered.
-    pub fn revision(&self, name: &str) -> Option<u64> {
-        let client = self.registry.get(self.registry.key_of(name)?);
+    pub fn revision(&self, namespace: NamespaceId, name: &str) -> Option<u64> {
+        let client = self.registry.get(self.registry.key_of(namespace, name)?);
         Some(client.config.as_ref().map_or(client.id.0, |config| config.revisions.current()))
     }
 
     /// A client's revision, its topics in name order, and its filters. Returns `None` if `name` is not registered.
-    pub fn subscriptions(&self, name: &str) -> Option<(u64, Vec<Name>, Vec<String>)> {
-        let client = self.registry.get(self.registry.client_key_of(name)?);
+    pub fn subscriptions(&self, namespace: NamespaceId, name: &str) -> Option<(u64, Vec<Name>, Vec<String>)> {
+        let client = self.registry.get(self.registry.client_key_of(namespace, name)?);
         let Some(config) = &client.config else { return Some((client.id.0, Vec::new(), Vec::new())) };
         let topics = config.topics.keys().filter_map(|id| self.topics.get(*id));
         let mut topics: Vec<Name> = topics.map(|topic| topic.name.clone()).collect();
@@ -597,7 +631,7 @@ impl StateMachine {
     /// time proportional to the number of reply inboxes.
     pub fn visible_totals(&self) -> Totals {
         let mut totals = self.totals();
-        totals.clients = self.registry.len();
+        totals.clients = self.registry.count(Role::Client);
         totals.producers -= self.producers.internal();
         for Destination { inbox, .. } in self.registry.reply_inboxes_after(None) {
             totals.backlog = totals.backlog.saturating_sub(inbox.backlog());
@@ -610,9 +644,9 @@ impl StateMachine {
     pub fn totals(&self) -> Totals {
         let (counts, timers) = (&self.messages.counts, &self.messages.timers);
         Totals {
-            clients: self.registry.len() + self.registry.reply_inbox_count(),
+            clients: self.registry.count(Role::Client) + self.registry.count(Role::ReplyInbox),
             producers: self.producers.len(),
-            queues: self.registry.queue_count(),
+            queues: self.registry.count(Role::Queue),
             queue_consumers: self.consumers.live_count(),
             cursors: self.cursors.count,
             backlog: counts.backlog,
@@ -644,6 +678,7 @@ impl StateMachine {
             + of(self.cursors.count, size_of::<super::topic_logs::Cursor>())
             + of(self.producers.len(), size_of::<super::producers::Producer>())
             + of(self.topics.len(), size_of::<Topic>())
+            + of(self.access.len(), size_of::<super::access::Token>())
     }
 
     /// Estimated size of the state on disk, in bytes.
@@ -660,7 +695,8 @@ impl StateMachine {
             + self.consumers.len()
             + self.cursors.count
             + self.producers.len()
-            + self.topics.len();
+            + self.topics.len()
+            + self.access.len();
         (catalog + self.messages.rows() + self.messages.runs.len()).saturating_mul(RECORD_BYTES)
     }
 

@@ -109,7 +109,7 @@ impl StateMachine {
                 open.receipts.push_back(PendingReceipt { message, sequence, outcome });
                 let receipt_index = open.collected + open.receipts.len() as u64;
                 super::checkpoint::touch_producer(&mut self.changes, key, open);
-                emit(Effect::DeliveryReceipt { producer, receipt_index, sequence, outcome });
+                emit(Effect::DeliveryReceipt { principal: open.principal, producer, receipt_index, sequence, outcome });
             }
             None => {
                 self.enqueue_receipt(owner, message, DeliveryReceipt { producer: sent_by, sequence, outcome }, emit)
@@ -126,10 +126,12 @@ impl StateMachine {
         up_to: u64,
         emit: EffectSink<'_>,
     ) {
-        let Some(key) = self.producers.key(producer) else {
+        let principal = context.principal();
+        let Some(key) = self.producers.own_key(producer, principal) else {
             let result = Err(SendFailure::ProducerClosed);
             return emit(Effect::Sent {
                 origin: context.origin,
+                principal,
                 producer,
                 sequence: Sequence(0),
                 count: 1,
@@ -150,7 +152,13 @@ impl StateMachine {
             open.receipts.iter().take(RECEIPTS_RESENT_MAX.min(RESENT_PER_ENTRY_MAX - self.entry.receipts_resent));
         self.entry.receipts_resent += next.len();
         for (receipt_index, PendingReceipt { sequence, outcome, .. }) in (open.collected + 1..).zip(next) {
-            emit(Effect::DeliveryReceipt { producer, receipt_index, sequence: *sequence, outcome: *outcome });
+            emit(Effect::DeliveryReceipt {
+                principal,
+                producer,
+                receipt_index,
+                sequence: *sequence,
+                outcome: *outcome,
+            });
         }
     }
 

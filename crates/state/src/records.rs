@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::actor::Principal;
 use super::inbox::{Retained, Usage};
 use super::log::LogCounters;
 use super::meter::Meter;
@@ -21,7 +22,7 @@ use restante_proto::{
 };
 
 /// The version of the record format.
-pub const RECORDS_VERSION: u8 = 5;
+pub const RECORDS_VERSION: u8 = 6;
 /// The only shard.
 const SHARD: ShardId = Scope::DEFAULT.shard;
 
@@ -43,6 +44,11 @@ pub(super) enum Kind {
     Settings = 17,
     Consumer = 18,
     Cursor = 19,
+    Access = 20,
+    Namespace = 21,
+    Role = 22,
+    User = 23,
+    Token = 24,
     /// Describes the message state. It is the last kind that a start loads.
     Messages = 31,
     Run = 32,
@@ -59,7 +65,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    const ALL: [Self; 26] = [
+    const ALL: [Self; 31] = [
         Self::Meta,
         Self::Progress,
         Self::Disk,
@@ -74,6 +80,11 @@ impl Kind {
         Self::Settings,
         Self::Consumer,
         Self::Cursor,
+        Self::Access,
+        Self::Namespace,
+        Self::Role,
+        Self::User,
+        Self::Token,
         Self::Messages,
         Self::Run,
         Self::Span,
@@ -149,6 +160,7 @@ pub(super) struct ServerRecord<'a> {
 pub(super) struct RegistrationRecord<'a> {
     pub namespace: NamespaceId,
     pub role: Role,
+    pub owner: Option<Principal>,
     pub name: &'a str,
     pub request_id: RequestId,
 }
@@ -163,6 +175,7 @@ pub(super) struct InboxRecord<'a> {
     /// Number of delayed messages from the client that are not due yet.
     pub scheduled: u32,
     pub epoch: Epoch,
+    pub attached_by: Principal,
     #[serde(borrow)]
     pub consumer: Option<ConsumerRecord<'a>>,
     pub redelivered_up_to: u64,
@@ -192,6 +205,7 @@ pub(super) struct ConsumerRecord<'a> {
 #[derive(Debug, Serialize)]
 pub(super) struct ProducerRecord<'a> {
     pub registration: RegistrationId,
+    pub principal: Principal,
     pub request_id: RequestId,
     pub confirmed: u64,
     pub last_used: Time,
@@ -205,6 +219,7 @@ pub(super) struct ProducerRecord<'a> {
 #[derive(Debug, Deserialize)]
 pub(super) struct OwnedProducerRecord {
     pub registration: RegistrationId,
+    pub principal: Principal,
     pub request_id: RequestId,
     pub confirmed: u64,
     pub last_used: Time,
@@ -245,7 +260,8 @@ pub(super) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
     let ([a, b, kind], ids) = key.split_first_chunk::<3>().ok_or_else(bad)?;
     let kind = Kind::ALL.into_iter().find(|existing| *existing as u8 == *kind).ok_or_else(bad)?;
     let expected = match kind {
-        Kind::Meta | Kind::Messages => 0,
+        Kind::Meta | Kind::Access | Kind::Messages => 0,
+        Kind::Namespace | Kind::Token => 8,
         Kind::Server => ids.len(),
         Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Producer | Kind::Retired => 8,
         Kind::Topic | Kind::Settings | Kind::Consumer | Kind::Run | Kind::Contents => 8,
@@ -253,7 +269,7 @@ pub(super) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
         Kind::Chain | Kind::Ready => 24,
         Kind::Disk | Kind::Subscriber | Kind::Span | Kind::Retained => 16,
         Kind::Timer => 32,
-        Kind::Subscription | Kind::Cursor => ids.len().max(9),
+        Kind::Subscription | Kind::Cursor | Kind::Role | Kind::User => ids.len().max(9),
     };
     if ShardId::from_be_bytes([*a, *b]) == SHARD && ids.len() == expected { Ok((kind, ids)) } else { Err(bad()) }
 }

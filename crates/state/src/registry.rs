@@ -1,4 +1,4 @@
-//! Destinations, indexed by id, by name and by assigned server.
+//! Destinations, indexed by id, by namespace and name, and by assigned server.
 //!
 //! A **destination** is whatever has a log: a client with its inbox, a queue, or a retained topic. Storage, limits, TTLs,
 //! delays and subscriptions work alike for all of them.
@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use slab::Slab;
 
 use super::StateMachine;
+use super::actor::Principal;
 use super::annotations::Annotated;
 use super::inbox::Inbox;
 use super::log::{Log, LogCounters, LogId};
@@ -26,7 +27,7 @@ use super::topics::ClientConfig;
 use restante_proto::internal::{INTERNAL_REQUEST_ID_MIN, requester_of};
 use restante_proto::queue::RetryPolicy;
 use restante_proto::sharing::Address;
-use restante_proto::{Id, Name, RegistrationId, RequestId, Time};
+use restante_proto::{Id, Name, NamespaceId, RegistrationId, RequestId, Time};
 
 /// The kinds of destination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,7 +84,12 @@ impl Details {
 pub(super) struct Destination {
     pub id: RegistrationId,
     pub role: Role,
+    pub namespace: NamespaceId,
     pub name: Name,
+    /// The user who registered it, if it is a reply inbox.
+    pub owner: Option<Principal>,
+    /// Who attached under the inbox's current epoch.
+    pub attached_by: Principal,
     /// The request that registered the client.
     pub request_id: RequestId,
     /// The server that the client last registered on, attached on or was reassigned to. Change it through
@@ -102,6 +108,10 @@ pub(super) struct Destination {
     pub config: Option<Box<ClientConfig>>,
     /// Number of delayed publishes and broadcasts from this client that are not due yet.
     pub scheduled: u32,
+    /// What it contributes to [`Names::stored_bytes`].
+    pub accounted: u64,
+    /// Whether the current entry has touched it, so that `accounted` may be out of date.
+    pub is_unmeasured: bool,
     pub dirty: bool,
 }
 
@@ -145,10 +155,13 @@ impl Destination {
 
 impl StateMachine {
     /// Creates a destination with an empty log. `id` is without the cluster's id base.
-    pub(super) fn new_destination(&self, id: Id, role: Role, name: Name) -> Destination {
+    pub(super) fn new_destination(&self, id: Id, role: Role, namespace: NamespaceId, name: Name) -> Destination {
         Destination {
             id: self.id_base.apply(id),
             role,
+            namespace,
+            owner: None,
+            attached_by: Principal::default(),
             assigned_server: name.clone(),
             name,
             request_id: 0,
@@ -159,15 +172,60 @@ impl StateMachine {
             details: None,
             config: None,
             scheduled: 0,
+            accounted: 0,
+            is_unmeasured: false,
             dirty: false,
         }
     }
 
     /// Adds a [`Self::new_destination`] and returns its key.
-    pub(super) fn add_destination(&mut self, id: Id, role: Role, name: Name) -> u32 {
-        let key = self.registry.insert(self.new_destination(id, role, name));
+    pub(super) fn add_destination(&mut self, id: Id, role: Role, namespace: NamespaceId, name: Name) -> u32 {
+        let key = self.registry.insert(self.new_destination(id, role, namespace, name));
         self.touch_destination(key);
         key
+    }
+}
+
+/// The keys of the destinations of one namespace.
+#[derive(Debug, Default)]
+pub(super) struct Names {
+    /// The clients and reply inboxes.
+    inboxes: FxHashMap<Name, u32>,
+    queues: BTreeMap<Name, u32>,
+    topics: BTreeMap<Name, u32>,
+    anonymous: Option<u32>,
+    /// The clients, for listings. Sends use `inboxes`, which is much faster with many clients.
+    clients: BTreeMap<Name, u32>,
+    /// The clients in registration order, for broadcasts.
+    clients_by_id: BTreeMap<RegistrationId, u32>,
+    reply_inboxes: BTreeMap<Name, u32>,
+    /// Number of reply inboxes of each requester that has any.
+    requesters: BTreeMap<Box<str>, u64>,
+    /// The sum of [`Destination::accounted`].
+    pub stored_bytes: u64,
+}
+
+impl Names {
+    pub fn client_count(&self) -> u64 {
+        self.clients.len() as u64
+    }
+
+    pub fn queue_count(&self) -> u64 {
+        self.queues.len() as u64
+    }
+
+    pub fn reply_inbox_count_of(&self, requester: &str) -> u64 {
+        self.requesters.get(requester).copied().unwrap_or(0)
+    }
+
+    /// The clients in registration order.
+    pub fn oldest_clients(&self) -> impl Iterator<Item = u32> {
+        self.clients_by_id.values().copied()
+    }
+
+    /// The reply inboxes and the anonymous sender.
+    pub fn internal_keys(&self) -> Vec<u32> {
+        self.reply_inboxes.values().copied().chain(self.anonymous).collect()
     }
 }
 
@@ -176,38 +234,48 @@ impl StateMachine {
 pub(super) struct Registry {
     destinations: Slab<Destination>,
     by_id: FxHashMap<RegistrationId, u32>,
-    /// The inboxes.
-    by_name: FxHashMap<Name, u32>,
-    queues: BTreeMap<Name, u32>,
-    topics: BTreeMap<Name, u32>,
-    anonymous: Option<u32>,
-    /// The clients, for listings. Sends use `by_name`, which is much faster with many clients.
-    sorted: BTreeMap<Name, u32>,
-    reply_inboxes: BTreeMap<Name, u32>,
-    /// Number of reply inboxes of each requester that has any.
-    requesters: BTreeMap<Box<str>, u64>,
+    names: BTreeMap<NamespaceId, Names>,
+    /// Number of destinations of each [`Role`].
+    counts: [u64; 5],
     /// The clients assigned to each server.
     by_server: BTreeMap<Name, BTreeSet<RegistrationId>>,
 }
 
 impl Registry {
-    /// Number of clients, without reply inboxes.
-    pub fn len(&self) -> u64 {
-        self.sorted.len() as u64
+    #[inline]
+    pub fn names(&self, namespace: NamespaceId) -> &Names {
+        static EMPTY: LazyLock<Names> = LazyLock::new(Names::default);
+        self.names.get(&namespace).unwrap_or_else(|| &EMPTY)
     }
 
-    pub fn reply_inbox_count(&self) -> u64 {
-        self.reply_inboxes.len() as u64
+    /// Drops the indexes of a namespace that has no destinations.
+    pub fn forget_namespace(&mut self, namespace: NamespaceId) {
+        self.names.remove(&namespace);
     }
 
-    pub fn reply_inbox_count_of(&self, requester: &str) -> u64 {
-        self.requesters.get(requester).copied().unwrap_or(0)
+    /// Number of destinations with this role in all namespaces.
+    pub fn count(&self, role: Role) -> u64 {
+        self.counts[role as usize]
     }
 
-    /// The reply inboxes after `name`, in name order.
-    pub fn reply_inboxes_after(&self, name: Option<&Name>) -> impl Iterator<Item = &Destination> {
+    /// The reply inboxes of all namespaces after this one, by namespace and name.
+    pub fn reply_inboxes_after<'a>(
+        &'a self,
+        after: Option<(NamespaceId, &'a Name)>,
+    ) -> impl Iterator<Item = &'a Destination> {
+        let namespaces = self.names.range(after.map_or(NamespaceId::DEFAULT, |(namespace, _)| namespace)..);
+        namespaces.flat_map(move |(namespace, names)| {
+            self.after(&names.reply_inboxes, after.filter(|after| after.0 == *namespace).map(|(_, name)| name))
+        })
+    }
+
+    fn after<'a>(
+        &'a self,
+        index: &'a BTreeMap<Name, u32>,
+        name: Option<&Name>,
+    ) -> impl Iterator<Item = &'a Destination> + use<'a> {
         let after = name.map_or(Bound::Unbounded, Bound::Excluded);
-        self.reply_inboxes.range::<Name, _>((after, Bound::Unbounded)).map(|(_, key)| self.get(*key))
+        index.range::<Name, _>((after, Bound::Unbounded)).map(|(_, key)| self.get(*key))
     }
 
     /// Looks up a client or a reply inbox by id.
@@ -220,37 +288,38 @@ impl Registry {
         self.by_id.get(&id).copied()
     }
 
-    pub fn queue_key(&self, name: &str) -> Option<u32> {
-        self.queues.get(name).copied()
+    pub fn queue_key(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
+        self.names(namespace).queues.get(name).copied()
     }
 
     /// Looks up the log of a retained topic.
-    pub fn topic_key(&self, name: &str) -> Option<u32> {
-        self.topics.get(name).copied()
+    pub fn topic_key(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
+        self.names(namespace).topics.get(name).copied()
     }
 
-    pub fn anonymous_key(&self) -> Option<u32> {
-        self.anonymous
+    pub fn anonymous_key(&self, namespace: NamespaceId) -> Option<u32> {
+        self.names(namespace).anonymous
     }
 
     /// Looks up a client, a queue or a retained topic.
-    pub fn resolve(&self, address: &Address) -> Option<u32> {
+    pub fn resolve(&self, namespace: NamespaceId, address: &Address) -> Option<u32> {
         match address {
-            Address::Inbox(name) => self.client_key_of(name),
-            Address::Queue(name) => self.queue_key(name),
-            Address::Topic(name) => self.topic_key(name),
+            Address::Inbox(name) => self.client_key_of(namespace, name),
+            Address::Queue(name) => self.queue_key(namespace, name),
+            Address::Topic(name) => self.topic_key(namespace, name),
             Address::Broadcast => None,
         }
     }
 
     /// Whether a destination with this role and name exists.
-    pub fn has(&self, role: Role, name: &str) -> bool {
-        match role {
-            Role::Client | Role::ReplyInbox => self.by_name.contains_key(name),
-            Role::Anonymous => self.anonymous.is_some(),
-            Role::Queue => self.queues.contains_key(name),
-            Role::Topic => self.topics.contains_key(name),
-        }
+    pub fn has(&self, role: Role, namespace: NamespaceId, name: &str) -> bool {
+        let key = match role {
+            Role::Client | Role::ReplyInbox => self.key_of(namespace, name),
+            Role::Anonymous => self.anonymous_key(namespace),
+            Role::Queue => self.queue_key(namespace, name),
+            Role::Topic => self.topic_key(namespace, name),
+        };
+        key.is_some()
     }
 
     /// Number of destinations of all roles.
@@ -258,14 +327,9 @@ impl Registry {
         self.destinations.len() as u64
     }
 
-    pub fn queue_count(&self) -> u64 {
-        self.queues.len() as u64
-    }
-
     /// The queues after `name`, in name order.
-    pub fn queues_after(&self, name: Option<&Name>) -> impl Iterator<Item = &Destination> {
-        let after = name.map_or(Bound::Unbounded, Bound::Excluded);
-        self.queues.range::<Name, _>((after, Bound::Unbounded)).map(|(_, key)| self.get(*key))
+    pub fn queues_after(&self, namespace: NamespaceId, name: Option<&Name>) -> impl Iterator<Item = &Destination> {
+        self.after(&self.names(namespace).queues, name)
     }
 
     /// All destinations, in an order that differs between servers.
@@ -274,13 +338,14 @@ impl Registry {
     }
 
     /// Looks up a client or a reply inbox.
-    pub fn key_of(&self, name: &str) -> Option<u32> {
-        self.by_name.get(name).copied()
+    #[inline]
+    pub fn key_of(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
+        self.names(namespace).inboxes.get(name).copied()
     }
 
     /// Looks up a client, for operations that do not apply to reply inboxes.
-    pub fn client_key_of(&self, name: &str) -> Option<u32> {
-        self.key_of(name).filter(|key| self.get(*key).role == Role::Client)
+    pub fn client_key_of(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
+        self.key_of(namespace, name).filter(|key| self.get(*key).role == Role::Client)
     }
 
     pub fn get(&self, key: u32) -> &Destination {
@@ -310,58 +375,91 @@ impl Registry {
         at_or_after(&self.destinations, index)
     }
 
-    /// The clients after `name`, in name order.
-    pub fn after(&self, name: Option<&Name>) -> impl Iterator<Item = &Destination> {
-        let after = name.map_or(Bound::Unbounded, Bound::Excluded);
-        self.sorted.range::<Name, _>((after, Bound::Unbounded)).map(|(_, key)| self.get(*key))
+    /// The clients whose names start with `prefix` and follow `after`, in name order.
+    pub fn clients_with_prefix(
+        &self,
+        namespace: NamespaceId,
+        prefix: &str,
+        after: Option<&Name>,
+    ) -> impl Iterator<Item = &Destination> {
+        let from =
+            after.map(Name::as_str).filter(|after| *after >= prefix).map_or(Bound::Included(prefix), Bound::Excluded);
+        let clients = self.names(namespace).clients.range::<str, _>((from, Bound::Unbounded));
+        clients.take_while(move |(name, _)| name.starts_with(prefix)).map(|(_, key)| self.get(*key))
     }
 
-    /// Adds a destination. Its name must be unused among those of its role.
+    /// Adds a destination. Its name must be unused among those of its role in its namespace.
     pub fn insert(&mut self, destination: Destination) -> u32 {
         let (id, role, name) = (destination.id, destination.role, destination.name.clone());
         let key = self.destinations.vacant_key() as u32;
+        let names = self.names.entry(destination.namespace).or_default();
         if role.is_inbox() {
             self.by_server.entry(destination.assigned_server.clone()).or_default().insert(id);
-            self.by_name.insert(name.clone(), key);
+            names.inboxes.insert(name.clone(), key);
         }
         self.destinations.insert(destination);
+        self.counts[role as usize] += 1;
         let existing = self.by_id.insert(id, key);
         assert!(existing.is_none(), "ids are never reused");
         let existing = match role {
-            Role::Client => self.sorted.insert(name, key),
+            Role::Client => names.clients_by_id.insert(id, key).or(names.clients.insert(name, key)),
             Role::ReplyInbox => {
-                *self.requesters.entry(requester_of(&name).unwrap_or_default().into()).or_default() += 1;
-                self.reply_inboxes.insert(name, key)
+                *names.requesters.entry(requester_of(&name).unwrap_or_default().into()).or_default() += 1;
+                names.reply_inboxes.insert(name, key)
             }
-            Role::Anonymous => self.anonymous.replace(key),
-            Role::Queue => self.queues.insert(name, key),
-            Role::Topic => self.topics.insert(name, key),
+            Role::Anonymous => names.anonymous.replace(key),
+            Role::Queue => names.queues.insert(name, key),
+            Role::Topic => names.topics.insert(name, key),
         };
         assert!(existing.is_none(), "a name has one destination");
+        self.measure(key);
         key
     }
 
     /// Removes a destination and frees its name.
     pub fn remove(&mut self, key: u32) -> Destination {
-        let client = self.destinations.remove(key as usize);
-        self.by_id.remove(&client.id);
-        if !client.role.is_inbox() {
-            if client.role == Role::Queue { &mut self.queues } else { &mut self.topics }.remove(&client.name);
-            return client;
-        }
-        self.by_name.remove(&client.name);
-        self.sorted.remove(&client.name);
-        self.reply_inboxes.remove(&client.name);
-        if let Some(requester) = requester_of(&client.name)
-            && let Some(count) = self.requesters.get_mut(requester)
-        {
-            *count -= 1;
-            if *count == 0 {
-                self.requesters.remove(requester);
+        let removed = self.destinations.remove(key as usize);
+        self.by_id.remove(&removed.id);
+        self.counts[removed.role as usize] -= 1;
+        let names = self.names.entry(removed.namespace).or_default();
+        names.stored_bytes = names.stored_bytes.wrapping_sub(removed.accounted);
+        match removed.role {
+            Role::Client => names.clients_by_id.remove(&removed.id).and(names.clients.remove(&removed.name)),
+            Role::ReplyInbox => {
+                let requester = requester_of(&removed.name).unwrap_or_default();
+                match names.requesters.get_mut(requester) {
+                    Some(count @ 2..) => *count -= 1,
+                    _ => drop(names.requesters.remove(requester)),
+                }
+                names.reply_inboxes.remove(&removed.name)
             }
+            Role::Anonymous => names.anonymous.take(),
+            Role::Queue => names.queues.remove(&removed.name),
+            Role::Topic => names.topics.remove(&removed.name),
+        };
+        if removed.role.is_inbox() {
+            names.inboxes.remove(&removed.name);
+            self.remove_from_server_index(&removed.assigned_server, removed.id);
         }
-        self.remove_from_server_index(&client.assigned_server, client.id);
-        client
+        removed
+    }
+
+    /// Counts `bytes` more for a destination until it is measured.
+    #[inline]
+    pub fn add_usage(&mut self, key: u32, bytes: u64) {
+        let destination = &mut self.destinations[key as usize];
+        destination.accounted = destination.accounted.wrapping_add(bytes);
+        if let Some(names) = self.names.get_mut(&destination.namespace) {
+            names.stored_bytes = names.stored_bytes.wrapping_add(bytes);
+        }
+    }
+
+    /// Makes the usage of a destination exact, unless `key` was freed.
+    pub fn measure(&mut self, key: u32) {
+        let Some(destination) = self.try_get_mut(key) else { return };
+        destination.is_unmeasured = false;
+        let change = destination.stored_bytes().wrapping_sub(destination.accounted);
+        self.add_usage(key, change);
     }
 
     /// Assigns a client to a server and updates the index.
@@ -393,20 +491,6 @@ impl Registry {
     pub fn assigned_to_after(&self, server: &str, after: RegistrationId) -> impl Iterator<Item = RegistrationId> {
         let later = (Bound::Excluded(after), Bound::Unbounded);
         self.by_server.get(server).into_iter().flat_map(move |clients| clients.range(later)).copied()
-    }
-
-    /// The `limit` oldest clients with their keys, in order. Reads at most `limit` clients per server, plus the reply
-    /// inboxes among them.
-    pub fn oldest(&self, limit: usize) -> Vec<(RegistrationId, u32)> {
-        let client = |id: &RegistrationId| {
-            let key = self.key(*id)?;
-            (self.reply_inboxes.is_empty() || !self.get(key).is_reply_inbox()).then_some((*id, key))
-        };
-        let first = self.by_server.values().flat_map(|clients| clients.iter().filter_map(client).take(limit));
-        let mut oldest: Vec<_> = first.collect();
-        oldest.sort_unstable();
-        oldest.truncate(limit);
-        oldest
     }
 
     /// Whether the server index lists the client under its assigned server.

@@ -9,7 +9,7 @@ use restante_proto::limits::PREFETCH_MAX;
 use restante_proto::{Epoch, Id, Offset, RegistrationId};
 
 use super::StateMachine;
-use super::apply::EffectSink;
+use super::apply::{CommandContext, EffectSink};
 use super::effect::Effect;
 use super::expiry::expiry_key;
 use super::log::{CopyKind, Located, LogId, Span};
@@ -24,20 +24,17 @@ const COMMAND_WORK_MAX: u64 = PREFETCH_MAX as u64;
 const TRIM_WORK_MAX: u64 = 4096;
 
 impl StateMachine {
-    pub(super) fn ack(
-        &mut self,
+    /// The key of an inbox, if `epoch` is current and the command's actor attached under it.
+    pub(super) fn attached_inbox(
+        &self,
+        context: CommandContext<'_>,
         registration: RegistrationId,
         epoch: Epoch,
-        up_to: Offset,
-        ranges: &[(Offset, Offset)],
-        emit: EffectSink<'_>,
-    ) -> io::Result<()> {
-        let Some(key) = self.registry.key(registration) else { return Ok(()) };
+    ) -> Option<u32> {
+        let key = self.registry.key(registration)?;
+        let Destination { inbox, attached_by, .. } = self.registry.get(key);
         // Epoch 0 means that the inbox never had a consumer, so no session can ack in it.
-        if self.registry.get(key).inbox.epoch() == epoch && epoch != Epoch(0) {
-            self.apply_ack(key, up_to, ranges, emit)?;
-        }
-        Ok(())
+        (inbox.epoch() == epoch && epoch != Epoch(0) && *attached_by == context.principal()).then_some(key)
     }
 
     /// Acks all offsets up to `up_to` and those in `ranges`, ignoring offsets that do not exist. The caller must have

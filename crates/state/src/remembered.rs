@@ -9,13 +9,14 @@ use restante_proto::limits::{IDEMPOTENCY_KEY_COST_BYTES, REQUEST_WINDOW_MS};
 use restante_proto::operation::Outcome;
 use restante_proto::{ErrorCode, RequestId, SendOutcome, SendRejection};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::StateMachine;
+use super::actor::{Principal, secure_hash};
 use super::apply::RequestError;
 use super::deadline::Deadline;
 use super::log::LogId;
 use super::records::Kind;
+use super::registry::Role;
 use super::table::Row;
 use super::timers::{Timer, TimerKey, TimerKind};
 
@@ -49,14 +50,17 @@ fn halves(value: u128) -> [u64; 2] {
 }
 
 impl StateMachine {
-    fn key_row(&self, sender: u32, key: u128) -> [u64; 2] {
-        halves(xxh3_128_with_seed(&key.to_le_bytes(), self.registry.get(sender).log_id().0))
+    /// The row of an idempotency key. Every user has keys of its own under the anonymous sender.
+    pub(super) fn key_row(&self, sender: u32, principal: Principal, key: u128) -> [u64; 2] {
+        let sender = self.registry.get(sender);
+        let user = if sender.role == Role::Anonymous { principal } else { Principal::default() };
+        halves(secure_hash(&[&sender.log_id().0.to_le_bytes(), &user.0.to_le_bytes(), &key.to_le_bytes()]))
     }
 
     /// The outcome of a send that its idempotency key decides, or `None` if the key is new and can be stored.
-    pub(super) fn check_key(&self, sender: u32, key: u128, digest: u64) -> io::Result<Option<SendOutcome>> {
+    pub(super) fn check_key(&self, sender: u32, ids: [u64; 2], digest: u64) -> io::Result<Option<SendOutcome>> {
         let limit = (self.quotas.inbox_bytes / IDEMPOTENCY_KEY_COST_BYTES).max(1);
-        Ok(match self.messages.idempotency_keys.get(self.key_row(sender, key))? {
+        Ok(match self.messages.idempotency_keys.get(ids)? {
             Some(first) if first.digest == digest => Some(first.outcome),
             Some(_) => Some(SendOutcome::Rejected(SendRejection::KeyReused)),
             None if self.registry.get(sender).details().idempotency_keys < limit => None,
@@ -65,8 +69,7 @@ impl StateMachine {
     }
 
     /// Stores a key for which [`Self::check_key`] returned `None`.
-    pub(super) fn store_key(&mut self, sender: u32, key: u128, digest: u64, outcome: SendOutcome) {
-        let ids = self.key_row(sender, key);
+    pub(super) fn store_key(&mut self, sender: u32, ids: [u64; 2], digest: u64, outcome: SendOutcome) {
         self.messages.idempotency_keys.insert(ids, KeyedSend { digest, outcome });
         let destination = self.destination_mut(sender);
         let (sender, details) = (destination.log_id(), destination.details_mut());

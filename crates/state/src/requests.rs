@@ -16,7 +16,7 @@ use restante_proto::internal::{ANONYMOUS, is_internal_request_id, is_reply_name,
 use restante_proto::limits;
 use restante_proto::operation::Outcome;
 use restante_proto::{
-    Epoch, ErrorCode, Id, Name, Offset, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, Time,
+    Epoch, ErrorCode, Id, Name, NamespaceId, Offset, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, Time,
 };
 
 impl StateMachine {
@@ -34,7 +34,7 @@ impl StateMachine {
             Err(RequestError::Rejected(code)) => Response::Rejected(code),
             Err(RequestError::Read(error)) => return Err(error),
         };
-        emit(Effect::Responded { origin: context.origin, request_id, response });
+        emit(Effect::Responded { origin: context.origin, principal: context.principal(), request_id, response });
         Ok(())
     }
 
@@ -45,59 +45,89 @@ impl StateMachine {
         command: Command<'_>,
         emit: EffectSink<'_>,
     ) -> Result<Option<Response>, RequestError> {
+        let (namespace, principal) = (context.namespace(), context.principal());
+        self.check_namespace(namespace)?;
         let response = match command {
-            Command::Register { request_id, name, server } => self.register(context, request_id, name, server, emit)?,
-            Command::Deregister { name, registration, .. } => self.deregister(name, registration, emit)?,
-            Command::OpenProducer { request_id, name } => self.open_producer(context, request_id, name)?,
-            Command::CloseProducer { producer, .. } => self.close_producer_by_id(producer, emit),
-            Command::Attach { request_id, name, server, expected, resumes, prefetch } => {
-                self.attach_session(request_id, name, server, expected, resumes, prefetch, emit)?
+            Command::Register { request_id, name, server } => {
+                self.register(context, principal.scope(request_id), name, server, emit)?
             }
+            Command::Deregister { name, registration, .. } => self.deregister(context, name, registration, emit)?,
+            Command::OpenProducer { request_id, name } => {
+                self.open_producer(context, principal.scope(request_id), name)?
+            }
+            Command::CloseProducer { producer, .. } => self.close_producer_by_id(context, producer, emit),
+            Command::Attach { request_id, name, server, expected, resumes, prefetch } => self.attach_session(
+                context,
+                principal.scope(request_id),
+                name,
+                server,
+                expected,
+                resumes,
+                prefetch,
+                emit,
+            )?,
             Command::Detach { registration, epoch, delivered, .. } => {
-                self.detach(registration, epoch, delivered, emit)?
+                self.detach(context, registration, epoch, delivered, emit)?
             }
             Command::Join { server, address, disk } => self.join(context, server, address, disk)?,
             Command::AddServer { request_id, server, address } => self.add_server(request_id, server, address)?,
             Command::RemoveServer { request_id, server } => self.remove_server(request_id, server)?,
             Command::AssignServer { name, server, instead_of, .. } => {
-                self.assign_server(name, server, instead_of, emit)?
+                self.assign_server(namespace, name, server, instead_of, emit)?
             }
-            Command::AttachSessionless { request_id, name, registration, expected, prefetch, stream } => {
-                self.attach_sessionless(request_id, name, registration, expected, prefetch, stream, emit)?
-            }
+            Command::AttachSessionless { request_id, name, registration, expected, prefetch, stream } => self
+                .attach_sessionless(
+                    context,
+                    principal.scope(request_id),
+                    name,
+                    registration,
+                    expected,
+                    prefetch,
+                    stream,
+                    emit,
+                )?,
             Command::AckSessionless { name, registration, epoch, up_to, ranges, .. } => {
-                self.ack_sessionless(name, registration, epoch, up_to, &ranges, emit)?
+                self.ack_sessionless(context, (name, registration, epoch), up_to, &ranges, emit)?
             }
             Command::SetDrained { request_id, server, drained } => {
                 self.servers.set_drained(request_id, server, drained).map(|()| Response::ServerDrained)?
             }
             Command::SetInboxQuota { request_id, quota } => {
-                self.once(request_id, |state| {
+                self.once(principal.scope(request_id), |state| {
                     state.quotas.set_inbox(quota);
                     Ok(Outcome::Done)
                 })?;
                 Response::Done
             }
             Command::Operate { request_id, operation } => {
-                Response::Operated(self.operate(context, request_id, operation, emit)?)
+                Response::Operated(self.operate(context, principal.scope(request_id), operation, emit)?)
             }
             Command::Consume { request_id, queue, server, connection, resumes, prefetch, lease_ms, reports_starts } => {
-                let new = NewConsumer { request_id, queue, prefetch, lease_ms, reports_starts };
+                let new =
+                    NewConsumer { request_id: principal.scope(request_id), queue, prefetch, lease_ms, reports_starts };
                 self.consume(context, new, checked_server(server)?, connection, resumes, emit)?
             }
             Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms } => {
-                let new = NewConsumer { request_id, queue, prefetch: max_messages, lease_ms, reports_starts: false };
+                let new = NewConsumer {
+                    request_id: principal.scope(request_id),
+                    queue,
+                    prefetch: max_messages,
+                    lease_ms,
+                    reports_starts: false,
+                };
                 self.receive(context, new, max_bytes, emit)?
             }
             Command::Settle { consumer, started, settlements, .. } => {
-                self.settle(consumer, started, &settlements, emit)?
+                self.settle(principal, consumer, started, &settlements, emit)?
             }
             Command::CloseConsumer { consumer, started, .. } => {
-                self.close_consumer(consumer, started, emit)?;
+                self.close_consumer(principal, consumer, started, emit)?;
                 Response::Done
             }
             Command::ReadClock { .. } => Response::Clock(self.time),
-            Command::CreateTopic { request_id, topic } => self.create_topic(context, request_id, topic)?,
+            Command::CreateTopic { request_id, topic } => {
+                self.create_topic(context, principal.scope(request_id), topic)?
+            }
             Command::DeleteTopic { topic, .. } => self.delete_topic(context, topic, emit)?,
             Command::UpdateClient { name, expected, writer, change, .. } => {
                 self.update_client(context, name, expected, writer, change)?
@@ -115,6 +145,8 @@ impl StateMachine {
             | Command::DeclareFeatureLevel { .. }
             | Command::RaiseFeatureLevel { .. }
             | Command::QueueConsumerLost { .. }
+            | Command::ActAs(_)
+            | Command::DenySends { .. }
             | Command::ReassignClients { .. } => return Ok(None),
         };
         Ok(Some(response))
@@ -129,7 +161,7 @@ impl StateMachine {
         emit: EffectSink<'_>,
     ) -> Result<Response, ErrorCode> {
         let (name, server) = (checked_name(name)?, checked_server(server)?);
-        if let Some(key) = self.registry.key_of(&name) {
+        if let Some(key) = self.registry.key_of(context.namespace(), &name) {
             let client = self.registry.get(key);
             let registration = client.id;
             return if client.request_id == request_id {
@@ -141,11 +173,12 @@ impl StateMachine {
         if &*name == ANONYMOUS {
             return Err(ErrorCode::ReservedName);
         }
-        self.check_registration_limit(&name)?;
+        self.check_registration_limit(context.namespace(), &name)?;
         let registration = self.id_base.apply(context.id);
         let role = if is_reply_name(&name) { Role::ReplyInbox } else { Role::Client };
-        let client =
-            Destination { request_id, assigned_server: server, ..self.new_destination(context.id, role, name) };
+        let owner = context.acting.as_owner().filter(|_| role == Role::ReplyInbox);
+        let new = self.new_destination(context.id, role, context.namespace(), name);
+        let client = Destination { request_id, owner, assigned_server: server, ..new };
         let key = self.registry.insert(client);
         self.touch_destination(key);
         self.emit_presence(key, PresenceChange::Registered, emit);
@@ -153,14 +186,19 @@ impl StateMachine {
     }
 
     /// Checks that one more client or reply inbox fits. Each kind has its own limit, so neither crowds out the other.
-    fn check_registration_limit(&self, name: &str) -> Result<(), ErrorCode> {
+    fn check_registration_limit(&self, namespace: NamespaceId, name: &str) -> Result<(), ErrorCode> {
+        self.check_storage(namespace)?;
         let Some(requester) = requester_of(name) else {
             let quota = self.quotas.clients;
-            return if self.registry.len() < quota { Ok(()) } else { Err(ErrorCode::TooManyClients { quota }) };
+            return if self.registry.count(Role::Client) < quota {
+                Ok(())
+            } else {
+                Err(ErrorCode::TooManyClients { quota })
+            };
         };
         for (count, limit) in [
-            (self.registry.reply_inbox_count_of(requester), limits::REPLY_INBOXES_PER_CLIENT_MAX),
-            (self.registry.reply_inbox_count(), limits::REPLY_INBOXES_MAX),
+            (self.registry.names(namespace).reply_inbox_count_of(requester), limits::REPLY_INBOXES_PER_CLIENT_MAX),
+            (self.registry.count(Role::ReplyInbox), limits::REPLY_INBOXES_MAX),
         ] {
             if count >= limit {
                 return Err(ErrorCode::TooManyRequesters { limit });
@@ -171,13 +209,14 @@ impl StateMachine {
 
     fn deregister(
         &mut self,
+        context: CommandContext<'_>,
         name: &str,
         registration: Option<RegistrationId>,
         emit: EffectSink<'_>,
     ) -> Result<Response, RequestError> {
         let key = match registration {
-            None => self.registry.key_of(name).ok_or(ErrorCode::NotRegistered)?,
-            Some(registration) => match self.registry.key(registration) {
+            None => self.registry.key_of(context.namespace(), name).ok_or(ErrorCode::NotRegistered)?,
+            Some(registration) => match self.inbox_in(context.namespace(), registration) {
                 // The registration has already ended, so deregistering is idempotent.
                 None => return Ok(Response::Deregistered),
                 Some(key) if &*self.registry.get(key).name == name => key,
@@ -186,20 +225,18 @@ impl StateMachine {
                 }
             },
         };
-        let mut producers: Vec<(ProducerId, u32)> = self
-            .registry
-            .get(key)
-            .producers
-            .values()
-            .map(|producer| (self.producers.get(*producer).id, *producer))
-            .collect();
-        producers.sort_unstable();
-        for (_, producer) in producers {
-            self.close_producer(producer, emit);
+        if !context.acting.may_use(self.registry.get(key).owner) {
+            return Err(ErrorCode::NotOwner.into());
         }
+        self.close_producers_of(key, emit);
         self.emit_presence(key, PresenceChange::Deregistered, emit);
         self.remove_destination(key, emit)?;
         Ok(Response::Deregistered)
+    }
+
+    /// Looks up a client or a reply inbox by id, if it belongs to `namespace`.
+    fn inbox_in(&self, namespace: NamespaceId, registration: RegistrationId) -> Option<u32> {
+        self.registry.key(registration).filter(|key| self.registry.get(*key).namespace == namespace)
     }
 
     fn open_producer(
@@ -208,13 +245,13 @@ impl StateMachine {
         request_id: RequestId,
         name: &str,
     ) -> Result<Response, ErrorCode> {
-        let owner = match (name, self.registry.anonymous_key()) {
+        let owner = match (name, self.registry.anonymous_key(context.namespace())) {
             (ANONYMOUS, Some(key)) => key,
             (ANONYMOUS, None) => {
                 let id = self.spare_id();
-                self.add_destination(id, Role::Anonymous, checked_name(ANONYMOUS)?)
+                self.add_destination(id, Role::Anonymous, context.namespace(), checked_name(ANONYMOUS)?)
             }
-            _ => self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?,
+            _ => self.registry.client_key_of(context.namespace(), name).ok_or(ErrorCode::NotRegistered)?,
         };
         let client = self.registry.get_mut(owner);
         let registration = client.id;
@@ -232,15 +269,27 @@ impl StateMachine {
             return Err(ErrorCode::TooManyProducers { quota });
         }
         let producer = self.id_base.apply(context.id);
-        let key = self.producers.insert(Producer::new(producer, owner, registration, request_id, self.time));
+        let key = self.producers.insert(Producer::new(
+            producer,
+            owner,
+            context.principal(),
+            registration,
+            request_id,
+            self.time,
+        ));
         client.producers.insert(request_id, key);
         super::checkpoint::touch_producer(&mut self.changes, key, self.producers.get_mut(key));
         Ok(Response::ProducerOpened { producer, registration })
     }
 
     /// Closes a producer. Succeeds if it is already closed.
-    fn close_producer_by_id(&mut self, producer: ProducerId, emit: EffectSink<'_>) -> Response {
-        if let Some(key) = self.producers.key(producer) {
+    fn close_producer_by_id(
+        &mut self,
+        context: CommandContext<'_>,
+        producer: ProducerId,
+        emit: EffectSink<'_>,
+    ) -> Response {
+        if let Some(key) = self.producers.own_key(producer, context.principal()) {
             self.close_producer(key, emit);
         }
         Response::ProducerClosed
@@ -249,6 +298,7 @@ impl StateMachine {
     #[expect(clippy::too_many_arguments, reason = "they mirror the command's fields")]
     fn attach_session(
         &mut self,
+        context: CommandContext<'_>,
         request_id: RequestId,
         name: &str,
         server: &str,
@@ -259,8 +309,8 @@ impl StateMachine {
     ) -> Result<Response, RequestError> {
         let server = checked_server(server)?;
         let consumer = Consumer { request_id, prefetch, connected: true, server: Some(server.clone()), stream: None };
-        let before = self.registry.key_of(name).map(|key| self.registry.get(key).presence());
-        let (key, response) = self.attach(consumer, name, resumes, expected, resumes.is_some(), emit)?;
+        let before = self.registry.key_of(context.namespace(), name).map(|key| self.registry.get(key).presence());
+        let (key, response) = self.attach(context, consumer, name, resumes, expected, resumes.is_some(), emit)?;
         self.registry.assign_server(key, server);
         before.into_iter().for_each(|before| self.emit_presence_changes(key, before, emit));
         Ok(response)
@@ -269,6 +319,7 @@ impl StateMachine {
     #[expect(clippy::too_many_arguments, reason = "they mirror the command's fields")]
     fn attach_sessionless(
         &mut self,
+        context: CommandContext<'_>,
         request_id: RequestId,
         name: &str,
         registration: Option<RegistrationId>,
@@ -278,10 +329,10 @@ impl StateMachine {
         emit: EffectSink<'_>,
     ) -> Result<Response, RequestError> {
         let stream = stream.map(checked_server).transpose()?;
-        let key = self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?;
+        let key = self.registry.client_key_of(context.namespace(), name).ok_or(ErrorCode::NotRegistered)?;
         let before = self.registry.get(key).presence();
         let consumer = Consumer { request_id, prefetch, connected: true, server: None, stream: stream.clone() };
-        let (_, response) = self.attach(consumer, name, registration, expected, false, emit)?;
+        let (_, response) = self.attach(context, consumer, name, registration, expected, false, emit)?;
         if let Some(server) = stream {
             self.registry.assign_server(key, server);
         }
@@ -310,8 +361,10 @@ impl StateMachine {
 
     /// Attaches a consumer to the inbox of `name`, which must have `registration` if one is given. Returns the client's
     /// key and the response.
+    #[expect(clippy::too_many_arguments, reason = "they mirror the command's fields")]
     fn attach(
         &mut self,
+        context: CommandContext<'_>,
         consumer: Consumer,
         name: &str,
         registration: Option<RegistrationId>,
@@ -319,9 +372,12 @@ impl StateMachine {
         resumes: bool,
         emit: EffectSink<'_>,
     ) -> Result<(u32, Response), RequestError> {
-        let key = self.registry.key_of(name).ok_or(ErrorCode::NotRegistered)?;
+        let key = self.registry.key_of(context.namespace(), name).ok_or(ErrorCode::NotRegistered)?;
         let client = self.registry.get_mut(key);
         let id = client.id;
+        if !context.acting.may_use(client.owner) {
+            return Err(ErrorCode::NotOwner.into());
+        }
         // Epochs restart with each registration, so an epoch from an earlier one must not match.
         if registration.is_some_and(|earlier| earlier != id) {
             return Err(ErrorCode::RegistrationEnded.into());
@@ -340,6 +396,7 @@ impl StateMachine {
             client.inbox.record_possibly_seen(&self.messages.spans)?;
             let seen = if resumes { 0 } else { client.inbox.possibly_seen_up_to() };
             let by = client.inbox.attach(&self.messages.spans, consumer, resumes)?;
+            client.attached_by = context.principal();
             if current > Epoch(0) {
                 emit(Effect::Fenced { registration: id, epoch: current, by: Some(by) });
             }
@@ -355,16 +412,15 @@ impl StateMachine {
     /// Applies a sessionless ack. Requires the current epoch and that no session is consuming the inbox.
     fn ack_sessionless(
         &mut self,
-        name: &str,
-        registration: RegistrationId,
-        epoch: Epoch,
+        context: CommandContext<'_>,
+        (name, registration, epoch): (&str, RegistrationId, Epoch),
         up_to: Offset,
         ranges: &[(Offset, Offset)],
         emit: EffectSink<'_>,
     ) -> Result<Response, RequestError> {
-        let key = self.registry.key(registration).ok_or(ErrorCode::RegistrationEnded)?;
+        let key = self.inbox_in(context.namespace(), registration).ok_or(ErrorCode::RegistrationEnded)?;
         let client = self.registry.get(key);
-        if &*client.name != name {
+        if &*client.name != name || !context.acting.may_use(client.owner) {
             return Err(ErrorCode::RegistrationEnded.into());
         }
         let current = client.inbox.epoch();
@@ -380,13 +436,14 @@ impl StateMachine {
 
     fn assign_server(
         &mut self,
+        namespace: NamespaceId,
         name: &str,
         server: &str,
         instead_of: Option<&str>,
         emit: EffectSink<'_>,
     ) -> Result<Response, RequestError> {
         let server = checked_server(server)?;
-        let key = self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?;
+        let key = self.registry.client_key_of(namespace, name).ok_or(ErrorCode::NotRegistered)?;
         let client = self.registry.get(key);
         let registration = client.id;
         let current = client.inbox.connected_server().unwrap_or(&client.assigned_server);
@@ -455,15 +512,16 @@ impl StateMachine {
 
     fn detach(
         &mut self,
+        context: CommandContext<'_>,
         registration: RegistrationId,
         epoch: Epoch,
         delivered: Option<Offset>,
         emit: EffectSink<'_>,
     ) -> Result<Response, RequestError> {
-        let key = self.registry.key(registration).ok_or(ErrorCode::RegistrationEnded)?;
+        let key = self.inbox_in(context.namespace(), registration).ok_or(ErrorCode::RegistrationEnded)?;
         let client = self.registry.get_mut(key);
         let current = client.inbox.epoch();
-        if epoch != current || epoch == Epoch(0) {
+        if epoch != current || epoch == Epoch(0) || client.attached_by != context.principal() {
             return Err(ErrorCode::EpochMismatch { current }.into());
         }
         let before = client.presence();

@@ -71,6 +71,11 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
         | Kind::Schedule
         | Kind::IdempotencyKey
         | Kind::Request
+        | Kind::Access
+        | Kind::Namespace
+        | Kind::Role
+        | Kind::User
+        | Kind::Token
         | Kind::Registration
         | Kind::Producer
         | Kind::Topic
@@ -137,6 +142,7 @@ impl IdRenewal {
                 let record = records::decode_all::<OwnedProducerRecord>(value)?;
                 let renewed = ProducerRecord {
                     registration: self.renew(record.registration),
+                    principal: record.principal,
                     request_id: record.request_id,
                     confirmed: record.confirmed,
                     last_used: record.last_used,
@@ -151,6 +157,7 @@ impl IdRenewal {
             Kind::Messages | Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => return Ok(()),
             Kind::Consumer | Kind::Cursor | Kind::Annotation | Kind::Chain | Kind::Ready => return Ok(()),
             Kind::Schedule | Kind::IdempotencyKey | Kind::Request => return Ok(()),
+            Kind::Access | Kind::Namespace | Kind::Role | Kind::User | Kind::Token => return Ok(()),
         };
         let mut new_key = key.to_vec();
         if let Some(position) = position {

@@ -10,7 +10,7 @@ use restante_proto::operation::Outcome;
 use restante_proto::queue::{
     DeadLetter, History, LeaseStatus, Nack, QueueSettings, RetryPolicy, RetrySetting, default_dead_letter_queue,
 };
-use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, Time};
+use restante_proto::{Epoch, ErrorCode, Name, NamespaceId, Offset, RegistrationId, Time};
 
 use super::StateMachine;
 use super::apply::{EffectSink, RequestError};
@@ -117,12 +117,17 @@ impl StateMachine {
     /// Moves a message to the dead-letter queue. That queue takes it even if it is full, so the move cannot fail.
     fn dead_letter(&mut self, key: u32, found: Located, emit: EffectSink<'_>) -> io::Result<LeaseStatus> {
         let destination = self.registry.get(key);
-        let (origin, name) = (destination.address(), destination.dead_letter_queue());
+        let (namespace, origin, name) = (destination.namespace, destination.address(), destination.dead_letter_queue());
         let History { deliveries, attempts, last_error: error, .. } =
             *self.history(destination, found.first)?.unwrap_or_default();
-        let target = self.registry.queue_key(&name).unwrap_or_else(|| {
+        let target = self.registry.queue_key(namespace, &name).unwrap_or_else(|| {
             let id = self.spare_id();
-            self.add_queue(id, name, QueueSettings { retry: RetryPolicy::UNLIMITED, ..QueueSettings::default() })
+            self.add_queue(
+                id,
+                namespace,
+                name,
+                QueueSettings { retry: RetryPolicy::UNLIMITED, ..QueueSettings::default() },
+            )
         });
         let dead_letter = Some(DeadLetter { origin, attempts, error, at: self.utc });
         let history = History { deliveries, dead_letter, ..History::default() };
@@ -159,12 +164,14 @@ impl StateMachine {
 
     pub(super) fn nack_inbox(
         &mut self,
+        namespace: NamespaceId,
         (client, registration, epoch): (&str, RegistrationId, Epoch),
         Offset(offset): Offset,
         nack: &Nack,
         emit: EffectSink<'_>,
     ) -> Result<Outcome, RequestError> {
-        let key = self.registry.client_key_of(client).filter(|key| self.registry.get(*key).id == registration);
+        let key =
+            self.registry.client_key_of(namespace, client).filter(|key| self.registry.get(*key).id == registration);
         let key = key.ok_or(ErrorCode::RegistrationEnded)?;
         let inbox = &self.registry.get(key).inbox;
         if inbox.epoch() != epoch {
@@ -192,13 +199,14 @@ impl StateMachine {
 
     pub(super) fn update_inbox_retry(
         &mut self,
+        namespace: NamespaceId,
         client: &str,
         changes: Vec<RetrySetting>,
     ) -> Result<Outcome, ErrorCode> {
-        let key = self.registry.client_key_of(client).ok_or(ErrorCode::NotRegistered)?;
+        let key = self.registry.client_key_of(namespace, client).ok_or(ErrorCode::NotRegistered)?;
         let mut policy = self.registry.get(key).retry_policy().clone();
         for change in changes {
-            self.check_retry_setting(&change)?;
+            self.check_retry_setting(namespace, &change)?;
             policy.set(change)?;
         }
         self.destination_mut(key).details_mut().retry = policy;

@@ -7,7 +7,7 @@ use std::io;
 
 use restante_proto::operation::Outcome;
 use restante_proto::sharing::{Address, Overflow};
-use restante_proto::{ErrorCode, Offset, Time};
+use restante_proto::{ErrorCode, NamespaceId, Offset, Time};
 
 use super::StateMachine;
 use super::apply::{EffectSink, RequestError};
@@ -59,8 +59,13 @@ impl StateMachine {
         Ok(())
     }
 
-    pub(super) fn purge(&mut self, address: &Address, emit: EffectSink<'_>) -> Result<Outcome, RequestError> {
-        let key = self.registry.resolve(address).ok_or_else(|| match address {
+    pub(super) fn purge(
+        &mut self,
+        namespace: NamespaceId,
+        address: &Address,
+        emit: EffectSink<'_>,
+    ) -> Result<Outcome, RequestError> {
+        let key = self.registry.resolve(namespace, address).ok_or_else(|| match address {
             Address::Inbox(_) => ErrorCode::NotRegistered,
             Address::Queue(_) => ErrorCode::NoSuchQueue,
             Address::Topic(_) => ErrorCode::NotRetained,

@@ -5,12 +5,13 @@ use std::io;
 use restante_proto::client::SendFailure;
 use restante_proto::limits::FANOUT_ENTRY_MAX;
 use restante_proto::sharing::{SendOptions, Target};
-use restante_proto::{Id, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
+use restante_proto::{Id, NamespaceId, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::StateMachine;
 use super::annotations::{KeyHash, key_hashes};
 use super::apply::{CommandContext, EffectSink};
+use super::capacity::counted_bytes;
 use super::effect::Effect;
 use super::fanout::{Claims, NotSent, Outgoing};
 use super::log::{Located, Span};
@@ -101,12 +102,17 @@ impl StateMachine {
     /// Whether every message is new, fits the producer's limit, and has the same route.
     fn accepts_all(&mut self, context: CommandContext<'_>, sends: &Sends<'_>) -> bool {
         let count = sends.sizes.len() as u64;
-        let Some(producer) = self.producers.find(sends.producer) else { return false };
+        let Some(key) = self.producers.own_key(sends.producer, context.principal()) else { return false };
+        let producer = self.producers.get(key);
         let (confirmed, sender) = (producer.confirmed.max(sends.confirmed.0), producer.owner);
         let is_next = sends.sequence.0 == producer.last() + 1
             && confirmed <= producer.last()
             && producer.last() - confirmed + count <= u64::from(self.quotas.producer_max_in_flight);
         let fits = |state: &Self, key| !state.lacks_capacity(key, sends.contents.len() as u64, count - 1);
+        let is_within_quota = |state: &Self, copies: usize| {
+            let bytes = counted_bytes(count, sends.contents.len() as u64).saturating_mul(copies as u64);
+            state.reached_quota(context.namespace(), bytes).is_none()
+        };
         is_next
             && match sends.to {
                 Target::Topic(_) => {
@@ -118,19 +124,53 @@ impl StateMachine {
                         let is_affordable =
                             |keyed| self.entry.fanout + self.fanout_work(&route, keyed) <= FANOUT_ENTRY_MAX;
                         route.recipients.iter().all(|key| fits(self, *key))
+                            && is_within_quota(self, route.recipients.len() + usize::from(route.log.is_some()))
                             && (is_affordable(sends.sizes.len()) || key_hashes(sends.sizes, sends.contents).is_empty())
                     })
                 }
-                to => self.recipient(to).is_ok_and(|key| fits(self, key)),
+                to => {
+                    self.recipient(context.namespace(), to).is_ok_and(|key| fits(self, key)) && is_within_quota(self, 1)
+                }
             }
     }
 
-    /// The key of the inbox or queue that a run is for.
-    fn recipient(&self, to: &Target<'_>) -> Result<u32, SendRejection> {
+    /// The key of the inbox or queue that a run is for, unless the namespace has reached its storage quota.
+    fn recipient(&self, namespace: NamespaceId, to: &Target<'_>) -> Result<u32, SendRejection> {
+        if let Some(limit) = self.reached_quota(namespace, 0) {
+            return Err(SendRejection::StorageQuota { limit });
+        }
         match to {
-            Target::Client(name) => self.registry.key_of(name).ok_or(SendRejection::NoSuchClient),
-            Target::Queue(name) => self.registry.queue_key(name).ok_or(SendRejection::NoSuchQueue),
+            Target::Client(name) => self.registry.key_of(namespace, name).ok_or(SendRejection::NoSuchClient),
+            Target::Queue(name) => self.registry.queue_key(namespace, name).ok_or(SendRejection::NoSuchQueue),
             _ => Err(SendRejection::NoSuchClient),
+        }
+    }
+
+    /// Consumes the sequences of sends that the broker has denied.
+    pub(super) fn deny_sends(
+        &mut self,
+        context: CommandContext<'_>,
+        producer: ProducerId,
+        first: Sequence,
+        confirmed: Sequence,
+        count: u32,
+        emit: EffectSink<'_>,
+    ) {
+        let (origin, principal) = (context.origin, context.principal());
+        let outcome = SendOutcome::Rejected(SendRejection::PermissionDenied);
+        for sequence in (0..count).map(|index| Sequence(first.0.saturating_add(index.into()))) {
+            if let Some((key, _)) = self.admit(context, producer, sequence, confirmed, None, emit) {
+                self.producers.get_mut(key).push(0, outcome);
+                emit(Effect::Sent {
+                    origin,
+                    principal,
+                    producer,
+                    sequence,
+                    count: 1,
+                    result: Ok(outcome),
+                    duplicate: false,
+                });
+            }
         }
     }
 
@@ -140,7 +180,7 @@ impl StateMachine {
         let (origin, count, bytes) = (context.origin, sends.sizes.len() as u32, sends.contents.len() as u64);
         let mut digests = sends.digests().peekable();
         let Some(&digest) = digests.peek() else { return Ok(()) };
-        let Some((key, sender)) = self.admit(context, producer, sequence, confirmed, digest, emit) else {
+        let Some((key, sender)) = self.admit(context, producer, sequence, confirmed, Some(digest), emit) else {
             return Ok(());
         };
         if let Target::Topic(_) = sends.to {
@@ -148,7 +188,7 @@ impl StateMachine {
         }
         let is_queue = matches!(sends.to, Target::Queue(_));
         let full = if is_queue { SendRejection::QueueFull } else { SendRejection::InboxFull };
-        let recipient = match self.recipient(sends.to) {
+        let recipient = match self.recipient(context.namespace(), sends.to) {
             Ok(recipient) if !self.is_full(recipient, bytes, 0) => recipient,
             found => {
                 let rejection = found.err().unwrap_or(full);
@@ -171,7 +211,15 @@ impl StateMachine {
             extra: None,
         };
         self.messages.insert(context.id, run, context.entry, sends.contents);
-        emit(Effect::Sent { origin, producer, sequence, count, result: Ok(first), duplicate: false });
+        emit(Effect::Sent {
+            origin,
+            principal: context.principal(),
+            producer,
+            sequence,
+            count,
+            result: Ok(first),
+            duplicate: false,
+        });
         let keys = if is_queue { key_hashes(sends.sizes, sends.contents) } else { Vec::new() };
         let span = Span { count: count as u16, ..Span::single(context.id) };
         self.count_received(recipient, count.into());
@@ -195,7 +243,15 @@ impl StateMachine {
                 self.producers.get_mut(key).push_run(digests.into_iter(), first);
                 let (origin, count) = (context.origin, sends.sizes.len() as u32);
                 let Sends { producer, sequence, .. } = sends;
-                emit(Effect::Sent { origin, producer, sequence, count, result: Ok(first), duplicate: false });
+                emit(Effect::Sent {
+                    origin,
+                    principal: context.principal(),
+                    producer,
+                    sequence,
+                    count,
+                    result: Ok(first),
+                    duplicate: false,
+                });
                 Ok(())
             }
             failure => self.finish_send(key, &send, failure, false, emit),
@@ -211,13 +267,21 @@ impl StateMachine {
         producer: ProducerId,
         sequence: Sequence,
         confirmed: Sequence,
-        digest: u64,
+        digest: Option<u64>,
         emit: EffectSink<'_>,
     ) -> Option<(u32, u32)> {
         let origin = context.origin;
-        let Some(key) = self.producers.key(producer) else {
+        let Some(key) = self.producers.own_key(producer, context.principal()) else {
             let result = Err(SendFailure::ProducerClosed);
-            emit(Effect::Sent { origin, producer, sequence, count: 1, result, duplicate: false });
+            emit(Effect::Sent {
+                origin,
+                principal: context.principal(),
+                producer,
+                sequence,
+                count: 1,
+                result,
+                duplicate: false,
+            });
             return None;
         };
         self.touch_producer(key);
@@ -231,7 +295,15 @@ impl StateMachine {
             SequenceCheck::Resolved(result) => {
                 let duplicate = result.is_ok();
                 self.duplicates += u64::from(duplicate);
-                emit(Effect::Sent { origin, producer, sequence, count: 1, result, duplicate });
+                emit(Effect::Sent {
+                    origin,
+                    principal: context.principal(),
+                    producer,
+                    sequence,
+                    count: 1,
+                    result,
+                    duplicate,
+                });
                 None
             }
         }
@@ -253,6 +325,7 @@ impl StateMachine {
     /// The part of [`Self::append`] that all logs have in common, which is all that an inbox needs.
     pub(super) fn append_to_log(&mut self, key: u32, span: Span, bytes: u64, emit: EffectSink<'_>) -> Located {
         self.touch_destination(key);
+        self.registry.add_usage(key, counted_bytes(span.count.into(), bytes));
         let destination = self.registry.get_mut(key);
         destination.inbox.usage.backlog_bytes += bytes;
         self.messages.tail_spans += 1;

@@ -9,6 +9,7 @@ use slab::Slab;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::StateMachine;
+use super::access::AccessKey;
 use super::checkpoint::{Change, DirtyKey};
 use super::log::LogId;
 use super::messages::MessagesRecord;
@@ -20,9 +21,9 @@ use super::records::{
 use super::registry::Destination;
 use super::servers::{Progress, Servers};
 use super::topic_logs::Cursor;
-use super::topics::{Topic, TopicId};
-use restante_proto::sharing::{InboxSettings, WhenFull};
-use restante_proto::{Name, RegistrationId, ReplicaId, Scope};
+use super::topics::{Subscribed, Topic, TopicId};
+use restante_proto::sharing::InboxSettings;
+use restante_proto::{Name, RegistrationId, ReplicaId};
 
 /// The part of a record's key after its kind.
 pub(super) enum Id<'a> {
@@ -110,7 +111,8 @@ pub(super) fn membership(servers: &Servers, to: &mut impl Records) {
 
 pub(super) fn registration(client: &Destination, to: &mut impl Records) {
     let record = RegistrationRecord {
-        namespace: Scope::DEFAULT.namespace,
+        namespace: client.namespace,
+        owner: client.owner,
         role: client.role,
         name: &client.name,
         request_id: client.request_id,
@@ -122,7 +124,7 @@ pub(super) fn registration(client: &Destination, to: &mut impl Records) {
 /// record is detected before the next attach.
 fn counts(client: &Destination, is_listed: bool, to: &mut Digest) {
     let inbox = &client.inbox;
-    let counts = (is_listed, inbox.redelivered_up_to(), inbox.possibly_seen_up_to(), client.ready());
+    let counts = (is_listed, inbox.redelivered_up_to(), inbox.possibly_seen_up_to(), client.ready(), client.accounted);
     to.put(Kind::Inbox, Id::Numbers(&[client.id.0, 0]), &counts);
 }
 
@@ -136,6 +138,7 @@ pub(super) fn inbox(client: &Destination, to: &mut impl Records) {
         retained: inbox.retained,
         scheduled: client.scheduled,
         epoch: inbox.epoch(),
+        attached_by: client.attached_by,
         consumer: inbox.consumer().map(|consumer| ConsumerRecord {
             request_id: consumer.request_id,
             prefetch: consumer.prefetch,
@@ -155,6 +158,7 @@ pub(super) fn inbox(client: &Destination, to: &mut impl Records) {
 pub(super) fn producer(producer: &Producer, to: &mut impl Records) {
     let record = ProducerRecord {
         registration: producer.registration,
+        principal: producer.principal,
         request_id: producer.request_id,
         confirmed: producer.confirmed,
         last_used: producer.last_used,
@@ -171,20 +175,44 @@ pub(super) fn messages(record: &MessagesRecord, to: &mut impl Records) {
 }
 
 fn topic(id: TopicId, topic: &Topic, to: &mut impl Records) {
-    let record = TopicRecord { namespace: Scope::DEFAULT.namespace, name: &topic.name, request_id: topic.request_id };
+    let record = TopicRecord { namespace: topic.namespace, name: &topic.name, request_id: topic.request_id };
     to.put(Kind::Topic, Id::Numbers(&[id.0]), &record);
 }
 
-fn subscriber(topic: TopicId, registration: RegistrationId, when_full: WhenFull, to: &mut impl Records) {
-    to.put(Kind::Subscriber, Id::Numbers(&[topic.0, registration.0]), &when_full);
+fn subscriber(topic: TopicId, registration: RegistrationId, subscribed: &Subscribed, to: &mut impl Records) {
+    to.put(Kind::Subscriber, Id::Numbers(&[topic.0, registration.0]), subscribed);
 }
 
-fn subscription(registration: RegistrationId, filter: &str, when_full: WhenFull, to: &mut impl Records) {
-    to.put(Kind::Subscription, Id::Bytes(&named_id(registration.0, filter)), &when_full);
+fn subscription(registration: RegistrationId, filter: &str, subscribed: &Subscribed, to: &mut impl Records) {
+    to.put(Kind::Subscription, Id::Bytes(&named_id(registration.0, filter)), subscribed);
 }
 
 fn cursor(log: LogId, name: &str, cursor: &Cursor, to: &mut impl Records) {
     to.put(Kind::Cursor, Id::Bytes(&named_id(log.0, name)), cursor);
+}
+
+/// Passes on a record of access control, if it exists, and returns its key.
+fn access(state: &StateMachine, key: &AccessKey, to: &mut impl Records) -> Vec<u8> {
+    fn put(kind: Kind, id: &[u8], record: Option<&impl Serialize>, to: &mut impl Records) -> Vec<u8> {
+        record.into_iter().for_each(|record| to.put(kind, Id::Bytes(id), record));
+        let mut key = Vec::new();
+        records::put_key_of_bytes(&mut key, kind, id);
+        key
+    }
+    let namespace = |id| state.access.namespaces.get(id);
+    match key {
+        AccessKey::Summary => put(Kind::Access, &[], Some(&state.access.summary), to),
+        AccessKey::Namespace(id) => {
+            put(Kind::Namespace, &u64::from(id.0).to_be_bytes(), namespace(id).map(|namespace| &namespace.record), to)
+        }
+        AccessKey::Role(id, name) => {
+            put(Kind::Role, &named_id(id.0.into(), name), namespace(id).and_then(|of| of.roles.get(name)), to)
+        }
+        AccessKey::User(id, name) => {
+            put(Kind::User, &named_id(id.0.into(), name), namespace(id).and_then(|of| of.users.get(name)), to)
+        }
+        AccessKey::Token(id) => put(Kind::Token, &id.0.to_be_bytes(), state.access.tokens.get(id), to),
+    }
 }
 
 fn named_id(id: u64, name: &str) -> Vec<u8> {
@@ -208,20 +236,21 @@ fn settings(client: &Destination, to: &mut impl Records) {
 pub(super) fn dirty_key(state: &StateMachine, dirty: &DirtyKey, to: &mut Vec<Change>) {
     let before = to.len();
     let key = match dirty {
+        DirtyKey::Access(key) => access(state, key, to),
         DirtyKey::Topic(id) => {
             state.topics.get(*id).into_iter().for_each(|existing| topic(*id, existing, to));
             records::key(Kind::Topic, &[id.0])
         }
         DirtyKey::Subscriber(id, registration) => {
-            if let Some((_, when_full)) = state.topics.get(*id).and_then(|topic| topic.subscribers.get(registration)) {
-                subscriber(*id, *registration, *when_full, to);
+            if let Some((_, subscribed)) = state.topics.get(*id).and_then(|topic| topic.subscribers.get(registration)) {
+                subscriber(*id, *registration, subscribed, to);
             }
             records::key(Kind::Subscriber, &[id.0, registration.0])
         }
         DirtyKey::Subscription(registration, filter) => {
             let config = state.registry.any_key(*registration).and_then(|key| state.registry.get(key).config.as_ref());
-            if let Some(when_full) = config.and_then(|config| config.filters.get(filter)) {
-                subscription(*registration, filter, *when_full, to);
+            if let Some(subscribed) = config.and_then(|config| config.filters.get(filter)) {
+                subscription(*registration, filter, subscribed, to);
             }
             named_key(Kind::Subscription, registration.0, filter)
         }
@@ -280,6 +309,7 @@ enum DigestCursor {
     Consumer(restante_proto::Id),
     /// The first cursor in this log or a later one that follows the name.
     Cursor(LogId, Option<Name>),
+    Access(AccessKey),
     Done,
 }
 
@@ -345,8 +375,8 @@ impl StateMachine {
                 inbox(client, to);
                 counts(client, self.registry.is_in_server_index(client), to);
                 let Some(config) = &client.config else { return (DigestCursor::Client(index + 1), 1) };
-                config.topics.iter().for_each(|(id, when_full)| subscriber(*id, client.id, *when_full, to));
-                config.filters.iter().for_each(|(filter, when_full)| subscription(client.id, filter, *when_full, to));
+                config.topics.iter().for_each(|(id, subscribed)| subscriber(*id, client.id, subscribed, to));
+                config.filters.iter().for_each(|(filter, subscribed)| subscription(client.id, filter, subscribed, to));
                 settings(client, to);
                 (DigestCursor::Client(index + 1), 1 + config.len())
             }
@@ -375,7 +405,7 @@ impl StateMachine {
             }
             DigestCursor::Cursor(log, ref after) => {
                 let Some((log, cursors)) = self.cursors.by_log.range(log..).next() else {
-                    return (DigestCursor::Done, 0);
+                    return (DigestCursor::Access(AccessKey::Summary), 0);
                 };
                 let after = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
                 let Some((name, existing)) = cursors.range::<Name, _>((after, Bound::Unbounded)).next() else {
@@ -383,6 +413,10 @@ impl StateMachine {
                 };
                 cursor(*log, name, existing, to);
                 (DigestCursor::Cursor(*log, Some(name.clone())), 1)
+            }
+            DigestCursor::Access(ref key) => {
+                access(self, key, to);
+                (self.access.next_key(key).map_or(DigestCursor::Done, DigestCursor::Access), 1)
             }
             DigestCursor::Done => (DigestCursor::Done, 0),
         }

@@ -11,7 +11,7 @@ use super::checkpoint::DirtyKey;
 use super::delayed::topic_schedule;
 use super::effect::Response;
 use super::revisions::Revisions;
-use super::topics::{ClientConfig, Filter, Subscribers, Topic, TopicId};
+use super::topics::{ClientConfig, Filter, Subscribed, Subscribers, Topic, TopicId};
 use restante_proto::limits::{FANOUT_MAX, RETAINED_MESSAGES_MAX, SUBSCRIPTIONS_MAX, TOPICS_MAX};
 use restante_proto::sharing::{ClientUpdate, InboxSettings};
 use restante_proto::{BadName, ErrorCode, Name, NameKind, RequestId};
@@ -24,25 +24,31 @@ impl StateMachine {
         name: &str,
     ) -> Result<Response, ErrorCode> {
         let name = Name::topic(name).map_err(malformed)?;
-        if let Some(existing) = self.topics.id_of(&name).and_then(|id| self.topics.get(id)) {
+        if let Some(existing) = self.topics.id_of(context.namespace(), &name).and_then(|id| self.topics.get(id)) {
             return if existing.request_id == request_id { Ok(Response::Done) } else { Err(ErrorCode::TopicExists) };
         }
-        self.add_topic(context.id, name, request_id).map(|_| Response::Done)
+        self.add_topic(context, name, request_id).map(|_| Response::Done)
     }
 
     /// The id of a topic, which is created if it is missing.
     pub(super) fn ensure_topic(&mut self, context: CommandContext<'_>, name: &str) -> Result<TopicId, ErrorCode> {
-        match self.topics.id_of(name) {
+        match self.topics.id_of(context.namespace(), name) {
             Some(id) => Ok(id),
-            None => self.add_topic(context.id, Name::topic(name).map_err(malformed)?, 0),
+            None => self.add_topic(context, Name::topic(name).map_err(malformed)?, 0),
         }
     }
 
-    fn add_topic(&mut self, id: TopicId, name: Name, request_id: RequestId) -> Result<TopicId, ErrorCode> {
+    fn add_topic(
+        &mut self,
+        context: CommandContext<'_>,
+        name: Name,
+        request_id: RequestId,
+    ) -> Result<TopicId, ErrorCode> {
+        let (id, namespace) = (context.id, context.namespace());
         if self.topics.len() >= TOPICS_MAX {
             return Err(ErrorCode::TooManyTopics { limit: TOPICS_MAX });
         }
-        self.topics.insert(id, Topic { name, request_id, subscribers: Subscribers::new() });
+        self.topics.insert(id, Topic { namespace, name, request_id, subscribers: Subscribers::new() });
         self.changes.touch(DirtyKey::Topic(id));
         Ok(id)
     }
@@ -54,11 +60,13 @@ impl StateMachine {
         name: &str,
         emit: EffectSink<'_>,
     ) -> Result<Response, RequestError> {
-        let had_delayed = self.drop_scheduled(topic_schedule(Some(name)), context.id, emit)?;
-        let Some((id, topic)) = self.topics.id_of(name).and_then(|id| Some((id, self.topics.remove(id)?))) else {
+        let had_delayed = self.drop_scheduled(topic_schedule(context.namespace(), Some(name)), context.id, emit)?;
+        let Some((id, topic)) =
+            self.topics.id_of(context.namespace(), name).and_then(|id| Some((id, self.topics.remove(id)?)))
+        else {
             return if had_delayed { Ok(Response::Done) } else { Err(ErrorCode::NoSuchTopic.into()) };
         };
-        self.remove_topic_log(name, emit)?;
+        self.remove_topic_log(context.namespace(), name, emit)?;
         self.changes.touch(DirtyKey::Topic(id));
         for (subscriber, (key, _)) in topic.subscribers {
             if let Some(config) = &mut self.registry.get_mut(key).config {
@@ -78,7 +86,7 @@ impl StateMachine {
         writer: u64,
         change: ClientUpdate<'_>,
     ) -> Result<Response, RequestError> {
-        let key = self.registry.client_key_of(name).ok_or(ErrorCode::NotRegistered)?;
+        let key = self.registry.client_key_of(context.namespace(), name).ok_or(ErrorCode::NotRegistered)?;
         // Advance the revision even if the update is rejected, so that a delayed copy cannot succeed later.
         self.config_mut(key).revisions.advance(expected, writer, change)?;
         self.update_config(context, key, change)?;
@@ -102,11 +110,12 @@ impl StateMachine {
         change: ClientUpdate<'_>,
     ) -> Result<(), ErrorCode> {
         let subscriber = self.registry.get(key).id;
+        let subscribed = |when_full| Subscribed { when_full, by: context.acting.actor.subject.clone() };
         let too_many = ErrorCode::TooManySubscriptions { limit: SUBSCRIPTIONS_MAX as u64 };
         let is_at_limit = self.config_mut(key).len() >= SUBSCRIPTIONS_MAX;
         match change {
             ClientUpdate::Subscribe(name, when_full) => {
-                let existing = self.topics.id_of(name).and_then(|id| self.topics.get(id));
+                let existing = self.topics.id_of(context.namespace(), name).and_then(|id| self.topics.get(id));
                 if !existing.is_some_and(|topic| topic.subscribers.contains_key(&subscriber)) {
                     if is_at_limit {
                         return Err(too_many);
@@ -116,12 +125,16 @@ impl StateMachine {
                     }
                 }
                 let id = self.ensure_topic(context, name)?;
-                self.topics.get_mut(id).ok_or(ErrorCode::NoSuchTopic)?.subscribers.insert(subscriber, (key, when_full));
-                self.config_mut(key).topics.insert(id, when_full);
+                self.topics
+                    .get_mut(id)
+                    .ok_or(ErrorCode::NoSuchTopic)?
+                    .subscribers
+                    .insert(subscriber, (key, subscribed(when_full)));
+                self.config_mut(key).topics.insert(id, subscribed(when_full));
                 self.changes.touch(DirtyKey::Subscriber(id, subscriber));
             }
             ClientUpdate::Unsubscribe(name) => {
-                let id = self.topics.id_of(name).ok_or(ErrorCode::NoSuchTopic)?;
+                let id = self.topics.id_of(context.namespace(), name).ok_or(ErrorCode::NoSuchTopic)?;
                 if self.topics.get_mut(id).ok_or(ErrorCode::NoSuchTopic)?.subscribers.remove(&subscriber).is_some() {
                     self.config_mut(key).topics.remove(&id);
                     self.changes.touch(DirtyKey::Subscriber(id, subscriber));
@@ -133,13 +146,13 @@ impl StateMachine {
                     return Err(too_many);
                 }
                 let filter: Filter = filter.into();
-                self.config_mut(key).filters.insert(filter.clone(), when_full);
-                self.topics.subscribe(filter.clone(), subscriber, key, when_full);
+                self.config_mut(key).filters.insert(filter.clone(), subscribed(when_full));
+                self.topics.subscribe(context.namespace(), filter.clone(), subscriber, key, subscribed(when_full));
                 self.changes.touch(DirtyKey::Subscription(subscriber, filter));
             }
             ClientUpdate::UnsubscribeFilter(filter) => {
                 if let Some((filter, _)) = self.config_mut(key).filters.remove_entry(filter) {
-                    self.topics.unsubscribe(&filter, subscriber);
+                    self.topics.unsubscribe(context.namespace(), &filter, subscriber);
                     self.changes.touch(DirtyKey::Subscription(subscriber, filter));
                 }
             }
@@ -161,7 +174,7 @@ impl StateMachine {
     /// Removes the subscriptions, inbox settings and retained acked messages of a destination that is being deleted.
     pub(super) fn clear_config(&mut self, key: u32) -> io::Result<()> {
         let client = self.registry.get_mut(key);
-        let registration = client.id;
+        let (registration, namespace) = (client.id, client.namespace);
         let Some(config) = client.config.take() else { return Ok(()) };
         if config.settings != InboxSettings::default() {
             self.changes.touch(DirtyKey::Settings(registration));
@@ -173,7 +186,7 @@ impl StateMachine {
             self.changes.touch(DirtyKey::Subscriber(id, registration));
         }
         for filter in config.filters.into_keys() {
-            self.topics.unsubscribe(&filter, registration);
+            self.topics.unsubscribe(namespace, &filter, registration);
             self.changes.touch(DirtyKey::Subscription(registration, filter));
         }
         // The default settings retain nothing.

@@ -9,10 +9,11 @@ use std::io;
 use restante_proto::limits::CURSORS_MAX;
 use restante_proto::operation::Outcome;
 use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
-use restante_proto::{Epoch, ErrorCode, Name, Offset, Time, Timestamp};
+use restante_proto::{Epoch, ErrorCode, Name, NamespaceId, Offset, Time, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::StateMachine;
+use super::actor::{Acting, Principal};
 use super::annotations::KeyHash;
 use super::apply::{CommandContext, EffectSink, RequestError};
 use super::checkpoint::DirtyKey;
@@ -42,6 +43,8 @@ pub(super) struct Cursor {
     pub epoch: u64,
     /// Whether it was opened under `epoch` and not closed since.
     pub is_open: bool,
+    /// The first user who opened it. No other can.
+    pub owner: Option<Principal>,
     pub last_seen: Time,
     pub meter: Meter,
 }
@@ -84,8 +87,8 @@ impl Destination {
 }
 
 impl StateMachine {
-    pub(super) fn topic_log(&self, topic: &str) -> Result<u32, ErrorCode> {
-        self.registry.topic_key(topic).ok_or(ErrorCode::NotRetained)
+    pub(super) fn topic_log(&self, namespace: NamespaceId, topic: &str) -> Result<u32, ErrorCode> {
+        self.registry.topic_key(namespace, topic).ok_or(ErrorCode::NotRetained)
     }
 
     pub(super) fn set_retention(
@@ -95,17 +98,21 @@ impl StateMachine {
         retention: Option<Retention>,
         emit: EffectSink<'_>,
     ) -> Result<Outcome, RequestError> {
+        let namespace = context.namespace();
         let Some(retention) = retention else {
-            self.topics.id_of(name).ok_or(ErrorCode::NoSuchTopic)?;
-            self.remove_topic_log(name, emit)?;
+            self.topics.id_of(namespace, name).ok_or(ErrorCode::NoSuchTopic)?;
+            self.remove_topic_log(namespace, name, emit)?;
             return Ok(Outcome::Done);
         };
         retention.check()?;
+        if self.registry.topic_key(namespace, name).is_none() {
+            self.check_storage(namespace)?;
+        }
         self.ensure_topic(context, name)?;
         let key = self
             .registry
-            .topic_key(name)
-            .unwrap_or_else(|| self.add_destination(context.id, Role::Topic, name.clone()));
+            .topic_key(namespace, name)
+            .unwrap_or_else(|| self.add_destination(context.id, Role::Topic, namespace, name.clone()));
         let topic = self.destination_mut(key).details_mut().topic.get_or_insert_default();
         if retention.last_per_key != topic.retention.last_per_key {
             topic.compact_from = retention.last_per_key.then_some(0);
@@ -116,8 +123,13 @@ impl StateMachine {
     }
 
     /// Deletes a topic's retained messages and cursors, if it has any.
-    pub(super) fn remove_topic_log(&mut self, name: &str, emit: EffectSink<'_>) -> io::Result<()> {
-        let Some(key) = self.registry.topic_key(name) else { return Ok(()) };
+    pub(super) fn remove_topic_log(
+        &mut self,
+        namespace: NamespaceId,
+        name: &str,
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
+        let Some(key) = self.registry.topic_key(namespace, name) else { return Ok(()) };
         let log = self.registry.get(key).log_id();
         for name in self.cursors.by_log.remove(&log).unwrap_or_default().into_keys() {
             self.cursors.count -= 1;
@@ -181,9 +193,10 @@ impl StateMachine {
         opens: bool,
         emit: EffectSink<'_>,
     ) -> Result<Outcome, RequestError> {
-        let key = self.topic_log(topic)?;
+        let key = self.topic_log(context.namespace(), topic)?;
         let (id, log) = (self.registry.get(key).id, self.registry.get(key).log_id());
         let position = match self.cursors.get(log, name) {
+            Some(cursor) if opens && !context.acting.may_use(cursor.owner) => return Err(ErrorCode::NotOwner.into()),
             Some(cursor) if opens => cursor.position,
             None if self.cursors.count >= CURSORS_MAX => {
                 return Err(ErrorCode::TooManyCursors { limit: CURSORS_MAX }.into());
@@ -192,17 +205,24 @@ impl StateMachine {
         };
         let cursor = self.cursors.entry(log, name);
         (cursor.position, cursor.epoch, cursor.is_open, cursor.last_seen) = (position, context.id.0, opens, self.time);
+        cursor.owner = cursor.owner.or(context.acting.as_owner().filter(|_| opens));
         self.changes.touch(DirtyKey::Cursor(log, name.clone()));
         emit(Effect::Changed { id });
         let epoch = Epoch(self.id_base.apply(context.id).0);
         Ok(Outcome::Cursor { epoch, bookmark: Bookmark { log: id, after: Offset(position) } })
     }
 
-    /// Checks that a cursor has not been fenced. Returns its topic's key and its position.
-    pub(super) fn check_cursor(&self, open: &OpenCursor) -> Result<(u32, u64), ErrorCode> {
-        let key = self.topic_log(&open.topic)?;
+    /// The user who owns a cursor, if it exists and has an owner.
+    pub fn cursor_owner(&self, namespace: NamespaceId, topic: &str, name: &str) -> Option<Principal> {
+        self.cursors.get(self.registry.get(self.registry.topic_key(namespace, topic)?).log_id(), name)?.owner
+    }
+
+    /// Checks that a cursor is the actor's and has not been fenced. Returns its topic's key and its position.
+    pub(super) fn check_cursor(&self, acting: &Acting, open: &OpenCursor) -> Result<(u32, u64), ErrorCode> {
+        let key = self.topic_log(acting.actor.namespace, &open.topic)?;
         let cursor = self.cursors.get(self.registry.get(key).log_id(), &open.name).ok_or(ErrorCode::NoSuchCursor)?;
         match cursor.epoch == self.id_base.strip(restante_proto::Id(open.epoch.0)).0 {
+            _ if !acting.may_use(cursor.owner) => Err(ErrorCode::NotOwner),
             true => Ok((key, cursor.position)),
             false if cursor.is_open => Err(ErrorCode::CursorTaken),
             false => Err(ErrorCode::CursorMoved),
@@ -211,11 +231,12 @@ impl StateMachine {
 
     pub(super) fn commit_cursor(
         &mut self,
+        context: CommandContext<'_>,
         open: &OpenCursor,
         up_to: Offset,
         close: bool,
     ) -> Result<Outcome, ErrorCode> {
-        let (key, position) = self.check_cursor(open)?;
+        let (key, position) = self.check_cursor(context.acting, open)?;
         let (log, end) = (self.registry.get(key).log_id(), Offset(self.registry.get(key).inbox.end()));
         if up_to > end {
             return Err(ErrorCode::OffsetOutOfRange { end });
@@ -230,11 +251,12 @@ impl StateMachine {
 
     pub(super) fn delete_cursor(
         &mut self,
+        namespace: NamespaceId,
         topic: &str,
         name: &Name,
         emit: EffectSink<'_>,
     ) -> Result<Outcome, ErrorCode> {
-        let destination = self.registry.get(self.topic_log(topic)?);
+        let destination = self.registry.get(self.topic_log(namespace, topic)?);
         self.cursors.remove(destination.log_id(), name).ok_or(ErrorCode::NoSuchCursor)?;
         self.changes.touch(DirtyKey::Cursor(destination.log_id(), name.clone()));
         emit(Effect::Changed { id: destination.id });

@@ -4,23 +4,35 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::revisions::Revisions;
+use restante_proto::auth::Subject;
 use restante_proto::limits::FANOUT_MAX;
 use restante_proto::sharing::{InboxSettings, WhenFull};
-use restante_proto::{Id, Name, RegistrationId, RequestId};
+use restante_proto::{Id, Name, NamespaceId, RegistrationId, RequestId};
 
 /// The [`Id`] of a topic.
 pub(super) type TopicId = Id;
 /// A topic filter, possibly with wildcards.
 pub(super) type Filter = Arc<str>;
-/// Maps the ids of inboxes and queues to their keys and their subscriptions' policies.
-pub(super) type Subscribers = BTreeMap<Id, (u32, WhenFull)>;
+/// Maps the ids of inboxes and queues to their keys and their subscriptions.
+pub(super) type Subscribers = BTreeMap<Id, (u32, Subscribed)>;
+
+/// One subscription, without its subscriber and its filter.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Subscribed {
+    pub when_full: WhenFull,
+    /// The user who made it.
+    pub by: Option<Arc<Subject>>,
+}
 
 /// Recipient searches stop one past the fan-out limit, which is enough to detect that it is exceeded.
 const RECIPIENT_SEARCH_LIMIT: usize = FANOUT_MAX + 1;
 
 #[derive(Debug)]
 pub(super) struct Topic {
+    pub namespace: NamespaceId,
     pub name: Name,
     /// The request that created the topic.
     pub request_id: RequestId,
@@ -31,16 +43,19 @@ pub(super) struct Topic {
 #[derive(Debug, Default)]
 pub(super) struct Topics {
     by_id: BTreeMap<TopicId, Topic>,
-    by_name: BTreeMap<Name, TopicId>,
-    filters: BTreeMap<Filter, Subscribers>,
+    by_name: BTreeMap<NamespaceId, BTreeMap<Name, TopicId>>,
+    filters: BTreeMap<NamespaceId, Filters>,
 }
+
+/// The filter subscriptions of one namespace.
+type Filters = BTreeMap<Filter, Subscribers>;
 
 /// The subscriptions of a client or a queue, and a client's inbox settings.
 #[derive(Debug, Default)]
 pub(super) struct ClientConfig {
     pub revisions: Revisions,
-    pub topics: BTreeMap<TopicId, WhenFull>,
-    pub filters: BTreeMap<Filter, WhenFull>,
+    pub topics: BTreeMap<TopicId, Subscribed>,
+    pub filters: BTreeMap<Filter, Subscribed>,
     pub settings: InboxSettings,
 }
 
@@ -56,8 +71,12 @@ impl Topics {
         self.by_id.len() as u64
     }
 
-    pub fn id_of(&self, name: &str) -> Option<TopicId> {
-        self.by_name.get(name).copied()
+    pub fn count_in(&self, namespace: NamespaceId) -> u64 {
+        self.by_name.get(&namespace).map_or(0, |names| names.len() as u64)
+    }
+
+    pub fn id_of(&self, namespace: NamespaceId, name: &str) -> Option<TopicId> {
+        self.by_name.get(&namespace)?.get(name).copied()
     }
 
     pub fn get(&self, id: TopicId) -> Option<&Topic> {
@@ -74,104 +93,137 @@ impl Topics {
     }
 
     /// The topics after `name`, in name order.
-    pub fn after(&self, name: Option<&Name>) -> impl Iterator<Item = &Topic> {
-        let after = name.map_or(Bound::Unbounded, Bound::Excluded);
-        self.by_name.range::<Name, _>((after, Bound::Unbounded)).filter_map(|(_, id)| self.by_id.get(id))
+    pub fn after(&self, namespace: NamespaceId, name: Option<&Name>) -> impl Iterator<Item = &Topic> {
+        let range = (name.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let names = self.by_name.get(&namespace).map(|names| names.range::<Name, _>(range));
+        names.into_iter().flatten().filter_map(|(_, id)| self.by_id.get(id))
     }
 
-    /// Adds a topic. Its name must be unused.
+    /// Adds a topic. Its name must be unused in its namespace.
     pub fn insert(&mut self, id: TopicId, topic: Topic) {
-        self.by_name.insert(topic.name.clone(), id);
+        self.by_name.entry(topic.namespace).or_default().insert(topic.name.clone(), id);
         self.by_id.insert(id, topic);
     }
 
     pub fn remove(&mut self, id: TopicId) -> Option<Topic> {
         let topic = self.by_id.remove(&id)?;
-        self.by_name.remove(&topic.name);
+        remove_nested(&mut self.by_name, &topic.namespace, &topic.name);
         Some(topic)
     }
 
-    pub fn subscribe(&mut self, filter: Filter, registration: RegistrationId, key: u32, when_full: WhenFull) {
-        self.filters.entry(filter).or_default().insert(registration, (key, when_full));
+    pub fn subscribe(
+        &mut self,
+        namespace: NamespaceId,
+        filter: Filter,
+        registration: RegistrationId,
+        key: u32,
+        subscribed: Subscribed,
+    ) {
+        self.filters.entry(namespace).or_default().entry(filter).or_default().insert(registration, (key, subscribed));
     }
 
-    pub fn unsubscribe(&mut self, filter: &str, registration: RegistrationId) {
-        if let Some(clients) = self.filters.get_mut(filter) {
-            clients.remove(&registration);
-            if clients.is_empty() {
-                self.filters.remove(filter);
+    pub fn unsubscribe(&mut self, namespace: NamespaceId, filter: &Filter, registration: RegistrationId) {
+        if let Some(filters) = self.filters.get_mut(&namespace) {
+            remove_nested(filters, filter, &registration);
+            if filters.is_empty() {
+                self.filters.remove(&namespace);
             }
         }
     }
 
-    /// The keys of a topic's direct and filter subscribers with their strictest policy, deduplicated and in id order, up
-    /// to [`RECIPIENT_SEARCH_LIMIT`]. Also returns the number of lookups, which counts against the entry's work budget
-    /// even if nothing matched.
-    pub fn recipients(&self, topic: &str) -> (Vec<(u32, WhenFull)>, usize) {
+    /// The keys of a topic's direct and filter subscribers, deduplicated and in id order, up to
+    /// [`RECIPIENT_SEARCH_LIMIT`]. Each has the strictest policy of its subscriptions that are not suspended, if there
+    /// are any. Also returns the number of lookups, which counts against the entry's work budget even if nothing matched.
+    pub fn recipients(
+        &self,
+        namespace: NamespaceId,
+        topic: &str,
+        is_suspended: impl Fn(&Arc<Subject>, u32) -> bool,
+    ) -> (Vec<(u32, Option<WhenFull>)>, usize) {
         let mut found = Vec::new();
-        let prefixes_visited = self.visit_matches(topic, &mut |_, subscribers| {
+        let prefixes_visited = self.visit_matches(namespace, topic, &mut |_, subscribers| {
             // The oldest N subscribers overall are among the oldest N of each filter.
-            let oldest = subscribers.iter().take(RECIPIENT_SEARCH_LIMIT);
-            found.extend(oldest.map(|(id, (key, when_full))| (*id, *when_full, *key)));
+            found.extend(subscribers.iter().take(RECIPIENT_SEARCH_LIMIT).map(
+                |(id, (key, Subscribed { when_full, by }))| {
+                    (*id, by.as_ref().is_some_and(|by| is_suspended(by, *key)), *when_full, *key)
+                },
+            ));
         });
         let lookups = prefixes_visited + found.len();
         found.sort();
         found.dedup_by_key(|(id, ..)| *id);
         let found = found.into_iter().take(RECIPIENT_SEARCH_LIMIT);
-        (found.map(|(_, when_full, key)| (key, when_full)).collect(), lookups)
+        (found.map(|(_, is_suspended, when_full, key)| (key, (!is_suspended).then_some(when_full))).collect(), lookups)
     }
 
-    /// The subscriptions that match a topic, as the subscriber's key, the filter and the policy: the first `limit` of
-    /// each filter, from the subscriber `from` on.
-    pub fn subscriptions(&self, topic: &str, from: Id, limit: usize) -> Vec<(u32, &str, WhenFull)> {
+    /// The subscriptions that match a topic, with the subscriber's key and the filter: of each filter, the first `limit`
+    /// whose subscribers are visible, from the subscriber `from` on.
+    pub fn subscriptions(
+        &self,
+        namespace: NamespaceId,
+        topic: &str,
+        from: Id,
+        limit: usize,
+        is_visible: impl Fn(u32) -> bool,
+    ) -> Vec<(u32, &str, &Subscribed)> {
         let mut found = Vec::new();
-        self.visit_matches(topic, &mut |filter, subscribers| {
-            found.extend(subscribers.range(from..).take(limit).map(|(_, (key, when_full))| (*key, filter, *when_full)));
+        self.visit_matches(namespace, topic, &mut |filter, subscribers| {
+            let all = subscribers.range(from..).map(|(_, (key, subscribed))| (*key, filter, subscribed));
+            found.extend(all.filter(|(key, ..)| is_visible(*key)).take(limit));
         });
         found
     }
 
     /// Calls `visit` for the topic, if it exists, and for each filter that matches it. Returns the number of prefixes
     /// visited.
-    fn visit_matches<'a>(&'a self, topic: &str, visit: Visitor<'_, 'a>) -> usize {
-        if let Some(existing) = self.id_of(topic).and_then(|id| self.get(id)) {
+    fn visit_matches<'a>(&'a self, namespace: NamespaceId, topic: &str, visit: Visitor<'_, 'a>) -> usize {
+        if let Some(existing) = self.id_of(namespace, topic).and_then(|id| self.get(id)) {
             visit(&existing.name, &existing.subscribers);
         }
-        if self.filters.is_empty() { 0 } else { self.walk(&mut String::with_capacity(topic.len()), topic, visit) }
+        self.filters
+            .get(&namespace)
+            .map_or(0, |filters| walk(filters, &mut String::with_capacity(topic.len()), topic, visit))
     }
+}
 
-    /// Visits the filters that start with `prefix` and match `rest`, the remaining levels of a topic name. Returns the
-    /// number of prefixes visited, which can double with each level.
-    fn walk<'a>(&'a self, prefix: &mut String, rest: &str, visit: Visitor<'_, 'a>) -> usize {
-        let mut prefixes_visited = 1;
-        let (level, more) = rest.split_once('.').map_or((rest, None), |(level, more)| (level, Some(more)));
-        let length = prefix.len();
-        self.visit_filter(prefix, ">", visit);
-        for level in [level, "*"] {
-            match more {
-                None => self.visit_filter(prefix, level, visit),
-                Some(more) => {
-                    prefix.push_str(level);
-                    prefix.push('.');
-                    let next = self.filters.range::<str, _>((Bound::Included(&**prefix), Bound::Unbounded)).next();
-                    if next.is_some_and(|(filter, _)| filter.starts_with(&**prefix)) {
-                        prefixes_visited += self.walk(prefix, more, visit);
-                    }
-                    prefix.truncate(length);
+/// Removes an entry of an inner map, and that map if it becomes empty.
+fn remove_nested<A: Ord, B: Ord, V>(map: &mut BTreeMap<A, BTreeMap<B, V>>, outer: &A, inner: &B) {
+    if map.get_mut(outer).is_some_and(|entries| entries.remove(inner).is_some() && entries.is_empty()) {
+        map.remove(outer);
+    }
+}
+
+/// Visits the filters that start with `prefix` and match `rest`, the remaining levels of a topic name. Returns the
+/// number of prefixes visited, which can double with each level.
+fn walk<'a>(filters: &'a Filters, prefix: &mut String, rest: &str, visit: Visitor<'_, 'a>) -> usize {
+    let mut prefixes_visited = 1;
+    let (level, more) = rest.split_once('.').map_or((rest, None), |(level, more)| (level, Some(more)));
+    let length = prefix.len();
+    visit_filter(filters, prefix, ">", visit);
+    for level in [level, "*"] {
+        match more {
+            None => visit_filter(filters, prefix, level, visit),
+            Some(more) => {
+                prefix.push_str(level);
+                prefix.push('.');
+                let next = filters.range::<str, _>((Bound::Included(&**prefix), Bound::Unbounded)).next();
+                if next.is_some_and(|(filter, _)| filter.starts_with(&**prefix)) {
+                    prefixes_visited += walk(filters, prefix, more, visit);
                 }
+                prefix.truncate(length);
             }
         }
-        prefixes_visited
     }
+    prefixes_visited
+}
 
-    fn visit_filter<'a>(&'a self, prefix: &mut String, level: &str, visit: Visitor<'_, 'a>) {
-        let length = prefix.len();
-        prefix.push_str(level);
-        if let Some((filter, subscribers)) = self.filters.get_key_value(&**prefix) {
-            visit(filter, subscribers);
-        }
-        prefix.truncate(length);
+fn visit_filter<'a>(filters: &'a Filters, prefix: &mut String, level: &str, visit: Visitor<'_, 'a>) {
+    let length = prefix.len();
+    prefix.push_str(level);
+    if let Some((filter, subscribers)) = filters.get_key_value(&**prefix) {
+        visit(filter, subscribers);
     }
+    prefix.truncate(length);
 }
 
 /// Receives a topic or filter with its subscribers.
@@ -181,6 +233,9 @@ type Visitor<'v, 'a> = &'v mut dyn FnMut(&'a str, &'a Subscribers);
 mod tests {
     use super::*;
     use restante_proto::sharing::{is_filter, is_topic, matches_filter};
+
+    const NAMESPACE: NamespaceId = NamespaceId::DEFAULT;
+    const SKIP: Subscribed = Subscribed { when_full: WhenFull::Skip, by: None };
 
     #[test]
     fn recipients_are_exactly_the_matching_filters() {
@@ -195,18 +250,18 @@ mod tests {
         let mut topics = Topics::default();
         for (n, filter) in filters.iter().enumerate() {
             assert!(is_filter(filter), "{filter}");
-            topics.subscribe(filter.as_str().into(), Id(n as u64), n as u32, WhenFull::Skip);
+            topics.subscribe(NAMESPACE, filter.as_str().into(), Id(n as u64), n as u32, SKIP);
         }
         for name in ["a", "b", "a.b", "b.b", "a.b.a", "b.a.b.a", "c", "c.a", "a.b.c", ".", "a.", ".a", "a..b", "a%2Eb"]
         {
             assert!(is_topic(name));
-            let (found, lookups) = topics.recipients(name);
+            let (found, lookups) = topics.recipients(NAMESPACE, name, |_, _| false);
             assert!(lookups > found.len());
             let expected = (0..filters.len()).filter(|n| matches_filter(name, &filters[*n]));
-            assert_eq!(found, expected.map(|n| (n as u32, WhenFull::Skip)).collect::<Vec<_>>(), "{name}");
+            assert_eq!(found, expected.map(|n| (n as u32, Some(WhenFull::Skip))).collect::<Vec<_>>(), "{name}");
         }
         for (n, filter) in filters.iter().enumerate() {
-            topics.unsubscribe(filter, Id(n as u64));
+            topics.unsubscribe(NAMESPACE, &filter.as_str().into(), Id(n as u64));
         }
         assert!(topics.filters.is_empty());
     }
@@ -216,8 +271,15 @@ mod tests {
         let mut topics = Topics::default();
         for n in 0..2 * RECIPIENT_SEARCH_LIMIT as u64 {
             let filter = if n % 2 == 0 { "a" } else { "*" };
-            topics.subscribe(filter.into(), Id(n), n as u32, WhenFull::Skip);
+            topics.subscribe(NAMESPACE, filter.into(), Id(n), n as u32, SKIP);
         }
-        assert!(topics.recipients("a").0.into_iter().map(|(key, _)| key).eq(0..RECIPIENT_SEARCH_LIMIT as u32));
+        assert!(
+            topics
+                .recipients(NAMESPACE, "a", |_, _| false)
+                .0
+                .into_iter()
+                .map(|(key, _)| key)
+                .eq(0..RECIPIENT_SEARCH_LIMIT as u32)
+        );
     }
 }

@@ -72,6 +72,9 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
                 below = *to;
             }
         }
+        Command::DenySends { count, .. } if !(1..=limits::RUN_MESSAGES_MAX).contains(&(*count as usize)) => {
+            return Err(MalformedCommand("the run is empty or too large"));
+        }
         Command::Settle { settlements, .. } => {
             if settlements.len() > limits::SETTLEMENTS_MAX {
                 return Err(MalformedCommand("the command has too many settlements"));

@@ -15,6 +15,7 @@ use restante_proto::{Id, Name, RequestId, Time};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
+use crate::actor::Principal;
 use crate::log::LogId;
 
 /// Maximum number of ended consumers that are remembered.
@@ -56,6 +57,8 @@ pub(crate) enum Attachment {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QueueConsumer {
     pub queue: LogId,
+    /// Who added it.
+    pub principal: Principal,
     pub request_id: RequestId,
     pub attachment: Attachment,
     pub connection: u32,
@@ -276,6 +279,12 @@ impl Consumers {
 
     pub fn take(&mut self, id: Id) -> Option<Taken> {
         self.by_id.remove(&id).map(|consumer| Taken { id, filed: consumer.filing(), consumer })
+    }
+
+    /// Like [`Self::take`], for a consumer that `principal` has added.
+    pub fn take_own(&mut self, id: Id, principal: Principal) -> Option<Taken> {
+        self.get(id).filter(|consumer| consumer.principal == principal)?;
+        self.take(id)
     }
 
     /// Stores a new or changed consumer, and updates the indexes.

@@ -13,6 +13,7 @@ use restante_proto::{ConsumerId, ErrorCode, Id, Name, Offset, RequestId, Tag, Ti
 
 use super::consumers::{Attachment, Lease, QueueConsumer, Taken};
 use crate::StateMachine;
+use crate::actor::Principal;
 use crate::apply::{CommandContext, EffectSink, RequestError};
 use crate::checkpoint::DirtyKey;
 use crate::effect::{Effect, Response};
@@ -121,13 +122,14 @@ impl StateMachine {
 
     /// Returns the queue's key and a sessionless consumer of it.
     fn new_consumer(&self, context: CommandContext<'_>, new: NewConsumer<'_>) -> Result<(u32, Taken), ErrorCode> {
-        let key = self.registry.queue_key(new.queue).ok_or(ErrorCode::NoSuchQueue)?;
+        let key = self.registry.queue_key(context.namespace(), new.queue).ok_or(ErrorCode::NoSuchQueue)?;
         new.lease_ms.map(check_lease).transpose()?;
         if self.consumers.live_count() >= CONSUMERS_MAX {
             return Err(ErrorCode::TooManyConsumers { limit: CONSUMERS_MAX });
         }
         let consumer = QueueConsumer {
             queue: self.registry.get(key).log_id(),
+            principal: context.principal(),
             request_id: new.request_id,
             attachment: Attachment::Sessionless,
             connection: 0,
@@ -268,6 +270,7 @@ impl StateMachine {
 
     pub(crate) fn settle(
         &mut self,
+        principal: Principal,
         consumer: ConsumerId,
         started: Tag,
         settlements: &[(Tags, Settlement)],
@@ -276,8 +279,9 @@ impl StateMachine {
         if self.entry.settled >= SETTLED_PER_ENTRY_MAX && settlements.iter().any(|(tags, _)| tags.first != tags.last) {
             return Err(ErrorCode::Busy.into());
         }
-        let Some(mut taken) = self.consumers.take(self.id_base.strip(consumer)) else {
-            let statuses = settlements.iter().map(|(tags, _)| (*tags, self.lease_status(consumer, tags.first)));
+        let Some(mut taken) = self.consumers.take_own(self.id_base.strip(consumer), principal) else {
+            let statuses =
+                settlements.iter().map(|(tags, _)| (*tags, self.lease_status(principal, consumer, tags.first)));
             return Ok(Response::Settled { lease_ms: 0, statuses: statuses.collect() });
         };
         taken.consumer.started = taken.consumer.started.max(started.0.min(taken.consumer.last_tag));
@@ -311,10 +315,10 @@ impl StateMachine {
         Ok(Response::Settled { lease_ms, statuses })
     }
 
-    /// Whether a lease is running, or how it ended.
-    pub fn lease_status(&self, consumer: ConsumerId, tag: Tag) -> LeaseStatus {
+    /// Whether a lease of `principal` is running, or how it ended.
+    pub fn lease_status(&self, principal: Principal, consumer: ConsumerId, tag: Tag) -> LeaseStatus {
         let id = self.id_base.strip(consumer);
-        match self.consumers.get(id) {
+        match self.consumers.get(id).filter(|consumer| consumer.principal == principal) {
             Some(consumer) => consumer.status(tag.0).0,
             None if id.index() > self.applied => LeaseStatus::NotGranted,
             None => LeaseStatus::Forgotten,
@@ -405,11 +409,12 @@ impl StateMachine {
 
     pub(crate) fn close_consumer(
         &mut self,
+        principal: Principal,
         consumer: ConsumerId,
         started: Tag,
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
-        let Some(mut taken) = self.consumers.take(self.id_base.strip(consumer)) else { return Ok(()) };
+        let Some(mut taken) = self.consumers.take_own(self.id_base.strip(consumer), principal) else { return Ok(()) };
         if !taken.consumer.has_ended() {
             taken.consumer.started = taken.consumer.started.max(started.0.min(taken.consumer.last_tag));
             self.lapse(&mut taken, 1..u64::MAX, "the consumer closed without an ack", Ending::Unseen, emit)?;

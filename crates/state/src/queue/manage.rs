@@ -5,7 +5,7 @@ use restante_proto::operation::Outcome;
 use restante_proto::queue::{
     History, QueueSetting, QueueSettings, RetryPolicy, RetrySetting, default_dead_letter_queue,
 };
-use restante_proto::{ErrorCode, Id, Name, Offset};
+use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset};
 
 use super::Queue;
 use crate::StateMachine;
@@ -19,8 +19,8 @@ const REDRIVEN_PER_ENTRY_MAX: usize = 2048;
 const DEAD_LETTER_CHAIN_MAX: usize = 64;
 
 impl StateMachine {
-    pub(crate) fn queue_key(&self, name: &str) -> Result<u32, ErrorCode> {
-        self.registry.queue_key(name).ok_or(ErrorCode::NoSuchQueue)
+    pub(crate) fn queue_key(&self, namespace: NamespaceId, name: &str) -> Result<u32, ErrorCode> {
+        self.registry.queue_key(namespace, name).ok_or(ErrorCode::NoSuchQueue)
     }
 
     pub(crate) fn create_queue(
@@ -29,28 +29,35 @@ impl StateMachine {
         name: Name,
         changes: Vec<QueueSetting>,
     ) -> Result<Outcome, RequestError> {
-        if let Some(key) = self.registry.queue_key(&name) {
+        let namespace = context.namespace();
+        if let Some(key) = self.registry.queue_key(namespace, &name) {
             let current = &self.queue(key)?.settings;
-            let is_same = self.changed_settings(&name, current.clone(), changes)? == *current;
+            let is_same = self.changed_settings(namespace, &name, current.clone(), changes)? == *current;
             return if is_same { Ok(Outcome::Done) } else { Err(ErrorCode::QueueExists.into()) };
         }
-        let settings = self.changed_settings(&name, QueueSettings::default(), changes)?;
-        if self.registry.queue_count() >= QUEUES_MAX {
+        let settings = self.changed_settings(namespace, &name, QueueSettings::default(), changes)?;
+        if self.registry.count(Role::Queue) >= QUEUES_MAX {
             return Err(ErrorCode::TooManyQueues { limit: QUEUES_MAX }.into());
         }
-        self.add_queue(context.id, name, settings);
+        self.check_storage(namespace)?;
+        self.add_queue(context.id, namespace, name, settings);
         Ok(Outcome::Created)
     }
 
-    pub(crate) fn add_queue(&mut self, id: Id, name: Name, settings: QueueSettings) -> u32 {
-        let key = self.add_destination(id, Role::Queue, name);
+    pub(crate) fn add_queue(&mut self, id: Id, namespace: NamespaceId, name: Name, settings: QueueSettings) -> u32 {
+        let key = self.add_destination(id, Role::Queue, namespace, name);
         self.destination_mut(key).details_mut().queue = Some(Box::new(Queue { settings, ..Queue::default() }));
         key
     }
 
-    pub(crate) fn update_queue(&mut self, name: &Name, changes: Vec<QueueSetting>) -> Result<Outcome, RequestError> {
-        let key = self.queue_key(name)?;
-        let settings = self.changed_settings(name, self.queue(key)?.settings.clone(), changes)?;
+    pub(crate) fn update_queue(
+        &mut self,
+        namespace: NamespaceId,
+        name: &Name,
+        changes: Vec<QueueSetting>,
+    ) -> Result<Outcome, RequestError> {
+        let key = self.queue_key(namespace, name)?;
+        let settings = self.changed_settings(namespace, name, self.queue(key)?.settings.clone(), changes)?;
         self.queue_mut(key)?.settings = settings;
         self.review_later(key);
         Ok(Outcome::Done)
@@ -59,6 +66,7 @@ impl StateMachine {
     /// Applies and checks changes to the settings of the queue `name`.
     fn changed_settings(
         &self,
+        namespace: NamespaceId,
         name: &Name,
         mut settings: QueueSettings,
         changes: Vec<QueueSetting>,
@@ -67,7 +75,7 @@ impl StateMachine {
             if let QueueSetting::Retry(change) = &change
                 && *change != RetrySetting::DeadLetterQueue(Some(name.clone()))
             {
-                self.check_retry_setting(change)?;
+                self.check_retry_setting(namespace, change)?;
             }
             settings.set(change)?;
         }
@@ -78,23 +86,28 @@ impl StateMachine {
             if next == *name {
                 return Err(ErrorCode::DeadLetterCycle { through: queue });
             }
-            let existing = self.registry.queue_key(&next).map(|key| self.registry.get(key).retry_policy());
+            let existing = self.registry.queue_key(namespace, &next).map(|key| self.registry.get(key).retry_policy());
             (queue, policy) = (next, existing.unwrap_or(const { &RetryPolicy::UNLIMITED }));
         }
         Ok(settings)
     }
 
-    pub(crate) fn check_retry_setting(&self, setting: &RetrySetting) -> Result<(), ErrorCode> {
+    pub(crate) fn check_retry_setting(&self, namespace: NamespaceId, setting: &RetrySetting) -> Result<(), ErrorCode> {
         match setting {
-            RetrySetting::DeadLetterQueue(Some(queue)) if self.registry.queue_key(queue).is_none() => {
+            RetrySetting::DeadLetterQueue(Some(queue)) if self.registry.queue_key(namespace, queue).is_none() => {
                 Err(ErrorCode::NoSuchDeadLetterQueue { queue: queue.clone() })
             }
             _ => Ok(()),
         }
     }
 
-    pub(crate) fn delete_queue(&mut self, name: &str, emit: EffectSink<'_>) -> Result<Outcome, RequestError> {
-        let key = self.queue_key(name)?;
+    pub(crate) fn delete_queue(
+        &mut self,
+        namespace: NamespaceId,
+        name: &str,
+        emit: EffectSink<'_>,
+    ) -> Result<Outcome, RequestError> {
+        let key = self.queue_key(namespace, name)?;
         let destination = self.registry.get(key);
         let messages = destination.inbox.backlog().saturating_add(destination.details().delayed);
         self.end_consumers(key, emit);
@@ -104,12 +117,13 @@ impl StateMachine {
 
     pub(crate) fn delete_message(
         &mut self,
+        namespace: NamespaceId,
         queue: &str,
         id: Option<Id>,
         Offset(offset): Offset,
         emit: EffectSink<'_>,
     ) -> Result<Outcome, RequestError> {
-        let key = self.queue_key(queue)?;
+        let key = self.queue_key(namespace, queue)?;
         if id.is_some_and(|id| id != self.registry.get(key).id) {
             return Err(ErrorCode::LogReplaced.into());
         }
@@ -125,13 +139,14 @@ impl StateMachine {
 
     pub(crate) fn redrive(
         &mut self,
+        namespace: NamespaceId,
         queue: &str,
         to: Option<&str>,
         Offset(mut from): Offset,
         up_to: Option<Offset>,
         emit: EffectSink<'_>,
     ) -> Result<Outcome, RequestError> {
-        let (key, to) = (self.queue_key(queue)?, to.map(|to| self.queue_key(to)).transpose()?);
+        let (key, to) = (self.queue_key(namespace, queue)?, to.map(|to| self.queue_key(namespace, to)).transpose()?);
         if to == Some(key) {
             return Err(ErrorCode::InvalidSetting("a queue cannot be redriven into itself".into()).into());
         }
@@ -144,7 +159,7 @@ impl StateMachine {
             from = found.first + 1;
             self.entry.redriven += 1;
             let history = self.history(self.registry.get(key), found.first)?.unwrap_or_default();
-            let origin = || self.registry.resolve(&history.dead_letter.as_ref()?.origin);
+            let origin = || self.registry.resolve(namespace, &history.dead_letter.as_ref()?.origin);
             let bytes = self.content_bytes(found.span)?;
             let Some(target) = to.or_else(origin).filter(|to| *to != key && !self.is_full(*to, bytes, 0)) else {
                 skipped += 1;

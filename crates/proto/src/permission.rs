@@ -1,0 +1,440 @@
+//! Permissions, and the check of an action against those of a user.
+//!
+//! A permission is written `ACTION KIND:PATTERN`, such as `send queue:jobs`. Two have no pattern: `monitor cluster` and
+//! `admin`. Nothing is allowed unless a permission allows it, and there are no rules that deny.
+//!
+//! | kind | pattern |
+//! |---|---|
+//! | `client`, `queue` | a name, or a prefix followed by `*` |
+//! | `topic` | a topic filter, such as `orders.*.eu` or `orders.>` |
+//!
+//! `${user}` in a pattern stands for the user's name. It never acts as a wildcard, and is one level of a topic even if
+//! the name has dots.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::auth::{Actor, Subject};
+use crate::topic;
+use crate::types::{ErrorCode, Name, NamespaceId};
+
+/// The placeholder for the user's name.
+const USER: &str = "${user}";
+
+/// What a permission allows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Action {
+    /// Send to a client's inbox or to a queue.
+    Send,
+    /// Publish to a topic.
+    Publish,
+    /// Receive, peek at and ack the messages of an inbox or a queue.
+    Consume,
+    /// Subscribe to a topic, and read its retained messages.
+    Subscribe,
+    /// Create, change, purge and delete. For a client, also send under its name.
+    Manage,
+    /// See in listings, presence and metrics. `Consume`, `Subscribe` and `Manage` include it.
+    Monitor,
+}
+
+impl Action {
+    /// Every action.
+    pub const ALL: [Self; 6] = [Self::Send, Self::Publish, Self::Consume, Self::Subscribe, Self::Manage, Self::Monitor];
+
+    /// The action's name in a permission.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Send => "send",
+            Self::Publish => "publish",
+            Self::Consume => "consume",
+            Self::Subscribe => "subscribe",
+            Self::Manage => "manage",
+            Self::Monitor => "monitor",
+        }
+    }
+
+    /// The kinds of name that the action applies to.
+    pub fn kinds(self) -> &'static [Kind] {
+        match self {
+            Self::Send | Self::Consume => &[Kind::Client, Kind::Queue],
+            Self::Publish | Self::Subscribe => &[Kind::Topic],
+            Self::Manage | Self::Monitor => &[Kind::Client, Kind::Queue, Kind::Topic],
+        }
+    }
+
+    fn includes(self, other: Self) -> bool {
+        self == other || (other == Self::Monitor && matches!(self, Self::Consume | Self::Subscribe | Self::Manage))
+    }
+}
+
+/// What a name in a permission stands for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// A client with its inbox.
+    Client,
+    /// A queue.
+    Queue,
+    /// A topic.
+    Topic,
+}
+
+impl Kind {
+    /// The kind's name in a permission.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Client => "client",
+            Self::Queue => "queue",
+            Self::Topic => "topic",
+        }
+    }
+}
+
+/// An action on the names that match a pattern.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rule {
+    action: Action,
+    kind: Kind,
+    /// A topic filter, or else a name or a prefix without its `*`.
+    pattern: Arc<str>,
+    is_prefix: bool,
+}
+
+impl Rule {
+    /// Whether the pattern matches every name that `pattern` does.
+    fn covers(&self, pattern: &str, is_prefix: bool) -> bool {
+        match self.kind {
+            Kind::Topic => topic::covers_filter(&self.pattern, pattern),
+            _ if self.is_prefix => pattern.starts_with(&*self.pattern),
+            _ => !is_prefix && pattern == &*self.pattern,
+        }
+    }
+
+    fn for_user(&self, user: &str) -> Self {
+        let pattern = match self.kind {
+            _ if !self.pattern.contains(USER) => self.pattern.clone(),
+            Kind::Topic => self.pattern.replace(USER, &topic::escape_level(user)).into(),
+            _ => self.pattern.replace(USER, user).into(),
+        };
+        Self { pattern, ..*self }
+    }
+}
+
+/// One permission of a role. It is displayed, parsed and encoded as the [text](self) that users write.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Permission {
+    /// Everything in the user's namespace, including its users, roles and tokens. In the default namespace, also
+    /// servers, backups and all other namespaces.
+    Admin,
+    /// The status and metrics of the servers. It has no effect outside the default namespace.
+    MonitorCluster,
+    /// An action on some names.
+    Rule(Rule),
+}
+
+impl Permission {
+    /// The permission for `action` on exactly one name, or on a topic filter.
+    pub fn on(action: Action, kind: Kind, name: &str) -> Self {
+        Self::Rule(Rule { action, kind, pattern: name.into(), is_prefix: false })
+    }
+
+    /// The permission for `action` on all names of a kind.
+    pub fn on_all(action: Action, kind: Kind) -> Self {
+        let is_prefix = kind != Kind::Topic;
+        Self::Rule(Rule { action, kind, pattern: if is_prefix { "" } else { ">" }.into(), is_prefix })
+    }
+}
+
+impl fmt::Display for Permission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Admin => f.write_str("admin"),
+            Self::MonitorCluster => f.write_str("monitor cluster"),
+            Self::Rule(Rule { action, kind, pattern, is_prefix }) => {
+                write!(f, "{} {}:{pattern}{}", action.name(), kind.name(), if *is_prefix { "*" } else { "" })
+            }
+        }
+    }
+}
+
+/// A string that is not a permission.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid permission {given:?}: {advice}")]
+pub struct BadPermission {
+    /// The rejected string, truncated to 80 characters.
+    pub given: String,
+    /// How to correct it.
+    pub advice: &'static str,
+}
+
+impl FromStr for Permission {
+    type Err = BadPermission;
+
+    fn from_str(text: &str) -> Result<Self, BadPermission> {
+        match text {
+            "admin" => Ok(Self::Admin),
+            "monitor cluster" => Ok(Self::MonitorCluster),
+            _ => parse_rule(text)
+                .map(Self::Rule)
+                .map_err(|advice| BadPermission { given: text.chars().take(80).collect(), advice }),
+        }
+    }
+}
+
+fn parse_rule(text: &str) -> Result<Rule, &'static str> {
+    const SYNTAX: &str = "write ACTION KIND:PATTERN, such as `send queue:jobs`, or `monitor cluster`, or `admin`";
+    let (action, rest) = text.split_once(' ').ok_or(SYNTAX)?;
+    let (kind, pattern) = rest.split_once(':').ok_or(SYNTAX)?;
+    let action = (Action::ALL.into_iter().find(|known| known.name() == action))
+        .ok_or("the actions are send, publish, consume, subscribe, manage and monitor")?;
+    let kind = *action.kinds().iter().find(|known| known.name() == kind).ok_or(
+        "send and consume apply to `client` and `queue`, publish and subscribe to `topic`, and manage and monitor to \
+         all three",
+    )?;
+    let prefix = pattern.strip_suffix('*').filter(|_| kind != Kind::Topic);
+    let stem = prefix.unwrap_or(pattern);
+    Err(match kind {
+        _ if !Name::is_valid(pattern) => "a pattern has 1 to 255 bytes and no control characters",
+        _ if pattern.replace(USER, "").contains("${") => "the only placeholder is ${user}",
+        _ if pattern.matches(USER).count() > 2 => "${user} may occur at most twice",
+        Kind::Topic if !topic::is_filter(pattern) => {
+            "in a topic pattern, * is a whole level and > the whole last level"
+        }
+        Kind::Client | Kind::Queue if stem.contains('*') || stem == ">" || stem.ends_with(".>") => {
+            "the only wildcard for clients and queues is a * at the end, as in jobs.*"
+        }
+        _ if prefix.is_some_and(|prefix| prefix.ends_with(USER)) => {
+            "${user}* would give the user al the names of alice; add a separator that no user name has, as in ${user}/*"
+        }
+        _ => return Ok(Rule { action, kind, pattern: stem.into(), is_prefix: prefix.is_some() }),
+    })
+}
+
+impl Serialize for Permission {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.to_string())
+    }
+}
+
+impl<'de> Deserialize<'de> for Permission {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
+    }
+}
+
+/// What one actor may do: the permissions of its roles, with its name filled in.
+///
+/// A check takes time linear in the number of those permissions, whatever the number of users.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Grants {
+    actor: Actor,
+    is_admin: bool,
+    monitors_cluster: bool,
+    rules: Vec<Rule>,
+}
+
+impl Grants {
+    /// Allows everything, for a server's own work and while authentication is off.
+    pub fn unrestricted(namespace: NamespaceId) -> Self {
+        Self { actor: Actor { namespace, subject: None }, is_admin: true, monitors_cluster: true, rules: Vec::new() }
+    }
+
+    /// The grants of `subject` in `namespace`, given the permissions of its roles. Outside its own namespace, only an
+    /// administrator of the cluster has any.
+    pub fn new<'a>(
+        namespace: NamespaceId,
+        subject: Arc<Subject>,
+        permissions: impl IntoIterator<Item = &'a Permission>,
+    ) -> Self {
+        let (is_at_home, is_in_default) = (subject.namespace == namespace, subject.namespace == NamespaceId::DEFAULT);
+        let (mut is_admin, mut monitors_cluster, mut rules) = (false, false, Vec::new());
+        for permission in permissions {
+            match permission {
+                Permission::Admin => is_admin = is_at_home || is_in_default,
+                Permission::MonitorCluster => monitors_cluster = is_in_default,
+                Permission::Rule(rule) => rules.extend(is_at_home.then(|| rule.for_user(&subject.name))),
+            }
+        }
+        Self { actor: Actor { namespace, subject: Some(subject) }, is_admin, monitors_cluster, rules }
+    }
+
+    /// Who has these grants, and where.
+    pub fn actor(&self) -> &Actor {
+        &self.actor
+    }
+
+    /// The namespace in which the actor's names are resolved.
+    pub fn namespace(&self) -> NamespaceId {
+        self.actor.namespace
+    }
+
+    /// Whether the actor may do everything in its namespace.
+    pub fn is_admin(&self) -> bool {
+        self.is_admin
+    }
+
+    /// Whether the actor may administer servers, backups and namespaces.
+    pub fn is_cluster_admin(&self) -> bool {
+        self.is_admin && self.actor.subject.as_ref().is_none_or(|subject| subject.namespace == NamespaceId::DEFAULT)
+    }
+
+    /// Whether the actor may see the status and metrics of the servers.
+    pub fn monitors_cluster(&self) -> bool {
+        self.monitors_cluster || self.is_cluster_admin()
+    }
+
+    /// Whether `action` is allowed on `name`. For topics, `name` may be a filter, which one pattern must cover.
+    ///
+    /// A default dead-letter queue holds the messages of another queue or of an inbox. So it has the permissions of that
+    /// origin, and otherwise only those that name it without a wildcard.
+    pub fn allows(&self, action: Action, kind: Kind, name: &str) -> bool {
+        if self.is_admin {
+            return true;
+        }
+        let mut rules = self.rules_for(action, kind);
+        match name.strip_suffix(".dlq").filter(|_| kind == Kind::Queue) {
+            None => rules.any(|rule| rule.covers(name, false)),
+            Some(origin) => {
+                let (kind, origin) = origin.strip_suffix(".inbox").map_or((kind, origin), |name| (Kind::Client, name));
+                rules.any(|rule| !rule.is_prefix && rule.covers(name, false)) || self.allows(action, kind, origin)
+            }
+        }
+    }
+
+    /// Whether everything that `permission` allows is allowed.
+    pub fn includes(&self, permission: &Permission) -> bool {
+        match permission {
+            Permission::Admin => self.is_admin,
+            Permission::MonitorCluster => self.monitors_cluster(),
+            Permission::Rule(rule) => {
+                let Rule { action, kind, pattern, is_prefix } =
+                    self.actor.subject.as_ref().map_or(rule.clone(), |subject| rule.for_user(&subject.name));
+                match is_prefix {
+                    true => self.is_admin || self.rules_for(action, kind).any(|rule| rule.covers(&pattern, true)),
+                    false => self.allows(action, kind, &pattern),
+                }
+            }
+        }
+    }
+
+    /// Whether these grants allow everything that `earlier` did. If not, something was revoked.
+    pub fn includes_all(&self, earlier: &Self) -> bool {
+        let has =
+            |rule: &Rule| self.rules_for(rule.action, rule.kind).any(|own| own.covers(&rule.pattern, rule.is_prefix));
+        (self.is_admin || (!earlier.is_admin && earlier.rules.iter().all(has)))
+            && (self.monitors_cluster() || !earlier.monitors_cluster())
+    }
+
+    /// Like [`Self::allows`].
+    ///
+    /// # Errors
+    /// [`ErrorCode::PermissionDenied`], which names the missing permission.
+    pub fn require(&self, action: Action, kind: Kind, name: &str) -> Result<(), ErrorCode> {
+        if self.allows(action, kind, name) { Ok(()) } else { Err(self.denial(&Permission::on(action, kind, name))) }
+    }
+
+    /// The error for an operation that needs `permission`.
+    pub fn denial(&self, permission: &Permission) -> ErrorCode {
+        let user = self.actor.subject.as_ref().map_or_else(String::new, |subject| subject.name.to_string());
+        ErrorCode::PermissionDenied { user, permission: permission.to_string() }
+    }
+
+    /// The clients that the actor may see, as pairs of a name or prefix and whether it is a prefix. They may overlap.
+    pub fn visible_clients(&self) -> impl Iterator<Item = (&str, bool)> {
+        let rules = self.rules_for(Action::Monitor, Kind::Client).filter(|_| !self.is_admin);
+        rules.map(|rule| (&*rule.pattern, rule.is_prefix)).chain(self.is_admin.then_some(("", true)))
+    }
+
+    /// The actor's permissions as text, in order and with its name filled in.
+    pub fn describe(&self) -> Vec<String> {
+        let fixed = [(self.is_admin, Permission::Admin), (self.monitors_cluster, Permission::MonitorCluster)];
+        let fixed = fixed.into_iter().filter_map(|(has, permission)| has.then_some(permission));
+        let all: std::collections::BTreeSet<_> =
+            fixed.chain(self.rules.iter().cloned().map(Permission::Rule)).collect();
+        all.iter().map(Permission::to_string).collect()
+    }
+
+    fn rules_for(&self, action: Action, kind: Kind) -> impl Iterator<Item = &Rule> {
+        self.rules.iter().filter(move |rule| rule.kind == kind && rule.action.includes(action))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Action::*;
+    use super::Kind::*;
+    use super::*;
+
+    fn grants_in(namespace: u32, home: u32, user: &str, permissions: &[&str]) -> Grants {
+        let subject = Subject { namespace: NamespaceId(home), name: Name::new(user).unwrap(), claimed_roles: None };
+        let permissions: Vec<Permission> = permissions.iter().map(|text| text.parse().unwrap()).collect();
+        Grants::new(NamespaceId(namespace), subject.into(), &permissions)
+    }
+
+    fn grants(user: &str, permissions: &[&str]) -> Grants {
+        grants_in(0, 0, user, permissions)
+    }
+
+    #[test]
+    fn text_form_round_trips_and_mistakes_are_rejected() {
+        for text in ["admin", "monitor cluster", "send client:*", "consume queue:a b:c", "publish topic:d.${user}.>"] {
+            assert_eq!(text.parse::<Permission>().unwrap().to_string(), text);
+        }
+        for bad in ["", "send", "send jobs", "send topic:a", "read queue:a", "send queue:", "send queue:a.>"] {
+            assert!(bad.parse::<Permission>().is_err(), "{bad}");
+        }
+        for bad in ["send queue:*.eu", "send queue:${user}*", "send queue:${name}", "publish topic:a*"] {
+            assert!(bad.parse::<Permission>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn user_name_is_never_a_wildcard_or_several_levels() {
+        let permissions = ["consume queue:${user}", "subscribe topic:d.${user}.>"];
+        let star = grants("*", &permissions);
+        assert!(star.allows(Consume, Queue, "*") && !star.allows(Consume, Queue, "jobs"));
+        assert!(star.allows(Subscribe, Topic, "d.%2A.x") && !star.allows(Subscribe, Topic, "d.bob.x"));
+        let dotted = grants("a.b", &permissions);
+        assert!(dotted.allows(Subscribe, Topic, "d.a%2Eb.x") && !dotted.allows(Subscribe, Topic, "d.a.b.x"));
+    }
+
+    #[test]
+    fn filter_is_allowed_only_if_all_its_topics_are() {
+        let grants = grants("a", &["subscribe topic:orders.*.eu", "subscribe topic:logs.>"]);
+        for filter in ["orders.new.eu", "orders.*.eu", "logs.>", "logs.*", "logs.a.>"] {
+            assert!(grants.allows(Subscribe, Topic, filter), "{filter}");
+        }
+        for filter in [">", "orders.>", "orders.*.*", "orders.new.>", "*.new.eu", "logs"] {
+            assert!(!grants.allows(Subscribe, Topic, filter), "{filter}");
+        }
+    }
+
+    #[test]
+    fn dead_letter_queue_has_the_permissions_of_its_origin() {
+        assert!(grants("a", &["consume queue:jobs"]).allows(Consume, Queue, "jobs.dlq.dlq"));
+        assert!(grants("a", &["consume client:bob"]).allows(Consume, Queue, "bob.inbox.dlq"));
+        assert!(!grants("a", &["consume queue:*"]).allows(Consume, Queue, "bob.inbox.dlq"));
+        assert!(!grants("a", &["consume queue:jobs.*"]).allows(Consume, Queue, "jobs.dlq"));
+        assert!(grants("a", &["consume queue:jobs.dlq"]).allows(Consume, Queue, "jobs.dlq"));
+    }
+
+    #[test]
+    fn only_the_default_namespace_reaches_the_cluster_and_other_namespaces() {
+        let tenant = grants_in(1, 1, "a", &["admin", "monitor cluster"]);
+        assert!(tenant.is_admin() && !tenant.is_cluster_admin() && !tenant.monitors_cluster());
+        assert!(!grants_in(2, 1, "a", &["admin", "send queue:*"]).allows(Send, Queue, "jobs"));
+        assert!(!grants_in(2, 0, "a", &["send queue:*"]).allows(Send, Queue, "jobs"));
+        assert!(grants_in(2, 0, "a", &["admin"]).is_cluster_admin());
+    }
+
+    #[test]
+    fn losing_any_permission_is_a_revocation() {
+        let (narrow, wide) = (grants("a", &["monitor queue:jobs"]), grants("a", &["consume queue:j*"]));
+        assert!(wide.includes_all(&narrow) && !narrow.includes_all(&wide));
+        assert!(!wide.includes_all(&grants("a", &["admin"])) && !wide.includes_all(&grants("a", &["monitor cluster"])));
+    }
+}
