@@ -34,8 +34,8 @@ impl Namespace {
     /// The roles of a user of this namespace. Empty if it is disabled or does not exist.
     pub(super) fn roles_of<'a>(&'a self, subject: &'a Subject) -> &'a [Name] {
         match (self.users.get(&subject.name), &subject.claimed_roles) {
-            (Some(User { disabled: true, .. }), _) | (None, None) => &[],
-            (_, Some(roles)) | (Some(User { roles, .. }), None) => roles,
+            (Some(User { disabled: true, .. }), _) | (None, None) => &[][..],
+            (_, Some(roles)) | (Some(User { roles, .. }), None) => roles.as_slice(),
         }
     }
 }

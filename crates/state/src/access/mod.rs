@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 
 use restante_proto::access::{ADMIN, APP, MONITOR, NamespaceQuotas, TokenKind};
 use restante_proto::auth::{DEFAULT_NAMESPACE, TokenHash, TokenId};
-use restante_proto::permission::{Action, Kind, Permission};
+use restante_proto::permission::{Action, Permission};
 use restante_proto::{Id, Name, NamespaceId, Timestamp};
 use serde::{Deserialize, Serialize};
 
