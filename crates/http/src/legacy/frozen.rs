@@ -1,7 +1,7 @@
 //! `POST /register`, `/share` and `/check_and_move`. Their requests and response messages are frozen.
 
 use axum::Extension;
-use restante_broker::{Broker, MoveOutcome, OutgoingMessage, RequestError};
+use restante_broker::{Caller, MoveOutcome, OutgoingMessage, RequestError};
 use restante_proto::command::encode_content;
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::{ErrorCode, SendRejection, ServerAddress};
@@ -11,10 +11,10 @@ use super::response::LegacyResponse;
 
 /// `POST /register`: registers a client, or reassigns it to the given server if it exists.
 pub(super) async fn register(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     LegacyBody(fields, _permit): LegacyBody,
 ) -> Result<LegacyResponse, LegacyResponse> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let (name, target) = (fields.client()?, fields.target_server()?);
     let server = session.register(&name, &target).await?;
     Ok(LegacyResponse::ok(format!("Client {name} registered on port {}", port(&server))))
@@ -22,10 +22,10 @@ pub(super) async fn register(
 
 /// `POST /share`: sends a message through one of the server's pooled producers.
 pub(super) async fn share(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     LegacyBody(fields, permit): LegacyBody,
 ) -> Result<LegacyResponse, LegacyResponse> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let (sender, receiver, message) = (fields.sender()?, fields.receiver()?, fields.message()?);
     let content = encode_content(&Vec::new(), &message);
     let shared = match sender.as_str() {
@@ -52,10 +52,10 @@ pub(super) async fn share(
 
 /// `POST /check_and_move`: reassigns a client if its server is down.
 pub(super) async fn check_and_move(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     LegacyBody(fields, _permit): LegacyBody,
 ) -> Result<LegacyResponse, LegacyResponse> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let name = fields.client().map_err(LegacyResponse::invalid_client)?;
     let to = fields.new_target_server()?;
     match session.check_and_move(&name, &to).await {

@@ -5,7 +5,7 @@ use axum::extract::RawQuery;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use restante_broker::{Broker, InboxPage};
+use restante_broker::{Caller, InboxPage};
 use restante_proto::client::Delivery;
 use restante_proto::command::decode_content;
 use restante_proto::sharing::DeliveryOutcome;
@@ -19,12 +19,12 @@ use super::response::LegacyResponse;
 
 /// `GET /inbox/NAME`
 pub(super) async fn peek(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     InboxName(name): InboxName,
     RawQuery(query): RawQuery,
 ) -> Result<LegacyResponse, LegacyResponse> {
     let options = parse_peek_query(&query.unwrap_or_default()).map_err(LegacyResponse::invalid)?;
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let page = session.peek(&name, options).await?;
     let messages: Vec<Value> = page.messages.iter().map(|(delivery, content)| message(delivery, content)).collect();
     let last = page.messages.last().map(|(delivery, _)| delivery.offset);
@@ -99,11 +99,11 @@ fn message(delivery: &Delivery, content: &Bytes) -> Value {
 
 /// `POST /inbox/NAME/ack`
 pub(super) async fn ack(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     InboxName(name): InboxName,
     LegacyBody(fields, _permit): LegacyBody,
 ) -> Result<LegacyResponse, LegacyResponse> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let registration = Id(fields.required_integer("registration")?);
     let epoch = Epoch(fields.required_integer("epoch")?);
     let up_to = fields.integer("up_to")?.map(Offset);

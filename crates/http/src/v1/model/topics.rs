@@ -208,6 +208,8 @@ pub struct Subscription {
     pub filter: String,
     /// What a publish does if the subscriber is full.
     pub when_full: WhenFull,
+    /// Whether publishes skip it, because the user who made it may no longer subscribe to the filter.
+    pub suspended: bool,
 }
 
 /// A page of subscriptions.
@@ -228,6 +230,7 @@ impl From<query::Page<query::Subscription>> for SubscriptionPage {
             subscriber: (&item.subscriber).into(),
             filter: item.filter.to_string(),
             when_full: item.when_full.into(),
+            suspended: item.suspended,
         };
         Self { subscriptions: page.items.iter().map(subscription).collect(), next }
     }

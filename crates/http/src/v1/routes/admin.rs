@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Extension;
 use axum::http::StatusCode;
 use futures::{StreamExt as _, stream};
-use restante_broker::{AdminRequest, BackupReader, Broker};
+use restante_broker::{AdminRequest, BackupReader, Caller};
 use restante_proto::NameKind;
 use restante_proto::ServerAddress;
 use restante_proto::operation::Operation;
@@ -55,11 +55,11 @@ pub(super) struct TransferRequest {
     ),
 )]
 pub(super) async fn add_server(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<AddServerRequest>,
 ) -> Result<Reply, Problem> {
     let server = ServerAddress { name: name_of(NameKind::Server, "name", &body.name)?, address: body.address };
-    administer(&broker, AdminRequest::AddServer { server }).await
+    administer(&caller, AdminRequest::AddServer { server }).await
 }
 
 /// Removes a server from the cluster. The server exits and keeps its data.
@@ -79,11 +79,11 @@ pub(super) async fn add_server(
     ),
 )]
 pub(super) async fn remove_server(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ServerPath(server): ServerPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    administer(&broker, AdminRequest::RemoveServer { server, force: query.flag("force")? }).await
+    administer(&caller, AdminRequest::RemoveServer { server, force: query.flag("force")? }).await
 }
 
 /// Drains a server, so that it neither leads nor serves clients. Idempotent.
@@ -102,10 +102,10 @@ pub(super) async fn remove_server(
     ),
 )]
 pub(super) async fn drain(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ServerPath(server): ServerPath,
 ) -> Result<Reply, Problem> {
-    administer(&broker, AdminRequest::SetDrained { server, drained: true }).await
+    administer(&caller, AdminRequest::SetDrained { server, drained: true }).await
 }
 
 /// Ends a server's drain. Send the request to a server that is not drained. Idempotent.
@@ -123,10 +123,10 @@ pub(super) async fn drain(
     ),
 )]
 pub(super) async fn undrain(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ServerPath(server): ServerPath,
 ) -> Result<Reply, Problem> {
-    administer(&broker, AdminRequest::SetDrained { server, drained: false }).await
+    administer(&caller, AdminRequest::SetDrained { server, drained: false }).await
 }
 
 /// Transfers leadership to a server.
@@ -143,10 +143,10 @@ pub(super) async fn undrain(
     ),
 )]
 pub(super) async fn transfer_leadership(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<TransferRequest>,
 ) -> Result<Reply, Problem> {
-    administer(&broker, AdminRequest::TransferLeadership { server: name_of(NameKind::Server, "server", &body.server)? })
+    administer(&caller, AdminRequest::TransferLeadership { server: name_of(NameKind::Server, "server", &body.server)? })
         .await
 }
 
@@ -162,10 +162,10 @@ pub(super) async fn transfer_leadership(
     ),
 )]
 pub(super) async fn set_inbox_quota(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<InboxQuota>,
 ) -> Result<Reply, Problem> {
-    administer(&broker, AdminRequest::SetInboxQuota { quota: body.quota()? }).await
+    administer(&caller, AdminRequest::SetInboxQuota { quota: body.quota()? }).await
 }
 
 /// Sets how long idempotency keys are remembered. It applies to the stored keys as well.
@@ -182,10 +182,10 @@ pub(super) async fn set_inbox_quota(
     ),
 )]
 pub(super) async fn set_idempotency_window(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<IdempotencyWindow>,
 ) -> Result<Reply, Problem> {
-    broker.connect()?.operate(Operation::SetIdempotencyWindow { window_ms: body.window_ms }).await?;
+    caller.connect()?.operate(Operation::SetIdempotencyWindow { window_ms: body.window_ms }).await?;
     Ok(Reply::no_content())
 }
 
@@ -197,17 +197,17 @@ pub(super) async fn set_idempotency_window(
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn totals(Extension(broker): Extension<Broker>) -> Result<Reply, Problem> {
-    let answer = broker.connect()?.query(&query::Query::Totals, Duration::ZERO).await?.answer;
+pub(super) async fn totals(Extension(caller): Extension<Caller>) -> Result<Reply, Problem> {
+    let answer = caller.connect()?.query(&query::Query::Totals, Duration::ZERO).await?.answer;
     let Answer::Totals { counters, idempotency_keys, idempotency_window_ms } = answer else {
         return Err(Problem::unexpected_answer());
     };
     Ok(Reply::json(StatusCode::OK, &Totals { counters: counters.into(), idempotency_keys, idempotency_window_ms }))
 }
 
-async fn administer(broker: &Broker, request: AdminRequest) -> Result<Reply, Problem> {
+async fn administer(caller: &Caller, request: AdminRequest) -> Result<Reply, Problem> {
     let request_id = rand::RngExt::random(&mut runtime::rng());
-    broker.connect()?.administer(request_id, request).await?;
+    caller.connect()?.administer(request_id, request).await?;
     Ok(Reply::no_content())
 }
 
@@ -224,8 +224,8 @@ async fn administer(broker: &Broker, request: AdminRequest) -> Result<Reply, Pro
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn backup(Extension(broker): Extension<Broker>) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+pub(super) async fn backup(Extension(caller): Extension<Caller>) -> Result<Reply, Problem> {
+    let session = caller.connect()?;
     let mut reader = session.start_backup().await?;
     drop(session);
     // Wait for the first bytes before responding, so that a failed checkpoint gets a proper HTTP status.

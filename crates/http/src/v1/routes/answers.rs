@@ -1,6 +1,6 @@
 //! Typed access to the answers of queries and the outcomes of operations.
 
-use restante_broker::{Broker, Session};
+use restante_broker::{Caller, Session};
 use restante_proto::operation::{Operation, Outcome};
 
 use crate::v1::model::Removed;
@@ -28,7 +28,7 @@ pub(super) async fn remove(session: &Session, operation: Operation) -> Result<Re
 }
 
 /// Applies one step of an operation that takes several. Each step has a session, and so a timeout, of its own.
-pub(super) async fn step(broker: &Broker, operation: Operation, is_first: bool) -> Result<Outcome, Problem> {
-    let outcome = async { broker.connect()?.operate(operation).await }.await.map_err(Problem::from);
+pub(super) async fn step(caller: &Caller, operation: Operation, is_first: bool) -> Result<Outcome, Problem> {
+    let outcome = async { caller.connect()?.operate(operation).await }.await.map_err(Problem::from);
     if is_first { outcome } else { outcome.map_err(Problem::after_partial_success) }
 }

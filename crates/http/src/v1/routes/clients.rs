@@ -2,7 +2,7 @@
 
 use axum::Extension;
 use axum::http::StatusCode;
-use restante_broker::Broker;
+use restante_broker::Caller;
 use restante_proto::NameKind;
 
 use crate::v1::extract::{ClientPath, Json};
@@ -17,9 +17,9 @@ use crate::v1::reply::Reply;
     get, path = "/v1/status", tag = "cluster", operation_id = "status",
     responses((status = 200, description = "The server's status.", body = Status)),
 )]
-pub(super) async fn status(Extension(broker): Extension<Broker>) -> Reply {
-    let status = broker.status(true).await;
-    Reply::json(StatusCode::OK, &Status::new(status, &broker.usage(), broker.metrics()))
+pub(super) async fn status(Extension(caller): Extension<Caller>) -> Reply {
+    let status = caller.status(true).await;
+    Reply::json(StatusCode::OK, &Status::new(status, &caller.broker().usage(), caller.broker().metrics()))
 }
 
 /// Lists registered clients in name order.
@@ -37,8 +37,8 @@ pub(super) async fn status(Extension(broker): Extension<Broker>) -> Reply {
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn list(Extension(broker): Extension<Broker>, query: Query) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
+    let session = caller.connect()?;
     let after = query.name("after")?;
     let limit = query.limit()?;
     let (rows, more) = session.clients(after.as_ref(), limit, query.flag("local")?).await?;
@@ -64,10 +64,10 @@ pub(super) async fn list(Extension(broker): Extension<Broker>, query: Query) -> 
     ),
 )]
 pub(super) async fn register(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<RegisterRequest>,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let client = name("name", &body.name)?;
     let server = body.server.as_deref().map(|server| name_of(NameKind::Server, "server", server)).transpose()?;
     let (row, created) = session.ensure_registered(&client, server.as_ref()).await?;
@@ -85,8 +85,8 @@ pub(super) async fn register(
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn get(Extension(broker): Extension<Broker>, ClientPath(name): ClientPath) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+pub(super) async fn get(Extension(caller): Extension<Caller>, ClientPath(name): ClientPath) -> Result<Reply, Problem> {
+    let session = caller.connect()?;
     Ok(Reply::json(StatusCode::OK, &Client::from(session.client(&name).await?)))
 }
 
@@ -107,11 +107,11 @@ pub(super) async fn get(Extension(broker): Extension<Broker>, ClientPath(name): 
     ),
 )]
 pub(super) async fn deregister(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let registration = query.integer("registration")?.map(restante_proto::Id);
     session.deregister(&name, registration).await?;
     Ok(Reply::no_content())

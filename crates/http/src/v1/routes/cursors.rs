@@ -2,7 +2,7 @@
 
 use axum::Extension;
 use axum::http::StatusCode;
-use restante_broker::{Broker, Session};
+use restante_broker::{Caller, Session};
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{self, CursorInfo};
 use restante_proto::queue::LeaseStatus;
@@ -39,11 +39,11 @@ use crate::v1::reply::Reply;
     ),
 )]
 pub(super) async fn list(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    let (session, after, limit) = (broker.connect()?, query.name("after")?, query.listing_limit()?);
+    let (session, after, limit) = (caller.connect()?, query.name("after")?, query.listing_limit()?);
     let page = ask!(session, Cursors, query::Query::Cursors { topic, after, limit })?;
     let cursors = page.items.into_iter().map(Cursor::from).collect();
     Ok(Reply::json(StatusCode::OK, &Cursors { cursors, more: page.more }))
@@ -63,11 +63,11 @@ pub(super) async fn list(
     ),
 )]
 pub(super) async fn get(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
     CursorPath(name): CursorPath,
 ) -> Result<Reply, Problem> {
-    Ok(Reply::json(StatusCode::OK, &Cursor::from(describe(&broker.connect()?, topic, name).await?)))
+    Ok(Reply::json(StatusCode::OK, &Cursor::from(describe(&caller.connect()?, topic, name).await?)))
 }
 
 async fn describe(session: &Session, topic: Name, name: Name) -> Result<CursorInfo, Problem> {
@@ -95,12 +95,12 @@ async fn describe(session: &Session, topic: Name, name: Name) -> Result<CursorIn
     ),
 )]
 pub(super) async fn move_to(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
     CursorPath(name): CursorPath,
     Json(body, _permit): Json<StartRequest>,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     session.operate(Operation::MoveCursor { topic: topic.clone(), name: name.clone(), to: body.start()? }).await?;
     let info = describe(&session, topic, name).await.map_err(Problem::after_partial_success)?;
     Ok(Reply::json(StatusCode::OK, &Cursor::from(info)))
@@ -122,11 +122,11 @@ pub(super) async fn move_to(
     ),
 )]
 pub(super) async fn delete(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
     CursorPath(name): CursorPath,
 ) -> Result<Reply, Problem> {
-    broker.connect()?.operate(Operation::DeleteCursor { topic, name }).await?;
+    caller.connect()?.operate(Operation::DeleteCursor { topic, name }).await?;
     Ok(Reply::no_content())
 }
 
@@ -153,12 +153,12 @@ pub(super) async fn delete(
     ),
 )]
 pub(super) async fn open(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
     CursorPath(name): CursorPath,
     OptionalJson(body, _permit): OptionalJson<StartRequest>,
 ) -> Result<Reply, Problem> {
-    let outcome = broker.connect()?.operate(Operation::OpenCursor { topic, name, start: body.start()? }).await?;
+    let outcome = caller.connect()?.operate(Operation::OpenCursor { topic, name, start: body.start()? }).await?;
     let Outcome::Cursor { epoch, bookmark } = outcome else { return Err(Problem::unexpected_answer()) };
     let opened = OpenedCursor { epoch: epoch.0, committed: bookmark.after.0, bookmark: bookmark_text(bookmark) };
     Ok(Reply::json(StatusCode::OK, &opened))
@@ -184,7 +184,7 @@ pub(super) async fn open(
     ),
 )]
 pub(super) async fn read(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
     CursorPath(name): CursorPath,
     query: Query,
@@ -193,10 +193,10 @@ pub(super) async fn read(
     let (limit, wait) = (query.limit()?, query.wait()?);
     let bookmark = match query.text("bookmark")? {
         Some(text) => parse_bookmark("bookmark", text)?,
-        None => describe(&broker.connect()?, topic.clone(), name.clone()).await?.bookmark,
+        None => describe(&caller.connect()?, topic.clone(), name.clone()).await?.bookmark,
     };
     let cursor = Some(OpenCursor { topic: topic.clone(), name, epoch });
-    Ok(read_page(&broker, &topic, Start::Bookmark(bookmark), cursor, limit, wait).await?.into_reply())
+    Ok(read_page(&caller, &topic, Start::Bookmark(bookmark), cursor, limit, wait).await?.into_reply())
 }
 
 /// Advances an open cursor. It never moves back. Idempotent.
@@ -225,12 +225,12 @@ pub(super) async fn read(
     ),
 )]
 pub(super) async fn commit(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
     CursorPath(name): CursorPath,
     Json(body, _permit): Json<CommitRequest>,
 ) -> Result<Reply, Problem> {
-    let (session, from) = (broker.connect()?, sender("from", body.from.as_deref())?);
+    let (session, from) = (caller.connect()?, sender("from", body.from.as_deref())?);
     let (cursor, up_to) = (OpenCursor { topic, name, epoch: Epoch(body.epoch) }, Offset(body.up_to));
     let commit = Operation::CommitCursor { cursor: cursor.clone(), up_to, close: body.close };
     if body.send.is_empty() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::http::StatusCode;
 use bytes::BytesMut;
-use restante_broker::{Broker, OutgoingMessage, PeekOptions, Placement, RequestError, Sent, Session};
+use restante_broker::{Caller, OutgoingMessage, PeekOptions, Placement, RequestError, Sent, Session};
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::queue::LeaseStatus;
 use restante_proto::sharing::{AckAndSend, Address, Delivered, Recipients, ResultHeader, SendOptions};
@@ -47,7 +47,7 @@ use crate::v1::reply::Reply;
     ),
 )]
 pub(super) async fn ack(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
     OffsetPath(offset): OffsetPath,
     query: Query,
@@ -56,7 +56,7 @@ pub(super) async fn ack(
     let (registration, epoch) = query.consumer()?.ok_or(QueryError::Missing("consumer"))?;
     let from = sender("from", body.from.as_deref().or(Some(&name)))?;
     let message = encode(Delivered::Inbox { registration, epoch, offset }, &body.send)?;
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     check_consumer(&session, &name, (registration, epoch)).await?;
     Ok(Reply::json(StatusCode::OK, &submit(&session, &from, &message).await?))
 }
@@ -84,25 +84,25 @@ pub(super) async fn ack(
     ),
 )]
 pub(super) async fn nack(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
     OffsetPath(offset): OffsetPath,
     query: Query,
     OptionalJson(body, _permit): OptionalJson<NackRequest>,
 ) -> Result<Reply, Problem> {
     let consumer = query.consumer()?.ok_or(QueryError::Missing("consumer"))?;
-    Ok(Reply::json(StatusCode::OK, &Settled::from(submit_nack(&broker, &name, consumer, offset, &body).await?)))
+    Ok(Reply::json(StatusCode::OK, &Settled::from(submit_nack(&caller, &name, consumer, offset, &body).await?)))
 }
 
 /// Validates and submits the nack of an inbox's message.
 pub(super) async fn submit_nack(
-    broker: &Broker,
+    caller: &Caller,
     name: &Name,
     (registration, epoch): (RegistrationId, Epoch),
     offset: Offset,
     request: &NackRequest,
 ) -> Result<LeaseStatus, Problem> {
-    let (session, nack) = (broker.connect()?, request.nack()?);
+    let (session, nack) = (caller.connect()?, request.nack()?);
     check_consumer(&session, name, (registration, epoch)).await?;
     // A nacked message leaves its offset, so an equal request can only be a retry.
     let request_id = xxh3_128(format!("nack {registration} {epoch} {offset} {nack:?}").as_bytes());

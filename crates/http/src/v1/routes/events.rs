@@ -7,7 +7,7 @@ use axum::Extension;
 use axum::http::request::Parts;
 use bytes::Bytes;
 use restante_broker::metrics::sampler::SampleReader;
-use restante_broker::{Broker, InboxPage, OnlineGuard, PeekOptions, PushPermit, RequestError};
+use restante_broker::{Caller, InboxPage, OnlineGuard, PeekOptions, PushPermit, RequestError};
 use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, RegistrationId};
 use restante_runtime as runtime;
 use restante_runtime::{Probe, WatchReceiver};
@@ -48,13 +48,13 @@ pub(super) const RETRY_FIELD: &str = "retry: 1000\n\n";
         (status = 503, description = "`too_many_push_connections`", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn watch(Extension(broker): Extension<Broker>, head: Parts, query: Query) -> Result<Reply, Problem> {
+pub(super) async fn watch(Extension(caller): Extension<Caller>, head: Parts, query: Query) -> Result<Reply, Problem> {
     let after = last_event_id(&head).or(query.integer("after")?).unwrap_or(0);
-    let permit = push_permit(&broker)?;
+    let permit = push_permit(&caller)?;
     let watcher = ClusterWatcher {
-        shutdown: broker.stopping(),
-        sampler: SampleReader::new(broker.metrics().clone()),
-        broker: broker.clone(),
+        shutdown: caller.broker().stopping(),
+        sampler: SampleReader::new(caller.broker().metrics().clone()),
+        caller: caller.clone(),
         last_event: after,
         ticks: 0,
         ended: false,
@@ -64,7 +64,7 @@ pub(super) async fn watch(Extension(broker): Extension<Broker>, head: Parts, que
 }
 
 struct ClusterWatcher {
-    broker: Broker,
+    caller: Caller,
     shutdown: WatchReceiver<bool>,
     sampler: SampleReader,
     last_event: u64,
@@ -82,7 +82,7 @@ impl ClusterWatcher {
         if self.ticks == 0 {
             text.push_str(RETRY_FIELD);
         } else {
-            let changed = self.broker.metrics().events.changed().clone();
+            let changed = self.caller.broker().metrics().events.changed().clone();
             tokio::select! {
                 biased;
                 _ = self.shutdown.changed() => {
@@ -94,7 +94,7 @@ impl ClusterWatcher {
                 () = runtime::sleep(STATUS_INTERVAL) => {}
             }
         }
-        for event in self.broker.metrics().events.after(self.last_event) {
+        for event in self.caller.broker().metrics().events.after(self.last_event) {
             self.last_event = event.id;
             write_event(&mut text, "event", Some(&event.id), &event);
         }
@@ -103,7 +103,7 @@ impl ClusterWatcher {
             .read_new()
             .iter()
             .filter_map(|sample| {
-                let (from, server) = self.broker.trace(sample)?;
+                let (from, server) = self.caller.trace(sample)?;
                 Some(TrafficSample {
                     from: from.to_string(),
                     to: sample.to.clone(),
@@ -115,8 +115,8 @@ impl ClusterWatcher {
         if !samples.is_empty() {
             write_event(&mut text, "traffic", None, &samples);
         }
-        let status = self.broker.status(self.ticks.is_multiple_of(DISK_CHECK_EVERY)).await;
-        let status = Status::new(status, &self.broker.usage(), self.broker.metrics());
+        let status = self.caller.status(self.ticks.is_multiple_of(DISK_CHECK_EVERY)).await;
+        let status = Status::new(status, &self.caller.broker().usage(), self.caller.broker().metrics());
         write_event(&mut text, "status", None, &status);
         self.ticks += 1;
         Some((text.into(), self))
@@ -148,7 +148,7 @@ impl ClusterWatcher {
     ),
 )]
 pub(super) async fn inbox(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
     head: Parts,
     query: Query,
@@ -159,8 +159,8 @@ pub(super) async fn inbox(
     if let Some((registration, offset)) = last {
         (options.registration, options.after) = (Some(registration), offset);
     }
-    let permit = push_permit(&broker)?;
-    let session = broker.connect()?;
+    let permit = push_permit(&caller)?;
+    let session = caller.connect()?;
     // Peek once before the stream starts, so that errors get a proper HTTP status.
     let page = match session.peek(&name, options).await {
         Err(RequestError::Rejected(ErrorCode::RegistrationEnded)) if last.is_some() && options.consumer.is_none() => {
@@ -171,8 +171,8 @@ pub(super) async fn inbox(
     };
     runtime::probe(Probe::InboxEventStreamOpened);
     let watcher = InboxWatcher {
-        shutdown: broker.stopping(),
-        broker: broker.clone(),
+        shutdown: caller.broker().stopping(),
+        caller: caller.clone(),
         name: name.clone(),
         options: PeekOptions { wait: KEEPALIVE_INTERVAL, registration: Some(page.registration), ..options },
         page: Some(page),
@@ -186,7 +186,7 @@ pub(super) async fn inbox(
 }
 
 struct InboxWatcher {
-    broker: Broker,
+    caller: Caller,
     shutdown: WatchReceiver<bool>,
     name: Name,
     options: PeekOptions,
@@ -215,7 +215,7 @@ impl InboxWatcher {
             None => tokio::select! {
                 biased;
                 _ = self.shutdown.changed() => Err(Problem::from(ErrorCode::Stopping)),
-                page = peek_again(&self.broker, &self.name, self.options) => page,
+                page = peek_again(&self.caller, &self.name, self.options) => page,
             },
         };
         match page {
@@ -250,13 +250,13 @@ impl InboxWatcher {
 }
 
 /// Peeks into an inbox as a new request.
-pub(super) async fn peek_again(broker: &Broker, name: &Name, options: PeekOptions) -> Result<InboxPage, Problem> {
-    Ok(broker.connect()?.peek(name, options).await?)
+pub(super) async fn peek_again(caller: &Caller, name: &Name, options: PeekOptions) -> Result<InboxPage, Problem> {
+    Ok(caller.connect()?.peek(name, options).await?)
 }
 
 /// Reserves a slot for an event stream or WebSocket.
-pub(super) fn push_permit(broker: &Broker) -> Result<PushPermit, Problem> {
-    broker.try_open_push_connection().ok_or_else(|| {
+pub(super) fn push_permit(caller: &Caller) -> Result<PushPermit, Problem> {
+    caller.broker().try_open_push_connection().ok_or_else(|| {
         let max = restante_proto::limits::HTTP_PUSH_CONNECTIONS_MAX;
         let detail =
             format!("this server has reached its limit of {max} event streams and WebSockets; use another server");

@@ -4,7 +4,7 @@ use axum::Extension;
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_SECURITY_POLICY, HeaderName};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use restante_broker::Broker;
+use restante_broker::Caller;
 use restante_broker::{PeekOptions, Session};
 use restante_proto::command::decode_content;
 use restante_proto::limits;
@@ -47,11 +47,11 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
     ),
 )]
 pub(super) async fn get(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let options = PeekOptions {
         after: query.after_for_consumer()?,
         limit: query.count("limit", limits::HTTP_INBOX_MESSAGES_MAX)?.unwrap_or(0),
@@ -81,12 +81,12 @@ pub(super) async fn get(
     ),
 )]
 pub(super) async fn message(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
     OffsetPath(offset): OffsetPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let after = Offset(offset.0.saturating_sub(1));
     let registration = Some(query.registration()?.ok_or(QueryError::Missing("registration"))?);
     let page = session.peek(&name, PeekOptions { after, registration, limit: 1, ..PeekOptions::default() }).await?;
@@ -126,11 +126,11 @@ pub(super) async fn message(
     ),
 )]
 pub(super) async fn attach(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
     OptionalJson(body, _permit): OptionalJson<AttachRequest>,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let prefetch = body.prefetch.unwrap_or(u64::from(limits::PREFETCH_DEFAULT));
     let prefetch = u32::try_from(prefetch).ok().filter(|prefetch| (1..=limits::PREFETCH_MAX).contains(prefetch));
     let Some(prefetch) = prefetch else {
@@ -168,11 +168,11 @@ pub(super) async fn attach(
     ),
 )]
 pub(super) async fn detach(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let Some((registration, epoch)) = query.consumer()? else {
         return Err(Problem::invalid(
             "query parameter `consumer` is required, as in `consumer=65536:1` (registration:epoch)",
@@ -201,11 +201,11 @@ pub(super) async fn detach(
     ),
 )]
 pub(super) async fn ack(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
     Json(body, _permit): Json<AckRequest>,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let acked = submit_ack(&session, &name, &body).await?;
     Ok(Reply::json(StatusCode::OK, &AckResponse { acked: acked.0 }))
 }
@@ -223,10 +223,10 @@ pub(super) async fn ack(
     ),
 )]
 pub(super) async fn purge(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
 ) -> Result<Reply, Problem> {
-    Ok(Reply::json(StatusCode::OK, &remove(&broker.connect()?, Operation::Purge(Address::Inbox(name))).await?))
+    Ok(Reply::json(StatusCode::OK, &remove(&caller.connect()?, Operation::Purge(Address::Inbox(name))).await?))
 }
 
 /// Validates and submits an ack. Returns the new ack floor.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::Extension;
 use axum::http::StatusCode;
 use futures::future::join_all;
-use restante_broker::{Broker, ReceiveOptions, RequestError, Session};
+use restante_broker::{Caller, ReceiveOptions, RequestError, Session};
 use restante_proto::queue::{LeaseStatus, Settlement, Tags};
 use restante_proto::sharing::Delivered;
 use restante_proto::{ConsumerId, Tag, limits};
@@ -43,7 +43,7 @@ use crate::v1::reply::Reply;
     ),
 )]
 pub(super) async fn receive(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
     query: Query,
     OptionalJson(body, permit): OptionalJson<ReceiveRequest>,
@@ -52,7 +52,7 @@ pub(super) async fn receive(
     drop(permit);
     let (max_messages, lease_ms) = body.limits()?;
     let options = ReceiveOptions { max_messages, lease_ms, wait: query.wait()? };
-    let Some(received) = broker.connect()?.receive(&queue, options).await? else {
+    let Some(received) = caller.connect()?.receive(&queue, options).await? else {
         return Ok(Reply::json(StatusCode::OK, &LeasedMessages { messages: Vec::new() }));
     };
     let messages = received.messages.iter().map(|(tag, delivery, content)| LeasedMessage {
@@ -85,11 +85,11 @@ pub(super) async fn receive(
     ),
 )]
 pub(super) async fn ack(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     LeasePath(lease): LeasePath,
     OptionalJson(body, _permit): OptionalJson<AckAndSendRequest>,
 ) -> Result<Reply, Problem> {
-    let (session, from) = (broker.connect()?, sender("from", body.from.as_deref())?);
+    let (session, from) = (caller.connect()?, sender("from", body.from.as_deref())?);
     if body.send.is_empty() {
         return settle(&session, lease, Settlement::Ack).await;
     }
@@ -113,11 +113,11 @@ pub(super) async fn ack(
     ),
 )]
 pub(super) async fn nack(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     LeasePath(lease): LeasePath,
     OptionalJson(body, _permit): OptionalJson<NackRequest>,
 ) -> Result<Reply, Problem> {
-    settle(&broker.connect()?, lease, Settlement::Nack(body.nack()?)).await
+    settle(&caller.connect()?, lease, Settlement::Nack(body.nack()?)).await
 }
 
 /// Moves a lease's deadline to a duration from now.
@@ -136,11 +136,11 @@ pub(super) async fn nack(
     ),
 )]
 pub(super) async fn extend(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     LeasePath(lease): LeasePath,
     OptionalJson(body, _permit): OptionalJson<ExtendRequest>,
 ) -> Result<Reply, Problem> {
-    settle(&broker.connect()?, lease, Settlement::Extend { lease_ms: body.lease_ms()? }).await
+    settle(&caller.connect()?, lease, Settlement::Extend { lease_ms: body.lease_ms()? }).await
 }
 
 async fn settle(session: &Session, lease: Lease, settlement: Settlement) -> Result<Reply, Problem> {
@@ -166,7 +166,7 @@ async fn settle(session: &Session, lease: Lease, settlement: Settlement) -> Resu
     ),
 )]
 pub(super) async fn ack_many(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<AckLeasesRequest>,
 ) -> Result<Reply, Problem> {
     const { assert!(limits::HTTP_BATCH_MAX <= limits::SETTLEMENTS_MAX, "the acks of one consumer must fit a command") };
@@ -178,7 +178,7 @@ pub(super) async fn ack_many(
     for lease in &leases {
         by_consumer.entry(lease.consumer).or_default().insert(lease.tag);
     }
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let acks = by_consumer.iter().map(|(consumer, tags)| session.settle(*consumer, ack_ranges(tags)));
     let results = join_all(acks).await;
     let has_effect = results.iter().any(|result| matches!(result, Ok(_) | Err(RequestError::Unknown)));

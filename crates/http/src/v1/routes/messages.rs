@@ -3,7 +3,7 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use restante_broker::{Broker, OutgoingMessage, RequestError, Sent, Session};
+use restante_broker::{Caller, OutgoingMessage, RequestError, Sent, Session};
 use restante_proto::client::SendFailure;
 use restante_proto::idempotency::key_hash;
 use restante_proto::internal::ANONYMOUS;
@@ -102,12 +102,12 @@ struct RawOptionParams {
     ),
 )]
 pub(super) async fn send(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     head: Parts,
     query: Query,
     RawBody(body, _permit): RawBody,
 ) -> Result<Reply, Problem> {
-    send_body(&broker, &head, &query, &body, None).await
+    send_body(&caller, &head, &query, &body, None).await
 }
 
 /// Sends a message to a queue. Apart from the destination, it is the same as `POST /v1/messages`.
@@ -138,13 +138,13 @@ pub(super) async fn send(
     ),
 )]
 pub(super) async fn send_to_queue(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
     head: Parts,
     query: Query,
     RawBody(body, _permit): RawBody,
 ) -> Result<Reply, Problem> {
-    send_body(&broker, &head, &query, &body, Some(Recipients::Queue(queue))).await
+    send_body(&caller, &head, &query, &body, Some(Recipients::Queue(queue))).await
 }
 
 /// Publishes a message. The topic need not exist. Apart from the destination, it is the same as `POST /v1/messages`.
@@ -175,24 +175,24 @@ pub(super) async fn send_to_queue(
     ),
 )]
 pub(super) async fn publish(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
     head: Parts,
     query: Query,
     RawBody(body, _permit): RawBody,
 ) -> Result<Reply, Problem> {
-    send_body(&broker, &head, &query, &body, Some(Recipients::Topic(topic))).await
+    send_body(&caller, &head, &query, &body, Some(Recipients::Topic(topic))).await
 }
 
 /// Sends the message in a request's body. `to` is the destination that the path names, if any.
 async fn send_body(
-    broker: &Broker,
+    caller: &Caller,
     head: &Parts,
     query: &Query,
     body: &[u8],
     to: Option<Recipients>,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let key = idempotency_key(head)?;
     let (message, outgoing) = parse_message(head, query, body, to)?;
     let from = match message {
@@ -283,11 +283,11 @@ fn publish_ack(sent: Result<Sent, RequestError>, to: &Recipients) -> Result<Publ
     ),
 )]
 pub(super) async fn send_batch(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     head: Parts,
     Json(batch, _permit): Json<Batch>,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let key = idempotency_key(&head)?;
     let from = sender("from", batch.from.as_deref())?;
     let max = session.batch_max();
@@ -334,10 +334,10 @@ pub(super) async fn send_batch(
     ),
 )]
 pub(super) async fn open_producer(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<OpenProducerRequest>,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let client = sender("client", body.client.as_deref())?;
     let request_id = request_id("producer", &client, body.request_id.as_deref())?;
     let (producer, registration, next) = session.open_producer(&client, request_id).await?;
@@ -358,10 +358,10 @@ pub(super) async fn open_producer(
     ),
 )]
 pub(super) async fn get_producer(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ProducerPath(producer): ProducerPath,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let view = session.producer(producer).await?;
     let producer = Producer {
         producer: producer.0,
@@ -404,14 +404,14 @@ pub(super) async fn get_producer(
     ),
 )]
 pub(super) async fn put(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ProducerPath(producer): ProducerPath,
     SequencePath(sequence): SequencePath,
     head: Parts,
     query: Query,
     RawBody(body, _permit): RawBody,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let confirmed = Sequence(query.integer("confirmed")?.unwrap_or(0));
     if confirmed >= sequence {
         let detail = "`confirmed` must be lower than the sequence being sent";
@@ -445,7 +445,7 @@ pub(super) async fn put(
     ),
 )]
 pub(super) async fn receipts(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ProducerPath(producer): ProducerPath,
     query: Query,
     head: Parts,
@@ -455,7 +455,7 @@ pub(super) async fn receipts(
     if collected.is_some() && guard::is_cross_site(&head) {
         return Err(HeaderError::Origin("another site".to_owned()).into());
     }
-    let (session, collected) = (broker.connect()?, collected.unwrap_or(0));
+    let (session, collected) = (caller.connect()?, collected.unwrap_or(0));
     let receipts = session.collect_receipts(producer, collected, query.wait()?).await?;
     let receipt = |(index, sequence, outcome): (u64, Sequence, restante_proto::sharing::DeliveryOutcome)| {
         CollectedReceipt { index, sequence: sequence.0, outcome: outcome.into() }
@@ -476,10 +476,10 @@ pub(super) async fn receipts(
     ),
 )]
 pub(super) async fn close_producer(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ProducerPath(producer): ProducerPath,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     match session.close_producer(producer).await {
         // Closing a closed producer succeeds.
         Ok(()) | Err(RequestError::Producer(SendFailure::ProducerClosed)) => Ok(Reply::no_content()),

@@ -4,7 +4,7 @@ use axum::Extension;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use bytes::Bytes;
-use restante_broker::{Broker, PresenceChanges, PushPermit};
+use restante_broker::{Caller, PresenceChanges, PushPermit};
 use restante_proto::ErrorCode;
 use restante_runtime::WatchReceiver;
 
@@ -31,8 +31,8 @@ use crate::v1::reply::Reply;
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn get(Extension(broker): Extension<Broker>, query: Query) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+pub(super) async fn get(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
+    let session = caller.connect()?;
     let changed = session.presence(query.integer("since")?, query.wait()?).await;
     Ok(Reply::json(StatusCode::OK, &Presence::from(changed)))
 }
@@ -60,12 +60,12 @@ impl From<PresenceChanges> for Presence {
         (status = 503, description = "`too_many_push_connections`", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn watch(Extension(broker): Extension<Broker>, head: Parts, query: Query) -> Result<Reply, Problem> {
+pub(super) async fn watch(Extension(caller): Extension<Caller>, head: Parts, query: Query) -> Result<Reply, Problem> {
     let since = last_event_id(&head).or(query.integer("since")?);
-    let permit = push_permit(&broker)?;
+    let permit = push_permit(&caller)?;
     let watcher = Watcher {
-        shutdown: broker.stopping(),
-        broker: broker.clone(),
+        shutdown: caller.broker().stopping(),
+        caller: caller.clone(),
         since,
         started: false,
         ended: false,
@@ -75,7 +75,7 @@ pub(super) async fn watch(Extension(broker): Extension<Broker>, head: Parts, que
 }
 
 struct Watcher {
-    broker: Broker,
+    caller: Caller,
     shutdown: WatchReceiver<bool>,
     since: Option<u64>,
     started: bool,
@@ -96,7 +96,7 @@ impl Watcher {
         let changed = tokio::select! {
             biased;
             _ = self.shutdown.changed() => Err(Problem::from(ErrorCode::Stopping)),
-            changed = poll_presence(&self.broker, self.since) => changed,
+            changed = poll_presence(&self.caller, self.since) => changed,
         };
         match changed {
             Ok(PresenceChanges { up_to, events }) => {
@@ -128,6 +128,6 @@ impl Watcher {
     }
 }
 
-async fn poll_presence(broker: &Broker, since: Option<u64>) -> Result<PresenceChanges, Problem> {
-    Ok(broker.connect()?.presence(since, KEEPALIVE_INTERVAL).await)
+async fn poll_presence(caller: &Caller, since: Option<u64>) -> Result<PresenceChanges, Problem> {
+    Ok(caller.connect()?.presence(since, KEEPALIVE_INTERVAL).await)
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::http::StatusCode;
-use restante_broker::{Broker, Session};
+use restante_broker::{Caller, Session};
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{self, Answer};
 use restante_proto::sharing::Address;
@@ -34,8 +34,8 @@ use crate::v1::reply::Reply;
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn list(Extension(broker): Extension<Broker>, query: Query) -> Result<Reply, Problem> {
-    let (session, after, limit) = (broker.connect()?, query.name("after")?, query.listing_limit()?);
+pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
+    let (session, after, limit) = (caller.connect()?, query.name("after")?, query.listing_limit()?);
     let page = ask!(session, Queues, query::Query::Queues { after, limit })?;
     let queues = page.items.into_iter().map(Queue::from).collect();
     Ok(Reply::json(StatusCode::OK, &Queues { queues, more: page.more }))
@@ -60,11 +60,11 @@ pub(super) async fn list(Extension(broker): Extension<Broker>, query: Query) -> 
     ),
 )]
 pub(super) async fn create(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
     OptionalJson(body, _permit): OptionalJson<QueueSettingsRequest>,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let outcome = session.operate(Operation::CreateQueue { queue: queue.clone(), settings: body.changes()? }).await?;
     let status = if outcome == Outcome::Created { StatusCode::CREATED } else { StatusCode::OK };
     Ok(Reply::json(status, &describe(&session, queue).await.map_err(Problem::after_partial_success)?))
@@ -80,8 +80,8 @@ pub(super) async fn create(
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn get(Extension(broker): Extension<Broker>, QueuePath(queue): QueuePath) -> Result<Reply, Problem> {
-    Ok(Reply::json(StatusCode::OK, &describe(&broker.connect()?, queue).await?))
+pub(super) async fn get(Extension(caller): Extension<Caller>, QueuePath(queue): QueuePath) -> Result<Reply, Problem> {
+    Ok(Reply::json(StatusCode::OK, &describe(&caller.connect()?, queue).await?))
 }
 
 async fn describe(session: &Session, queue: Name) -> Result<Queue, Problem> {
@@ -106,11 +106,11 @@ async fn describe(session: &Session, queue: Name) -> Result<Queue, Problem> {
     ),
 )]
 pub(super) async fn update(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
     Json(body, _permit): Json<QueueSettingsRequest>,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     session.operate(Operation::UpdateQueue { queue: queue.clone(), settings: body.changes()? }).await?;
     Ok(Reply::json(StatusCode::OK, &describe(&session, queue).await.map_err(Problem::after_partial_success)?))
 }
@@ -128,10 +128,10 @@ pub(super) async fn update(
     ),
 )]
 pub(super) async fn delete(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
 ) -> Result<Reply, Problem> {
-    Ok(Reply::json(StatusCode::OK, &remove(&broker.connect()?, Operation::DeleteQueue { queue }).await?))
+    Ok(Reply::json(StatusCode::OK, &remove(&caller.connect()?, Operation::DeleteQueue { queue }).await?))
 }
 
 /// Returns a queue's messages and their states, without leasing them. Large messages shorten the page.
@@ -153,13 +153,13 @@ pub(super) async fn delete(
     ),
 )]
 pub(super) async fn peek(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
     query: Query,
 ) -> Result<Reply, Problem> {
     let (after, expected) = (Offset(query.integer("after")?.unwrap_or(0)), query.integer("queue_id")?);
     let peek = query::Query::Peek { queue, after, limit: query.listing_limit()? };
-    let mut result = broker.connect()?.query(&peek, Duration::ZERO).await?;
+    let mut result = caller.connect()?.query(&peek, Duration::ZERO).await?;
     let messages = result.take_messages();
     let Answer::Peek { id, states } = result.answer else { return Err(Problem::unexpected_answer()) };
     if expected.is_some_and(|expected| expected != id.0) {
@@ -184,8 +184,8 @@ pub(super) async fn peek(
         (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn purge(Extension(broker): Extension<Broker>, QueuePath(queue): QueuePath) -> Result<Reply, Problem> {
-    Ok(Reply::json(StatusCode::OK, &remove(&broker.connect()?, Operation::Purge(Address::Queue(queue))).await?))
+pub(super) async fn purge(Extension(caller): Extension<Caller>, QueuePath(queue): QueuePath) -> Result<Reply, Problem> {
+    Ok(Reply::json(StatusCode::OK, &remove(&caller.connect()?, Operation::Purge(Address::Queue(queue))).await?))
 }
 
 /// Removes one message that is not leased.
@@ -207,13 +207,13 @@ pub(super) async fn purge(Extension(broker): Extension<Broker>, QueuePath(queue)
     ),
 )]
 pub(super) async fn delete_message(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
     OffsetPath(offset): OffsetPath,
     query: Query,
 ) -> Result<Reply, Problem> {
     let id = query.integer("queue_id")?.map(Id);
-    broker.connect()?.operate(Operation::DeleteMessage { queue, id, offset }).await?;
+    caller.connect()?.operate(Operation::DeleteMessage { queue, id, offset }).await?;
     Ok(Reply::no_content())
 }
 
@@ -237,7 +237,7 @@ pub(super) async fn delete_message(
     ),
 )]
 pub(super) async fn redrive(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
     OptionalJson(body, _permit): OptionalJson<RedriveRequest>,
 ) -> Result<Reply, Problem> {
@@ -249,7 +249,7 @@ pub(super) async fn redrive(
     let (mut total, mut is_first) = (Redriven::default(), true);
     loop {
         let operation = Operation::Redrive { queue: queue.clone(), to: to.clone(), from, up_to };
-        let Outcome::Redriven { moved, skipped, next } = step(&broker, operation, is_first).await? else {
+        let Outcome::Redriven { moved, skipped, next } = step(&caller, operation, is_first).await? else {
             return Err(Problem::unexpected_answer());
         };
         total.moved += moved;
@@ -275,11 +275,11 @@ pub(super) async fn redrive(
     ),
 )]
 pub(super) async fn consumers(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    let (session, after, limit) = (broker.connect()?, query.integer("after")?.map(Id), query.listing_limit()?);
+    let (session, after, limit) = (caller.connect()?, query.integer("after")?.map(Id), query.listing_limit()?);
     let page = ask!(session, Consumers, query::Query::Consumers { queue, after, limit })?;
     let consumers = page.items.into_iter().map(QueueConsumer::from).collect();
     Ok(Reply::json(StatusCode::OK, &QueueConsumers { consumers, more: page.more }))

@@ -6,7 +6,7 @@ use axum::Extension;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use bytes::Bytes;
-use restante_broker::{Broker, PushPermit};
+use restante_broker::{Caller, PushPermit};
 use restante_proto::operation::Operation;
 use restante_proto::query::{self, Answer};
 use restante_proto::retention::{Bookmark, OpenCursor, Start};
@@ -65,11 +65,11 @@ struct StartParams {
     ),
 )]
 pub(super) async fn retain(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
     OptionalJson(body, _permit): OptionalJson<Retention>,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     session.operate(Operation::SetRetention { topic: topic.clone(), retention: Some(body.retention()?) }).await?;
     let details = ask!(session, Topic, query::Query::Topic(topic)).map_err(Problem::after_partial_success)?;
     Ok(Reply::json(StatusCode::OK, &TopicDetails::from(*details)))
@@ -88,10 +88,10 @@ pub(super) async fn retain(
     ),
 )]
 pub(super) async fn stop_retaining(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
 ) -> Result<Reply, Problem> {
-    broker.connect()?.operate(Operation::SetRetention { topic, retention: None }).await?;
+    caller.connect()?.operate(Operation::SetRetention { topic, retention: None }).await?;
     Ok(Reply::no_content())
 }
 
@@ -107,8 +107,8 @@ pub(super) async fn stop_retaining(
         (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn purge(Extension(broker): Extension<Broker>, TopicPath(topic): TopicPath) -> Result<Reply, Problem> {
-    Ok(Reply::json(StatusCode::OK, &remove(&broker.connect()?, Operation::Purge(Address::Topic(topic))).await?))
+pub(super) async fn purge(Extension(caller): Extension<Caller>, TopicPath(topic): TopicPath) -> Result<Reply, Problem> {
+    Ok(Reply::json(StatusCode::OK, &remove(&caller.connect()?, Operation::Purge(Address::Topic(topic))).await?))
 }
 
 /// Reads a retained topic. Reading changes nothing, and needs no subscription.
@@ -132,12 +132,12 @@ pub(super) async fn purge(Extension(broker): Extension<Broker>, TopicPath(topic)
     ),
 )]
 pub(super) async fn read(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
     query: Query,
 ) -> Result<Reply, Problem> {
     let start = StartRequest::from_query(&query)?.start()?;
-    Ok(read_page(&broker, &topic, start, None, query.limit()?, query.wait()?).await?.into_reply())
+    Ok(read_page(&caller, &topic, start, None, query.limit()?, query.wait()?).await?.into_reply())
 }
 
 /// A page of a retained topic.
@@ -159,7 +159,7 @@ impl Page {
 
 /// Reads a retained topic as a new request.
 pub(super) async fn read_page(
-    broker: &Broker,
+    caller: &Caller,
     topic: &Name,
     start: Start,
     cursor: Option<OpenCursor>,
@@ -167,7 +167,7 @@ pub(super) async fn read_page(
     wait: Duration,
 ) -> Result<Page, Problem> {
     let read = query::Query::Read { topic: topic.clone(), start, cursor, limit: limit as u32 };
-    let mut result = broker.connect()?.query(&read, wait).await?;
+    let mut result = caller.connect()?.query(&read, wait).await?;
     let Answer::Read { next, missed, end } = result.answer else { return Err(Problem::unexpected_answer()) };
     let messages = result.take_messages().iter().map(|(delivery, content)| Message::new(delivery, content)).collect();
     Ok(Page { messages, next, missed, end, permit: result.permit })
@@ -194,7 +194,7 @@ pub(super) async fn read_page(
     ),
 )]
 pub(super) async fn events(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
     head: Parts,
     query: Query,
@@ -203,12 +203,12 @@ pub(super) async fn events(
     if let Some(id) = head.headers.get("last-event-id").filter(|id| !id.is_empty()) {
         start = Start::Bookmark(parse_bookmark("Last-Event-ID", id.to_str().unwrap_or_default())?);
     }
-    let permit = push_permit(&broker)?;
+    let permit = push_permit(&caller)?;
     // Read once before the stream starts, so that errors get a proper HTTP status.
-    let page = read_page(&broker, &topic, start, None, limits::HTTP_INBOX_MESSAGES_MAX, Duration::ZERO).await?;
+    let page = read_page(&caller, &topic, start, None, limits::HTTP_INBOX_MESSAGES_MAX, Duration::ZERO).await?;
     let watcher = TopicWatcher {
-        shutdown: broker.stopping(),
-        broker,
+        shutdown: caller.broker().stopping(),
+        caller,
         topic,
         position: page.next,
         first: Some(page),
@@ -220,7 +220,7 @@ pub(super) async fn events(
 }
 
 struct TopicWatcher {
-    broker: Broker,
+    caller: Caller,
     shutdown: WatchReceiver<bool>,
     topic: Name,
     /// Where the next read starts.
@@ -249,7 +249,7 @@ impl TopicWatcher {
             None => tokio::select! {
                 biased;
                 _ = self.shutdown.changed() => Err(Problem::from(ErrorCode::Stopping)),
-                page = read_page(&self.broker, &self.topic, start, None, limit, KEEPALIVE_INTERVAL) => page,
+                page = read_page(&self.caller, &self.topic, start, None, limit, KEEPALIVE_INTERVAL) => page,
             },
         };
         match page {

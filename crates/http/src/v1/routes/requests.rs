@@ -6,7 +6,7 @@ use axum::Extension;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use rand::Rng as _;
-use restante_broker::Broker;
+use restante_broker::Caller;
 use restante_broker::{RequestOutcome, request_headers};
 use restante_proto::internal::reply_name;
 use restante_proto::sharing::Recipients;
@@ -46,7 +46,7 @@ const REPLY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
     ),
 )]
 pub(super) async fn request(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     head: Parts,
     query: Query,
     Json(message, permit): Json<SendRequest>,
@@ -55,7 +55,7 @@ pub(super) async fn request(
     if idempotency_key(&head)?.is_some() {
         return Err(Problem::invalid("a request cannot have an `Idempotency-Key`"));
     }
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let from = message.from()?;
     let deadline = match query.text("wait")? {
         None => REPLY_TIMEOUT_DEFAULT,

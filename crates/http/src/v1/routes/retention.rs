@@ -2,7 +2,7 @@
 
 use axum::Extension;
 use axum::http::StatusCode;
-use restante_broker::Broker;
+use restante_broker::Caller;
 use restante_broker::RequestError;
 use restante_proto::operation::Operation;
 use restante_proto::sharing::ClientUpdate;
@@ -28,10 +28,10 @@ use crate::v1::reply::Reply;
     ),
 )]
 pub(super) async fn settings(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let (settings, retained) = session.inbox_settings(&name).await?;
     Ok(Reply::json(StatusCode::OK, &InboxSettingsResponse::new(settings, retained)))
 }
@@ -52,11 +52,11 @@ pub(super) async fn settings(
     ),
 )]
 pub(super) async fn set(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
     Json(setting, _permit): Json<InboxSettingsRequest>,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     session.update_client(&name, ClientUpdate::SetInbox(setting.settings()?)).await?;
     let (settings, retained) = session.inbox_settings(&name).await.map_err(RequestError::after_partial_success)?;
     Ok(Reply::json(StatusCode::OK, &InboxSettingsResponse::new(settings, retained)))
@@ -73,10 +73,10 @@ pub(super) async fn set(
     ),
 )]
 pub(super) async fn stats(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     Ok(Reply::json(StatusCode::OK, &InboxDetails::from(*ask!(session, Inbox, query::Query::Inbox(name))?)))
 }
 
@@ -97,11 +97,11 @@ pub(super) async fn stats(
     ),
 )]
 pub(super) async fn set_retry(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
     Json(body, _permit): Json<RetryPolicyRequest>,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     session.operate(Operation::UpdateInboxRetry { client: name.clone(), settings: body.changes()? }).await?;
     let info = ask!(session, Inbox, query::Query::Inbox(name)).map_err(Problem::after_partial_success)?;
     Ok(Reply::json(StatusCode::OK, &InboxDetails::from(*info)))
@@ -125,11 +125,11 @@ pub(super) async fn set_retry(
     ),
 )]
 pub(super) async fn retained(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let (from, expected) = (query.offset("from", Offset(1))?, query.registration()?);
     let limit = query.limit()?;
     let (registration, retained, more, permit) = session.retained(&name, from, limit).await?;

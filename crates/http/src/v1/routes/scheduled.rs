@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::http::StatusCode;
-use restante_broker::Broker;
+use restante_broker::Caller;
 use restante_proto::Id;
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{self, Answer};
@@ -32,10 +32,10 @@ use crate::v1::reply::Reply;
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn list(Extension(broker): Extension<Broker>, query: Query) -> Result<Reply, Problem> {
+pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let after = query.text("after")?.map(parse_page_token).transpose()?;
     let list = query::Query::Scheduled { to: query.destination()?, after, limit: query.listing_limit()? };
-    let mut result = broker.connect()?.query(&list, Duration::ZERO).await?;
+    let mut result = caller.connect()?.query(&list, Duration::ZERO).await?;
     let messages = result.take_messages();
     let Answer::Scheduled { items, next } = result.answer else { return Err(Problem::unexpected_answer()) };
     let scheduled = items.iter().zip(messages).map(|(item, (delivery, content))| ScheduledMessage {
@@ -73,12 +73,12 @@ fn parse_page_token(text: &str) -> Result<(u64, u64), Problem> {
         (status = 504, description = "Some of the messages may have been cancelled.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn cancel(Extension(broker): Extension<Broker>, query: Query) -> Result<Reply, Problem> {
+pub(super) async fn cancel(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let (to, id) = (query.destination()?.ok_or(QueryError::Destination)?, query.integer("id")?.map(Id));
     let (mut total, mut is_first) = (Removed::default(), true);
     loop {
         let operation = Operation::CancelScheduled { to: to.clone(), id };
-        let Outcome::Removed { messages, more } = step(&broker, operation, is_first).await? else {
+        let Outcome::Removed { messages, more } = step(&caller, operation, is_first).await? else {
             return Err(Problem::unexpected_answer());
         };
         total.removed += messages;

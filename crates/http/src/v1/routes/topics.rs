@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::Extension;
 use axum::http::StatusCode;
-use restante_broker::Broker;
+use restante_broker::Caller;
 use restante_proto::operation::Operation;
 use restante_proto::sharing::{Address, ClientUpdate};
 use restante_proto::{Id, Name, NameKind, limits, query};
@@ -33,8 +33,8 @@ use crate::v1::reply::Reply;
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn list(Extension(broker): Extension<Broker>, query: Query) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
+    let session = caller.connect()?;
     let after = query.name("after")?;
     let limit = query.limit()?;
     let (rows, more) = session.topics(after.as_ref(), limit).await?;
@@ -61,10 +61,10 @@ pub(super) async fn list(Extension(broker): Extension<Broker>, query: Query) -> 
     ),
 )]
 pub(super) async fn create(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<CreateTopicRequest>,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let created = session.create_topic(&name_of(NameKind::Topic, "name", &body.name)?).await?;
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     Ok(Reply::json(status, &CreateTopicResponse { name: body.name.clone(), created }))
@@ -80,8 +80,8 @@ pub(super) async fn create(
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn get(Extension(broker): Extension<Broker>, TopicPath(topic): TopicPath) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+pub(super) async fn get(Extension(caller): Extension<Caller>, TopicPath(topic): TopicPath) -> Result<Reply, Problem> {
+    let session = caller.connect()?;
     Ok(Reply::json(StatusCode::OK, &TopicDetails::from(*ask!(session, Topic, query::Query::Topic(topic))?)))
 }
 
@@ -98,10 +98,10 @@ pub(super) async fn get(Extension(broker): Extension<Broker>, TopicPath(topic): 
     ),
 )]
 pub(super) async fn delete(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     session.delete_topic(&topic).await?;
     Ok(Reply::no_content())
 }
@@ -124,11 +124,11 @@ pub(super) async fn delete(
     ),
 )]
 pub(super) async fn subscribers(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let after = query.integer("after")?.map(Id);
     let limit = query.limit()?;
     let (rows, more) = session.subscribers(&topic, after, limit).await?;
@@ -164,12 +164,12 @@ pub(super) async fn subscribers(
     ),
 )]
 pub(super) async fn add_subscriber(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
     ClientPath(client): ClientPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     session.update_client(&client, ClientUpdate::Subscribe(&topic, query.when_full()?)).await?;
     Ok(Reply::no_content())
 }
@@ -190,11 +190,11 @@ pub(super) async fn add_subscriber(
     ),
 )]
 pub(super) async fn remove_subscriber(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
     ClientPath(client): ClientPath,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     session.update_client(&client, ClientUpdate::Unsubscribe(&topic)).await?;
     Ok(Reply::no_content())
 }
@@ -210,10 +210,10 @@ pub(super) async fn remove_subscriber(
     ),
 )]
 pub(super) async fn subscriptions(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(client): ClientPath,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let (topics, filters) = session.subscriptions(&client).await?;
     let topics = topics.iter().map(Name::to_string).collect();
     let (mut when_full, mut after) = (BTreeMap::new(), None);
@@ -248,12 +248,12 @@ pub(super) async fn subscriptions(
     ),
 )]
 pub(super) async fn subscribe(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(client): ClientPath,
     FilterPath(filter): FilterPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     session.update_client(&client, ClientUpdate::SubscribeFilter(&filter, query.when_full()?)).await?;
     Ok(Reply::no_content())
 }
@@ -275,11 +275,11 @@ pub(super) async fn subscribe(
     ),
 )]
 pub(super) async fn unsubscribe(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     ClientPath(client): ClientPath,
     FilterPath(filter): FilterPath,
 ) -> Result<Reply, Problem> {
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     session.update_client(&client, ClientUpdate::UnsubscribeFilter(&filter)).await?;
     Ok(Reply::no_content())
 }
@@ -301,11 +301,11 @@ pub(super) async fn unsubscribe(
     ),
 )]
 pub(super) async fn topic_subscriptions(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    list_subscriptions(&broker, Address::Topic(topic), &query).await
+    list_subscriptions(&caller, Address::Topic(topic), &query).await
 }
 
 /// Lists a queue's subscriptions.
@@ -325,21 +325,21 @@ pub(super) async fn topic_subscriptions(
     ),
 )]
 pub(super) async fn queue_subscriptions(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    list_subscriptions(&broker, Address::Queue(queue), &query).await
+    list_subscriptions(&caller, Address::Queue(queue), &query).await
 }
 
-async fn list_subscriptions(broker: &Broker, of: Address, query: &Query) -> Result<Reply, Problem> {
+async fn list_subscriptions(caller: &Caller, of: Address, query: &Query) -> Result<Reply, Problem> {
     let parse_after = |text: &str| {
         let parts = text.split_once(':').and_then(|(id, filter)| Some((Id(parse_digits(id)?), filter)));
         let (id, filter) = parts.ok_or_else(|| Problem::invalid("`after` must be the `next` of the previous page"))?;
         Ok::<_, Problem>((id, name_of(NameKind::Client, "after", filter)?))
     };
     let (after, limit) = (query.exact_text("after")?.map(parse_after).transpose()?, query.listing_limit()?);
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let page = ask!(session, Subscriptions, query::Query::Subscriptions { of, after, limit })?;
     Ok(Reply::json(StatusCode::OK, &SubscriptionPage::from(page)))
 }
@@ -365,12 +365,12 @@ async fn list_subscriptions(broker: &Broker, of: Address, query: &Query) -> Resu
     ),
 )]
 pub(super) async fn subscribe_queue(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
     FilterPath(filter): FilterPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    broker.connect()?.operate(Operation::SubscribeQueue { queue, filter, when_full: query.when_full()? }).await?;
+    caller.connect()?.operate(Operation::SubscribeQueue { queue, filter, when_full: query.when_full()? }).await?;
     Ok(Reply::no_content())
 }
 
@@ -391,10 +391,10 @@ pub(super) async fn subscribe_queue(
     ),
 )]
 pub(super) async fn unsubscribe_queue(
-    Extension(broker): Extension<Broker>,
+    Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
     FilterPath(filter): FilterPath,
 ) -> Result<Reply, Problem> {
-    broker.connect()?.operate(Operation::UnsubscribeQueue { queue, filter }).await?;
+    caller.connect()?.operate(Operation::UnsubscribeQueue { queue, filter }).await?;
     Ok(Reply::no_content())
 }

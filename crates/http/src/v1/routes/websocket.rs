@@ -15,7 +15,7 @@ use hyper_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use hyper_tungstenite::tungstenite::protocol::{CloseFrame, Message as Frame, Role, WebSocketConfig};
 use hyper_tungstenite::{HyperWebsocket, WebSocketStream};
 use hyper_util::rt::TokioIo;
-use restante_broker::{Broker, InboxPage, OnlineGuard, PeekOptions, PushPermit, Session};
+use restante_broker::{Caller, InboxPage, OnlineGuard, PeekOptions, PushPermit, Session};
 use restante_proto::limits;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId};
 use restante_runtime as runtime;
@@ -142,6 +142,7 @@ pub struct SocketFrames {
 )]
 pub(super) async fn upgrade(
     Extension(context): Extension<Context>,
+    Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
     query: Query,
     mut request: Request,
@@ -152,11 +153,11 @@ pub(super) async fn upgrade(
     }
     // Validate the handshake before attaching, so that a rejected request changes nothing.
     let (response, upgraded) = hyper_tungstenite::upgrade(&mut request, Some(config())).map_err(Problem::invalid)?;
-    match prepare(&context.broker, &name, &query).await {
+    match prepare(&caller, &name, &query).await {
         Ok(socket) => context.upgrade.set(socket.serve(upgraded)),
         // Browsers hide why a handshake failed, and would retry with the same cursor forever.
         Err(problem) if problem == ErrorCode::RegistrationEnded.into() => {
-            context.upgrade.set(reject(context.broker.clone(), upgraded, problem));
+            context.upgrade.set(reject(caller, upgraded, problem));
         }
         Err(problem) => return Err(problem),
     }
@@ -164,21 +165,21 @@ pub(super) async fn upgrade(
 }
 
 /// Completes the upgrade only to send `problem`. It reads no frames, which may be acks for other messages.
-async fn reject(broker: Broker, upgraded: HyperWebsocket, problem: Problem) {
+async fn reject(caller: Caller, upgraded: HyperWebsocket, problem: Problem) {
     let Ok(socket) = upgraded.await else { return };
-    let stream = MeteredStream::new(broker, socket.into_inner());
+    let stream = MeteredStream::new(caller.broker().clone(), socket.into_inner());
     let mut socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config())).await;
     // An error means that the client has left.
     let _ = close_with_problem(&mut socket, problem).await;
 }
 
 /// Attaches if the query asks for it, and reads the first page of the inbox.
-async fn prepare(broker: &Broker, name: &Name, query: &Query) -> Result<Socket, Problem> {
-    let permit = push_permit(broker)?;
+async fn prepare(caller: &Caller, name: &Name, query: &Query) -> Result<Socket, Problem> {
+    let permit = push_permit(caller)?;
     let prefetch = query.count("prefetch", limits::PREFETCH_MAX as usize)?;
     let mut options =
         PeekOptions { after: query.after()?, registration: query.registration()?, ..PeekOptions::default() };
-    let session = broker.connect()?;
+    let session = caller.connect()?;
     let mut guard = DetachGuard { session: &session, consumer: None };
     let mut online = None;
     if query.flag("attach")? {
@@ -193,11 +194,11 @@ async fn prepare(broker: &Broker, name: &Name, query: &Query) -> Result<Socket, 
     let page =
         page.map_err(|failure| if options.consumer.is_some() { failure.after_partial_success() } else { failure })?;
     let consumer = options.consumer.or_else(|| unattached_identity(&page)).unwrap_or((page.registration, Epoch(0)));
-    let shutdown = broker.stopping();
+    let shutdown = caller.broker().stopping();
     runtime::probe(restante_runtime::Probe::InboxWebSocketOpened);
-    let (broker, name, first) = (broker.clone(), name.clone(), Some(page));
+    let (caller, name, first) = (caller.clone(), name.clone(), Some(page));
     guard.consumer = None;
-    Ok(Socket { broker, name, options, consumer, first, last_state: None, shutdown, online, _permit: permit })
+    Ok(Socket { caller, name, options, consumer, first, last_state: None, shutdown, online, _permit: permit })
 }
 
 /// Detaches a consumer whose WebSocket was never established, because the client left or the first peek failed. The
@@ -231,7 +232,7 @@ fn upgrade_required() -> Problem {
 
 /// One WebSocket connection.
 struct Socket {
-    broker: Broker,
+    caller: Caller,
     name: Name,
     options: PeekOptions,
     /// The registration and epoch used for acks.
@@ -250,7 +251,7 @@ impl Socket {
     pub async fn serve(mut self, upgraded: HyperWebsocket) {
         let Ok(socket) = upgraded.await else { return self.detach().await };
         // The WebSocket has read nothing yet, so it can be rebuilt on a metered transport.
-        let stream = MeteredStream::new(self.broker.clone(), socket.into_inner());
+        let stream = MeteredStream::new(self.caller.broker().clone(), socket.into_inner());
         let mut socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config())).await;
         if let Err(error) = self.run(&mut socket).await {
             tracing::debug!(client = %self.name, %error, "WebSocket failed");
@@ -271,7 +272,7 @@ impl Socket {
         let Some((registration, epoch)) = self.options.consumer else { return };
         drop(self.online);
         // A failure is harmless: the next consumer fences this one.
-        if let Ok(session) = self.broker.connect() {
+        if let Ok(session) = self.caller.connect() {
             let _ = session.detach(&self.name, registration, epoch, None).await;
         }
     }
@@ -280,16 +281,17 @@ impl Socket {
         if let Some(page) = self.first.take() {
             self.send_updates(socket, &page).await?;
         }
-        let (broker, name) = (self.broker.clone(), self.name.clone());
+        let (caller, name) = (self.caller.clone(), self.name.clone());
         let mut missed_pings = 0;
         loop {
-            let peeking = peek_again(&broker, &name, PeekOptions { wait: PING_INTERVAL, ..self.options });
+            let peeking = peek_again(&caller, &name, PeekOptions { wait: PING_INTERVAL, ..self.options });
             let mut peeking = std::pin::pin!(peeking);
             // Handle the client's frames while the peek waits for messages.
             let page = loop {
                 tokio::select! {
                     biased;
                     _ = self.shutdown.changed() => return close(socket, CloseCode::Away, "the server is stopping").await,
+                    reason = caller.revoked() => return close_with_problem(socket, reason.into()).await,
                     // Deliveries come first, so that a busy client cannot starve them. Its frames are handled while the
                     // next peek waits for the cluster.
                     page = peeking.as_mut() => break page,
@@ -301,7 +303,7 @@ impl Socket {
                             Some(Frame::Close(_)) => return socket.flush().await,
                             Some(Frame::Text(text)) => {
                                 socket.get_mut().mark_received();
-                                let response = handle_frame(&broker, &name, self.consumer, text.as_str()).await;
+                                let response = handle_frame(&caller, &name, self.consumer, text.as_str()).await;
                                 drop(text);
                                 socket.get_mut().release(usize::MAX);
                                 send_frame(socket, &response).await?;
@@ -370,7 +372,7 @@ fn parse_frame(text: &str) -> Result<ClientFrame, Problem> {
     Ok(frame)
 }
 
-async fn handle_frame(broker: &Broker, name: &Name, consumer: (RegistrationId, Epoch), text: &str) -> ServerFrame {
+async fn handle_frame(caller: &Caller, name: &Name, consumer: (RegistrationId, Epoch), text: &str) -> ServerFrame {
     let problem = |id, problem| ServerFrame::Problem { id, problem };
     let frame = match parse_frame(text) {
         Ok(frame) => frame,
@@ -380,17 +382,17 @@ async fn handle_frame(broker: &Broker, name: &Name, consumer: (RegistrationId, E
         ClientFrame::Ack { up_to, ranges } => {
             let (registration, epoch) = (consumer.0.0, consumer.1.0);
             let body = AckRequest { registration, epoch, up_to, ranges };
-            match ack(broker, name, &body).await {
+            match ack(caller, name, &body).await {
                 Ok(acked) => ServerFrame::Acked { acked },
                 Err(error) => problem(serde_json::Value::Null, error),
             }
         }
-        ClientFrame::Nack { offset, nack } => match submit_nack(broker, name, consumer, Offset(offset), &nack).await {
+        ClientFrame::Nack { offset, nack } => match submit_nack(caller, name, consumer, Offset(offset), &nack).await {
             Ok(status) => ServerFrame::Nacked { offset, status: status.into() },
             Err(error) => problem(serde_json::Value::Null, error),
         },
         ClientFrame::Send { id, idempotency_key, receipt, message } => {
-            match send(broker, name, idempotency_key.as_deref(), receipt, &message).await {
+            match send(caller, name, idempotency_key.as_deref(), receipt, &message).await {
                 Ok(receipt) => ServerFrame::Sent { id, receipt },
                 Err(error) => problem(id, error),
             }
@@ -398,12 +400,12 @@ async fn handle_frame(broker: &Broker, name: &Name, consumer: (RegistrationId, E
     }
 }
 
-async fn ack(broker: &Broker, name: &Name, body: &AckRequest) -> Result<u64, Problem> {
-    Ok(super::inbox::submit_ack(&broker.connect()?, name, body).await?.0)
+async fn ack(caller: &Caller, name: &Name, body: &AckRequest) -> Result<u64, Problem> {
+    Ok(super::inbox::submit_ack(&caller.connect()?, name, body).await?.0)
 }
 
 async fn send(
-    broker: &Broker,
+    caller: &Caller,
     name: &Name,
     key: Option<&str>,
     receipt: bool,
@@ -413,7 +415,7 @@ async fn send(
     let key = key.map(|key| checked_key(key.as_bytes())).transpose()?;
     let mut outgoing = message.outgoing()?;
     outgoing.options.receipt = receipt;
-    send_one(&broker.connect()?, name, key, outgoing).await
+    send_one(&caller.connect()?, name, key, outgoing).await
 }
 
 async fn send_frame(socket: &mut Stream, frame: &ServerFrame) -> Result<(), Error> {
@@ -423,8 +425,9 @@ async fn send_frame(socket: &mut Stream, frame: &ServerFrame) -> Result<(), Erro
 
 async fn close_with_problem(socket: &mut Stream, problem: Problem) -> Result<(), Error> {
     let code = problem.code.clone();
+    let close_code = if matches!(problem.status, 401 | 403) { CloseCode::Policy } else { CloseCode::Again };
     send_frame(socket, &ServerFrame::Problem { id: serde_json::Value::Null, problem }).await?;
-    close(socket, CloseCode::Again, &code).await
+    close(socket, close_code, &code).await
 }
 
 async fn close(socket: &mut Stream, code: CloseCode, reason: &str) -> Result<(), Error> {
