@@ -14,6 +14,7 @@ mod partial_file;
 mod probe;
 mod real;
 mod task;
+pub mod tls;
 mod watch;
 
 use std::cell::Cell;
@@ -29,6 +30,7 @@ pub use partial_file::{FileError, PartialFile};
 pub use probe::Probe;
 pub use real::{RealDisk, RealNetwork};
 pub use task::{AnyOutput, BlockingWork, JoinHandle, blocking, spawn};
+pub use tls::{TlsInfo, VerifiedCertificate};
 pub use watch::{WatchClosed, WatchReceiver, WatchRef, WatchSender, watch};
 
 /// A reading of the host's monotonic clock. Get one from [`now`].

@@ -7,6 +7,8 @@ use std::pin::Pin;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use crate::tls::TlsInfo;
+
 /// A boxed `Send` future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -14,10 +16,12 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 pub struct Connection {
     /// The read half.
     pub reader: Box<dyn AsyncRead + Send + Sync + Unpin>,
-    /// The write half.
+    /// The write half. It may buffer, so flush it before waiting for an answer.
     pub writer: Box<dyn AsyncWrite + Send + Sync + Unpin>,
     /// The remote address, for logs.
     pub peer: String,
+    /// `None` if the connection is not encrypted.
+    pub tls: Option<TlsInfo>,
 }
 
 /// Opens and accepts connections.

@@ -320,7 +320,7 @@ fn connection(stream: TcpStream, peer: String) -> io::Result<Connection> {
     // Callers batch their own writes, so Nagle's algorithm would only add latency.
     stream.set_nodelay(true)?;
     let (reader, writer) = stream.into_split();
-    Ok(Connection { reader: Box::new(reader), writer: Box::new(writer), peer })
+    Ok(Connection { reader: Box::new(reader), writer: Box::new(writer), peer, tls: None })
 }
 
 /// A directory in the local file system.

@@ -12,12 +12,13 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Wraps a connection so that it fails once `holder` is evicted. Both halves must be used by one task.
 pub(crate) fn evictable(connection: Connection, holder: &Holder) -> Connection {
-    let Connection { reader, writer, peer } = connection;
+    let Connection { reader, writer, peer, tls } = connection;
     let eviction = Eviction { holder: holder.clone(), read_failed: Arc::default() };
     Connection {
         reader: Box::new(Half { inner: reader, eviction: eviction.clone() }),
         writer: Box::new(Half { inner: writer, eviction }),
         peer,
+        tls,
     }
 }
 

@@ -82,7 +82,7 @@ async fn serve(broker: &Broker, connection: Connection, permit: &mut ConnectionP
             // The bytes already read are the start of the HTTP request.
             let (reader, rest) = reader.into_parts();
             let prefix = [&first[..], &rest].concat();
-            let connection = Connection { reader, writer: writer.0, peer: connection.peer };
+            let connection = Connection { reader, writer: writer.0, peer: connection.peer, tls: connection.tls };
             permit.mark_http();
             // Boxed, so that native connections do not pay for the size of this future.
             Box::pin(restante_http::serve(broker.clone(), prefix.into(), connection, over_limit, broker.stopping()))

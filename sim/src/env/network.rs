@@ -102,7 +102,7 @@ impl Socket {
         trace(&self.host, &Event::new(event_kind, &self.label, &[]));
         let socket = Arc::new(self);
         let reader = Reader { half: Half { socket: socket.clone(), offset: 0 }, is_corrupted: false };
-        Connection { reader: Box::new(reader), writer: Box::new(Writer(Half { socket, offset: 0 })), peer }
+        Connection { reader: Box::new(reader), writer: Box::new(Writer(Half { socket, offset: 0 })), peer, tls: None }
     }
 }
 

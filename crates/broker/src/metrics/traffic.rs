@@ -107,10 +107,10 @@ impl Listener for CountingListener {
 }
 
 fn counted(connection: Connection, bytes: &Arc<ByteCounts>) -> Connection {
-    let Connection { reader, writer, peer } = connection;
+    let Connection { reader, writer, peer, tls } = connection;
     let reader = Box::new(CountingHalf { half: reader, bytes: bytes.clone() });
     let writer = Box::new(CountingHalf { half: writer, bytes: bytes.clone() });
-    Connection { reader, writer, peer }
+    Connection { reader, writer, peer, tls }
 }
 
 struct CountingHalf<H> {
@@ -178,7 +178,8 @@ mod tests {
         let bytes = Arc::new(ByteCounts::default());
         let (near, mut far) = tokio::io::duplex(64);
         let (reader, writer) = tokio::io::split(near);
-        let connection = Connection { reader: Box::new(reader), writer: Box::new(writer), peer: "far".to_owned() };
+        let connection =
+            Connection { reader: Box::new(reader), writer: Box::new(writer), peer: "far".to_owned(), tls: None };
         let mut connection = counted(connection, &bytes);
         connection.writer.write_all(b"twelve bytes").await.unwrap();
         far.write_all(b"four").await.unwrap();

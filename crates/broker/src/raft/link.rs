@@ -155,6 +155,7 @@ impl FrameWriter {
     /// Writes as much of `buffer` as possible without waiting and leaves the rest. Errors surface on a later write.
     pub fn try_send(&mut self, buffer: &mut BytesMut) {
         let _ = futures::FutureExt::now_or_never(self.0.write_buf(buffer));
+        let _ = futures::FutureExt::now_or_never(self.0.flush());
     }
 
     /// Like [`Self::send`], but fails if the write stops making progress.
@@ -164,7 +165,7 @@ impl FrameWriter {
     pub async fn send_with_timeout(&mut self, buffer: &mut BytesMut, timeout: Duration) -> io::Result<()> {
         self.write_with_timeout(&mut &buffer[..], timeout).await?;
         buffer.clear();
-        self.0.flush().await
+        self.flush_with_timeout(timeout).await
     }
 
     /// Like [`Self::send_with_timeout`], followed by `bodies`. Large bodies are not copied.
@@ -186,7 +187,11 @@ impl FrameWriter {
             // The head is written together with the first body; after that `buffer` is empty.
             self.write_with_timeout(&mut buffer.split().chain(body.clone()), timeout).await?;
         }
-        self.0.flush().await
+        self.flush_with_timeout(timeout).await
+    }
+
+    async fn flush_with_timeout(&mut self, timeout: Duration) -> io::Result<()> {
+        runtime::timeout(timeout, self.0.flush()).await.map_err(|_| write_timed_out())?
     }
 
     async fn write_with_timeout(&mut self, bytes: &mut impl Buf, timeout: Duration) -> io::Result<()> {
@@ -194,9 +199,7 @@ impl FrameWriter {
             match runtime::timeout(timeout, self.0.write_buf(bytes)).await {
                 Ok(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => drop(written?),
-                Err(_) => {
-                    return Err(io::Error::new(io::ErrorKind::TimedOut, "write timed out: the peer is not reading"));
-                }
+                Err(_) => return Err(write_timed_out()),
             }
         }
         Ok(())
@@ -211,6 +214,10 @@ impl FrameWriter {
         frame::put(&mut buffer, kind, header, &[]);
         self.send(&mut buffer).await
     }
+}
+
+fn write_timed_out() -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, "write timed out: the peer is not reading")
 }
 
 /// A connection to another server, after the handshake.

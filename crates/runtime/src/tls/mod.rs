@@ -1,0 +1,51 @@
+//! TLS on top of any [`Network`](crate::Network), with rustls.
+//!
+//! A client wraps its network in a `TlsNetwork`, configured by a `ClientTls`. A server passes accepted connections to a
+//! `ServerTls`. Both pick up changed certificate files without a restart. These types need the `tls` feature; the types
+//! that describe a connection or an error do not.
+//!
+//! The write half of a TLS connection buffers: data is sure to reach the socket only after a flush.
+//!
+//! TLS never runs in a simulation, because its randomness does not come from the [`Runtime`](crate::Runtime).
+
+#[cfg(feature = "tls")]
+mod client;
+mod error;
+#[cfg(feature = "tls")]
+mod pem;
+#[cfg(feature = "tls")]
+mod server;
+#[cfg(feature = "tls")]
+mod stream;
+#[cfg(feature = "tls")]
+mod verify;
+
+#[cfg(feature = "tls")]
+pub use self::{
+    client::{ClientTls, TlsNetwork},
+    server::{Expiry, IdentityFiles, PeerFiles, ServerFiles, ServerTls, Trust},
+};
+pub use error::{CertificateProblem, TlsError};
+
+/// What the TLS handshake established about the other end of a connection.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TlsInfo {
+    /// The other end's certificate, if it presented one.
+    pub certificate: Option<VerifiedCertificate>,
+}
+
+/// A certificate that a trusted CA signed, and whose private key the other end holds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VerifiedCertificate {
+    /// The subject's common name (CN). Empty unless the subject has exactly one.
+    pub common_name: String,
+    /// When the certificate expires, in milliseconds since the Unix epoch.
+    pub expires_at_ms: u64,
+    /// Whether it was verified as a server's certificate. Otherwise it was verified against the CA for clients.
+    pub is_server: bool,
+}
+
+/// Returns whether a connection that starts with these bytes starts a TLS handshake.
+pub fn is_handshake(first: &[u8]) -> bool {
+    first.starts_with(&[0x16, 0x03])
+}

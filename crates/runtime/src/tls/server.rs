@@ -1,0 +1,427 @@
+//! The accepting side of TLS, and mutual TLS between servers.
+//!
+//! A connecting server announces itself by ALPN, and must then present a server certificate from the CA for servers.
+//! Any other connection is a client's: it is asked for a certificate only if there is a CA for clients, and that
+//! certificate is verified against no other CA. So the two kinds of certificate never meet the same verifier.
+
+use std::convert::Infallible;
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::client::verify_server_name;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{Acceptor, NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ServerConfig};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio_rustls::LazyConfigAcceptor;
+
+use super::TlsError;
+use super::client::{client_config, handshake, host_of, server_name};
+use super::pem::{Pem, Source, date, parse, provider, validity};
+use super::stream::{Transport, into_connection};
+use super::verify::{PeerVerifier, describe, explain, problem};
+use crate::{Connection, Instant, WatchReceiver, WatchSender};
+
+/// The ALPN protocol name with which a server connects to another.
+const PEER_ALPN: &[u8] = b"restante-peer";
+/// How often the files are checked for changes.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// Warnings start this long before a certificate expires, or in the last quarter of its life if that is shorter.
+const EXPIRY_WARNING_SECONDS: u64 = 30 * 24 * 3600;
+const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
+/// Limits on reading from a connection whose handshake has failed.
+const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
+const LINGER_BYTES: u64 = 64 << 10;
+
+/// The PEM files of a certificate chain and its unencrypted private key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IdentityFiles {
+    /// The certificate, followed by any intermediate CAs.
+    pub certificate: PathBuf,
+    /// The private key.
+    pub key: PathBuf,
+}
+
+/// The PEM files for mutual TLS between servers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PeerFiles {
+    /// What this server presents to the others. It must list the serverAuth usage.
+    pub identity: IdentityFiles,
+    /// The CAs that sign the certificates of this cluster's servers, and no others.
+    pub ca: PathBuf,
+}
+
+/// The PEM files of a server.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ServerFiles {
+    /// What the server presents to clients. `None` if clients do not use TLS.
+    pub identity: Option<IdentityFiles>,
+    /// The CAs that sign client certificates. `None` if clients are not asked for one.
+    pub client_ca: Option<PathBuf>,
+    /// `None` if servers do not use TLS with each other.
+    pub peers: Option<PeerFiles>,
+}
+
+/// When the certificates in one of a server's files expire.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Expiry {
+    /// The file's role: `server`, `client_ca`, `peer` or `peer_ca`.
+    pub role: &'static str,
+    /// The earliest expiry in the file, in seconds since the Unix epoch.
+    pub unix_seconds: u64,
+    valid_from: u64,
+    file: String,
+}
+
+/// What the files of a [`ServerFiles`] held at one time.
+#[derive(PartialEq, Eq)]
+struct Contents {
+    identity: Option<(Pem, Pem)>,
+    client_ca: Option<Pem>,
+    peers: Option<((Pem, Pem), Pem)>,
+}
+
+impl Contents {
+    fn read(files: &ServerFiles) -> Result<Self, TlsError> {
+        let read = |path: &Path| Source::File(path.to_owned()).read();
+        let identity = |files: &IdentityFiles| Ok::<_, TlsError>((read(&files.certificate)?, read(&files.key)?));
+        let peers = |files: &PeerFiles| Ok::<_, TlsError>((identity(&files.identity)?, read(&files.ca)?));
+        Ok(Self {
+            identity: files.identity.as_ref().map(identity).transpose()?,
+            client_ca: files.client_ca.as_deref().map(read).transpose()?,
+            peers: files.peers.as_ref().map(peers).transpose()?,
+        })
+    }
+
+    fn expiries(&self) -> Result<Vec<Expiry>, TlsError> {
+        let files = [
+            ("server", self.identity.as_ref().map(|(certificate, _)| certificate)),
+            ("client_ca", self.client_ca.as_ref()),
+            ("peer", self.peers.as_ref().map(|((certificate, _), _)| certificate)),
+            ("peer_ca", self.peers.as_ref().map(|(_, ca)| ca)),
+        ];
+        let mut expiries = Vec::new();
+        for (role, pem) in files {
+            let Some(pem) = pem else { continue };
+            let earliest = pem.certificates()?.iter().map(validity).min_by_key(|(_, until)| *until);
+            let (valid_from, unix_seconds) = earliest.unwrap_or_default();
+            expiries.push(Expiry { role, unix_seconds, valid_from, file: pem.origin.clone() });
+        }
+        Ok(expiries)
+    }
+}
+
+/// How one kind of connection is accepted.
+struct Accepting {
+    config: Arc<ServerConfig>,
+    identity: Arc<CertifiedKey>,
+    verifier: Arc<dyn ClientCertVerifier>,
+}
+
+impl Accepting {
+    fn new(
+        identity: Arc<CertifiedKey>,
+        verifier: Arc<dyn ClientCertVerifier>,
+        alpn: &[&[u8]],
+    ) -> Result<Self, TlsError> {
+        let mut config = ServerConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .map_err(|error| TlsError::Config(error.to_string()))?
+            .with_client_cert_verifier(verifier.clone())
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.clone())));
+        config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
+        // A resumed session would skip the verification of certificates.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(Self { config: Arc::new(config), identity, verifier })
+    }
+}
+
+/// A consistent set of certificates, keys and CAs.
+struct Loaded {
+    contents: Contents,
+    expiries: Vec<Expiry>,
+    clients: Option<Accepting>,
+    peers: Option<(Accepting, Arc<ClientConfig>)>,
+}
+
+impl Loaded {
+    fn new(contents: Contents) -> Result<Self, TlsError> {
+        let Contents { identity, client_ca, peers } = &contents;
+        if let (Some(client_ca), Some((_, peer_ca))) = (client_ca, peers) {
+            check_separate(client_ca, peer_ca)?;
+        }
+        let clients = identity.as_ref().map(|identity| for_clients(identity, client_ca.as_ref())).transpose()?;
+        let peers = peers.as_ref().map(|(identity, ca)| for_peers(identity, ca)).transpose()?;
+        Ok(Self { expiries: contents.expiries()?, contents, clients, peers })
+    }
+
+    fn accepting(&self, is_peer: bool) -> Option<&Accepting> {
+        if is_peer { self.peers.as_ref().map(|(accepting, _)| accepting) } else { self.clients.as_ref() }
+    }
+
+    /// Fails if this would replace one of the server's own certificates by one that is not valid now.
+    fn check_replaces(&self, old: &Self) -> Result<(), TlsError> {
+        let now = crate::unix_millis() / 1000;
+        let is_new = |expiry: &&Expiry| matches!(expiry.role, "server" | "peer") && !old.expiries.contains(expiry);
+        match self.expiries.iter().filter(is_new).find(|new| !(new.valid_from..=new.unix_seconds).contains(&now)) {
+            Some(Expiry { file, valid_from, unix_seconds, .. }) => Err(TlsError::Config(format!(
+                "{file} is valid only from {} to {}",
+                date(*valid_from),
+                date(*unix_seconds)
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    fn warn_of_expiry(&self) {
+        let now = crate::unix_millis() / 1000;
+        for (index, Expiry { file, valid_from, unix_seconds, .. }) in self.expiries.iter().enumerate() {
+            if self.expiries[..index].iter().any(|earlier| earlier.file == *file) {
+                continue;
+            }
+            let notice = EXPIRY_WARNING_SECONDS.min(unix_seconds.saturating_sub(*valid_from) / 4);
+            if now > *unix_seconds {
+                tracing::error!(file, expired = date(*unix_seconds), "a TLS certificate has expired; replace it");
+            } else if now + notice >= *unix_seconds {
+                tracing::warn!(file, expires = date(*unix_seconds), "a TLS certificate expires soon; replace it");
+            }
+        }
+    }
+}
+
+fn for_clients((certificate, key): &(Pem, Pem), ca: Option<&Pem>) -> Result<Accepting, TlsError> {
+    let verifier = match ca {
+        Some(ca) => WebPkiClientVerifier::builder_with_provider(ca.roots()?, provider())
+            // A client may authenticate with a token or a password instead.
+            .allow_unauthenticated()
+            .build()
+            .map_err(|error| ca.error(format_args!("cannot be used: {error}")))?,
+        None => WebPkiClientVerifier::no_client_auth(),
+    };
+    Accepting::new(certificate.with_key(key)?, verifier, &[])
+}
+
+fn for_peers((certificate, key): &(Pem, Pem), ca: &Pem) -> Result<(Accepting, Arc<ClientConfig>), TlsError> {
+    let (identity, roots) = (certificate.with_key(key)?, ca.roots()?);
+    let verifier = PeerVerifier::new(roots.clone());
+    // Check now what the other servers will check. Expiry is left out, so that it cannot keep a server from starting.
+    let valid_from = identity.cert.iter().map(|certificate| validity(certificate).0).max().unwrap_or(0);
+    verify(&verifier, &identity.cert, UnixTime::since_unix_epoch(Duration::from_secs(valid_from))).map_err(
+        |error| {
+            let reason = match &error {
+                rustls::Error::InvalidCertificate(error) => problem(error).to_string(),
+                other => format!("is invalid ({other})"),
+            };
+            certificate.error(format_args!("would be rejected by servers that trust {}: it {reason}", ca.origin))
+        },
+    )?;
+    let mut connecting = client_config(roots, Some(identity.clone()))?;
+    connecting.alpn_protocols = vec![PEER_ALPN.to_vec()];
+    Ok((Accepting::new(identity, Arc::new(verifier), &[PEER_ALPN])?, Arc::new(connecting)))
+}
+
+fn verify(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'_>], at: UnixTime) -> Result<(), rustls::Error> {
+    let (leaf, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+    verifier.verify_client_cert(leaf, intermediates, at).map(drop)
+}
+
+/// Fails if a CA for clients is also a CA for servers, or was issued by one.
+fn check_separate(client_ca: &Pem, peer_ca: &Pem) -> Result<(), TlsError> {
+    let (for_clients, for_peers) = (client_ca.certificates()?, peer_ca.certificates()?);
+    let is_shared = for_clients.iter().filter_map(parse).any(|client| {
+        for_peers.iter().filter_map(parse).any(|peer| {
+            client.public_key().raw == peer.public_key().raw || client.issuer().as_raw() == peer.subject().as_raw()
+        })
+    });
+    if is_shared {
+        return Err(client_ca.error(format_args!(
+            "holds a CA that is in {0}, or was issued by one in {0}, so a client's certificate could pass as a \
+             server's; use separate CAs for clients and servers",
+            peer_ca.origin
+        )));
+    }
+    Ok(())
+}
+
+/// A server's certificates, keys and CAs. Clones share them, and two values are equal if they name the same files.
+#[derive(Clone)]
+pub struct ServerTls(Arc<Shared>);
+
+struct Shared {
+    files: ServerFiles,
+    replace: WatchSender<Arc<Loaded>>,
+    loaded: WatchReceiver<Arc<Loaded>>,
+}
+
+impl fmt::Debug for ServerTls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ServerTls").field(&self.0.files).finish()
+    }
+}
+
+impl PartialEq for ServerTls {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.files == other.0.files
+    }
+}
+
+impl Eq for ServerTls {}
+
+impl ServerTls {
+    /// Reads and checks the files.
+    ///
+    /// # Errors
+    /// [`TlsError::Config`] if a file is unusable, a key does not match its certificate, other servers would reject
+    /// the certificate, or the CAs for clients and servers overlap.
+    pub fn load(files: ServerFiles) -> Result<Self, TlsError> {
+        let (replace, loaded) = crate::watch(Arc::new(Loaded::new(Contents::read(&files)?)?));
+        Ok(Self(Arc::new(Shared { files, replace, loaded })))
+    }
+
+    fn loaded(&self) -> Arc<Loaded> {
+        Arc::clone(&self.0.loaded.borrow_watched())
+    }
+
+    /// Whether clients connect with TLS.
+    pub fn is_for_clients(&self) -> bool {
+        self.0.files.identity.is_some()
+    }
+
+    /// Whether servers connect to each other with mutual TLS.
+    pub fn is_for_peers(&self) -> bool {
+        self.0.files.peers.is_some()
+    }
+
+    /// Whether the certificate for clients is valid for `host`, a DNS name or an IP address.
+    pub fn is_valid_for(&self, host: &str) -> bool {
+        let loaded = self.loaded();
+        let leaf = loaded.clients.as_ref().and_then(|clients| clients.identity.cert.first());
+        let parsed = leaf.and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
+        parsed.zip(server_name(host).ok()).is_some_and(|(leaf, name)| verify_server_name(&leaf, &name).is_ok())
+    }
+
+    /// When the certificates in use expire.
+    pub fn expiries(&self) -> Vec<Expiry> {
+        self.loaded().expiries.clone()
+    }
+
+    /// Reads the files again and returns whether they have changed. Open connections keep their keys. Blocks.
+    ///
+    /// # Errors
+    /// As for [`Self::load`], or a new certificate is not valid now. The previous files then stay in use.
+    pub fn reload(&self) -> Result<bool, TlsError> {
+        let (contents, old) = (Contents::read(&self.0.files)?, self.loaded());
+        if contents == old.contents {
+            return Ok(false);
+        }
+        let new = Loaded::new(contents)?;
+        new.check_replaces(&old)?;
+        // Sending cannot fail, because `self` holds a receiver.
+        let _ = self.0.replace.send(Arc::new(new));
+        Ok(true)
+    }
+
+    /// Reloads the files whenever they change, and warns of certificates that are about to expire.
+    pub async fn watch_files(self) -> Infallible {
+        let (mut last_error, mut warned_at) = (None, None::<Instant>);
+        loop {
+            if warned_at.is_none_or(|at| crate::now() >= at + EXPIRY_WARNING_INTERVAL) {
+                warned_at = Some(crate::now());
+                self.loaded().warn_of_expiry();
+            }
+            crate::sleep(RELOAD_INTERVAL).await;
+            let tls = self.clone();
+            let reloaded = crate::blocking(move || tls.reload()).await;
+            match &reloaded {
+                Ok(true) => {
+                    tracing::info!("reloaded the TLS files");
+                    warned_at = None;
+                }
+                Err(error) if last_error.as_ref() != Some(error) => {
+                    tracing::warn!(%error, "cannot reload the TLS files; keeping the previous ones");
+                }
+                Ok(false) | Err(_) => {}
+            }
+            last_error = reloaded.err();
+        }
+    }
+
+    /// Performs the handshake on an accepted connection, from which `prefix` has already been read. The caller must
+    /// apply a timeout.
+    ///
+    /// # Errors
+    /// An I/O error, which may hold a [`TlsError`].
+    pub async fn accept(&self, prefix: &[u8], connection: Connection) -> io::Result<(Connection, Trust)> {
+        let peer = connection.peer.clone();
+        let hello = LazyConfigAcceptor::new(Acceptor::default(), Transport::new(prefix, connection));
+        let hello = hello.await.map_err(explain)?;
+        let wants_peer = hello.client_hello().alpn().is_some_and(|mut names| names.any(|name| name == PEER_ALPN));
+        let is_peer = self.is_for_peers() && (wants_peer || !self.is_for_clients());
+        let config = self.loaded().accepting(is_peer).map(|accepting| accepting.config.clone());
+        let config = config.ok_or_else(|| TlsError::Config("this server has no certificate".to_owned()))?;
+        let stream = match hello.into_stream(config).into_fallible().await {
+            Ok(stream) => stream,
+            Err((error, transport)) => {
+                linger(transport).await;
+                return Err(explain(error));
+            }
+        };
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        let certificate = chain.first().map(|leaf| describe(leaf, is_peer));
+        let trust = Trust { loaded: self.0.loaded.clone(), chain, is_peer, verified_at: UnixTime::now() };
+        Ok((into_connection(stream.into(), peer, certificate), trust))
+    }
+
+    /// Starts mutual TLS on a connection to the server at `address` (`host:port`). The caller must apply a timeout.
+    ///
+    /// # Errors
+    /// An I/O error, which may hold a [`TlsError`].
+    pub async fn connect_peer(&self, address: &str, connection: Connection) -> io::Result<Connection> {
+        let config = self.loaded().peers.as_ref().map(|(_, connecting)| connecting.clone());
+        let config = config.ok_or_else(|| TlsError::Config("this server has no certificate for peers".to_owned()))?;
+        handshake(config, host_of(address), connection).await
+    }
+}
+
+/// Lets the other side read the alert that ended a handshake. Closing with unread input would reset the connection.
+async fn linger(mut transport: Transport) {
+    let drained = async {
+        transport.shutdown().await?;
+        tokio::io::copy(&mut transport.take(LINGER_BYTES), &mut tokio::io::sink()).await
+    };
+    let _ = crate::timeout(LINGER_TIMEOUT, drained).await;
+}
+
+/// Ties an accepted connection to the CA that signed its certificate.
+pub struct Trust {
+    loaded: WatchReceiver<Arc<Loaded>>,
+    chain: Vec<CertificateDer<'static>>,
+    is_peer: bool,
+    verified_at: UnixTime,
+}
+
+impl fmt::Debug for Trust {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Trust").field("is_peer", &self.is_peer).finish_non_exhaustive()
+    }
+}
+
+impl Trust {
+    /// Resolves once a reload has removed the CA. Never resolves for a connection without a certificate.
+    pub async fn withdrawn(mut self) {
+        while !self.chain.is_empty() && self.loaded.changed().await.is_ok() {
+            let loaded = Arc::clone(&self.loaded.borrow_watched());
+            let is_trusted = |by: &Accepting| verify(&*by.verifier, &self.chain, self.verified_at).is_ok();
+            if !loaded.accepting(self.is_peer).is_some_and(is_trusted) {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+}

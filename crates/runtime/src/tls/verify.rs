@@ -1,0 +1,158 @@
+//! Verifies the certificates of other servers, and explains why a handshake failed.
+
+use std::io;
+use std::sync::Arc;
+
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{
+    AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, Error, InvalidMessage, RootCertStore,
+    SignatureScheme,
+};
+
+use super::pem::{date, parse, provider, validity};
+use super::{CertificateProblem, TlsError, VerifiedCertificate};
+
+/// Admits a connecting server. It presents the certificate with which it also accepts connections, so this verifies
+/// the serverAuth usage where the standard verifier would verify clientAuth.
+#[derive(Debug)]
+pub(super) struct PeerVerifier {
+    roots: Arc<RootCertStore>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl PeerVerifier {
+    pub fn new(roots: Arc<RootCertStore>) -> Self {
+        Self { roots, algorithms: provider().signature_verification_algorithms }
+    }
+}
+
+impl ClientCertVerifier for PeerVerifier {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, self.algorithms.all)?;
+        // Path validation accepts a certificate that lists no usage at all, as many clients' certificates do.
+        let is_for_servers = parse(end_entity).is_some_and(
+            |certificate| matches!(certificate.extended_key_usage(), Ok(Some(usage)) if usage.value.server_auth),
+        );
+        if is_for_servers { Ok(ClientCertVerified::assertion()) } else { Err(CertificateError::InvalidPurpose.into()) }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+/// Describes a certificate that a handshake has verified.
+pub(super) fn describe(certificate: &CertificateDer<'_>, is_server: bool) -> VerifiedCertificate {
+    let common_name = parse(certificate).and_then(|parsed| {
+        let mut names = parsed.subject().iter_common_name();
+        let only = names.next().filter(|_| names.next().is_none())?;
+        only.as_str().ok().map(str::to_owned)
+    });
+    let expires_at_ms = validity(certificate).1.saturating_mul(1000);
+    VerifiedCertificate { common_name: common_name.unwrap_or_default(), expires_at_ms, is_server }
+}
+
+/// Like [`explain`], for an error during the handshake.
+pub(super) fn explain_handshake(error: io::Error) -> io::Error {
+    match rustls_error(&error) {
+        Some(Error::InvalidMessage(InvalidMessage::InvalidContentType | InvalidMessage::UnknownProtocolVersion)) => {
+            TlsError::NotTls.into()
+        }
+        _ => explain(error),
+    }
+}
+
+/// Replaces a rustls error by a [`TlsError`] if a retry would fail in the same way.
+pub(super) fn explain(error: io::Error) -> io::Error {
+    let explained = match rustls_error(&error) {
+        Some(Error::InvalidCertificate(error)) => Some(TlsError::Untrusted(problem(error))),
+        Some(Error::NoCertificatesPresented) => Some(TlsError::NoCertificate),
+        Some(Error::PeerIncompatible(reason)) => Some(TlsError::Incompatible(format!("{reason:?}"))),
+        Some(Error::AlertReceived(alert)) => explain_alert(*alert),
+        _ => None,
+    };
+    explained.map_or(error, io::Error::from)
+}
+
+fn rustls_error(error: &io::Error) -> Option<&Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+fn explain_alert(alert: AlertDescription) -> Option<TlsError> {
+    Some(TlsError::Rejected(match alert {
+        // A signature fails to verify if the other side trusts a different CA of the same name.
+        AlertDescription::UnknownCA | AlertDescription::DecryptError => CertificateProblem::UnknownCa,
+        AlertDescription::CertificateExpired => CertificateProblem::Expired(None),
+        AlertDescription::BadCertificate => CertificateProblem::WrongHost(None),
+        AlertDescription::UnsupportedCertificate => CertificateProblem::WrongUsage,
+        AlertDescription::CertificateUnknown | AlertDescription::CertificateRevoked => {
+            CertificateProblem::Other(format!("alert {alert:?}"))
+        }
+        AlertDescription::CertificateRequired => return Some(TlsError::CertificateRequired),
+        AlertDescription::HandshakeFailure | AlertDescription::ProtocolVersion => {
+            return Some(TlsError::Incompatible(format!("alert {alert:?}")));
+        }
+        _ => return None,
+    }))
+}
+
+pub(super) fn problem(error: &CertificateError) -> CertificateProblem {
+    match error {
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => CertificateProblem::UnknownCa,
+        CertificateError::Expired | CertificateError::NotValidYet => CertificateProblem::Expired(None),
+        CertificateError::ExpiredContext { not_after, .. } => {
+            CertificateProblem::Expired(Some(format!("expired on {}", date(not_after.as_secs()))))
+        }
+        CertificateError::NotValidYetContext { not_before, .. } => {
+            CertificateProblem::Expired(Some(format!("is not valid before {}", date(not_before.as_secs()))))
+        }
+        CertificateError::NotValidForName => CertificateProblem::WrongHost(None),
+        CertificateError::NotValidForNameContext { expected, presented } => {
+            // The names are formatted like `DnsName("example.com")` and `IpAddress(10.0.0.1)`.
+            let bare = |name: &String| {
+                name.split_once('(').map_or(name.as_str(), |(_, inner)| inner).trim_matches(['"', ')']).to_owned()
+            };
+            let names: Vec<String> = presented.iter().map(bare).collect();
+            let names = if names.is_empty() { "no name at all".to_owned() } else { names.join(", ") };
+            let expected = expected.to_str();
+            CertificateProblem::WrongHost(Some(format!("is not valid for the host name {expected}, but for {names}")))
+        }
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            CertificateProblem::WrongUsage
+        }
+        other => CertificateProblem::Other(other.to_string()),
+    }
+}
