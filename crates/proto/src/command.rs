@@ -6,6 +6,8 @@
 //! The order of enum variants is part of the format: only append, and give a new command a new
 //! [`FeatureLevel`].
 
+use std::borrow::Cow;
+
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
@@ -564,6 +566,27 @@ pub fn message_key(content: &[u8]) -> Option<&[u8]> {
         rest = after;
     }
     None
+}
+
+/// The headers of W3C Trace Context, which tie a message to the trace of its sender.
+pub const TRACE_HEADERS: [&str; 2] = ["traceparent", "tracestate"];
+
+/// A message's content without its [`TRACE_HEADERS`], which is what deduplication compares. A tracer gives every
+/// attempt a span of its own, so these headers differ between a send and its retry.
+pub fn without_trace_headers(content: &[u8]) -> Cow<'_, [u8]> {
+    let strip = || {
+        let (count, mut rest) = frame::take::<u32>(content).ok()?;
+        let mut is_traced = false;
+        for _ in 0..count {
+            let ((name, _), after) = frame::take::<(&[u8], &[u8])>(rest).ok()?;
+            is_traced |= TRACE_HEADERS.iter().any(|header| header.as_bytes() == name);
+            rest = after;
+        }
+        let (mut headers, payload) = is_traced.then(|| frame::take::<Headers>(content))?.ok()?;
+        headers.retain(|(name, _)| !TRACE_HEADERS.contains(&name.as_str()));
+        Some(encode_content(&headers, payload))
+    };
+    strip().map_or(Cow::Borrowed(content), |stripped| Cow::Owned(stripped.into()))
 }
 
 /// Encodes a message's content: `headers (postcard) | payload`.

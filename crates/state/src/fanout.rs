@@ -1,8 +1,10 @@
 //! Sends with several recipients or with options: finds their route, stores them once and appends the copies.
 
+use std::borrow::Cow;
 use std::io;
 
 use restante_proto::client::SendFailure;
+use restante_proto::command::without_trace_headers;
 use restante_proto::limits::{FANOUT_ENTRY_MAX, FANOUT_MAX, SCHEDULED_MAX};
 use restante_proto::sharing::{DeliveryOutcome, SendOptions, Target, Unreached, WhenFull};
 use restante_proto::{ErrorCode, Name, NamespaceId, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
@@ -95,7 +97,7 @@ impl StateMachine {
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
         let SendWithOptions { producer, sequence, confirmed, to, options, content: contents, payload } = send;
-        let digest = xxh3_64_with_seed(digest_input(payload), DIGEST_SEED);
+        let digest = digest(payload, contents);
         let Some((key, sender)) = self.admit(context, producer, sequence, confirmed, Some(digest), emit) else {
             return Ok(());
         };
@@ -386,13 +388,19 @@ pub(super) fn too_many(inboxes: u32) -> NotSent {
     NotSent::Rejected(SendRejection::TooManyInboxes { inboxes, limit: FANOUT_MAX as u32 })
 }
 
-/// The bytes that deduplication compares: the frame's payload after its first four varints (command tag, producer,
-/// sequence and `confirmed`).
-fn digest_input(payload: &[u8]) -> &[u8] {
+/// Hashes what deduplication compares: the command after its first four varints (tag, producer, sequence and
+/// `confirmed`), and the message. `content` is the end of the frame's `payload`.
+fn digest(payload: &[u8], content: &[u8]) -> u64 {
     let mut rest = payload;
     for _ in 0..4 {
         let end = rest.iter().position(|byte| *byte < 0x80).map_or(rest.len(), |end| end + 1);
         rest = &rest[end..];
     }
-    rest
+    match without_trace_headers(content) {
+        Cow::Borrowed(_) => xxh3_64_with_seed(rest, DIGEST_SEED),
+        Cow::Owned(stripped) => {
+            let command = &rest[..rest.len() - content.len()];
+            xxh3_64_with_seed(&[command, &stripped].concat(), DIGEST_SEED)
+        }
+    }
 }

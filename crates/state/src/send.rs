@@ -3,6 +3,7 @@
 use std::io;
 
 use restante_proto::client::SendFailure;
+use restante_proto::command::without_trace_headers;
 use restante_proto::limits::FANOUT_ENTRY_MAX;
 use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{Id, NamespaceId, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
@@ -66,7 +67,7 @@ impl<'a> Sends<'a> {
         self.sizes.iter().map(move |size| {
             let content;
             (content, rest) = rest.split_at(*size as usize);
-            xxh3_64(content) ^ to
+            xxh3_64(&without_trace_headers(content)) ^ to
         })
     }
 
