@@ -1,7 +1,7 @@
 //! Serves one HTTP connection.
 
 use std::convert::Infallible;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 use axum::http::header::{CONNECTION, HeaderValue};
@@ -13,6 +13,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use restante_broker::Broker;
 use restante_broker::metrics::limits::Limit;
+use restante_proto::auth::TOKEN_PREFIX;
 use restante_proto::limits;
 use restante_runtime::{Connection, WatchReceiver};
 use tower_service::Service as _;
@@ -20,6 +21,7 @@ use tracing::Instrument as _;
 
 use crate::transport::context::{Context, UpgradeSlot};
 use crate::transport::io::{Io, Timer};
+use crate::transport::link::Link;
 use crate::transport::request_id;
 use crate::{legacy, pages, v1};
 
@@ -45,11 +47,30 @@ pub async fn serve(
     prefix: Bytes,
     connection: Connection,
     over_limit: bool,
-    mut shutdown: WatchReceiver<bool>,
+    shutdown: WatchReceiver<bool>,
 ) -> std::io::Result<()> {
     let io = Io::new(prefix, connection.reader, connection.writer);
-    let upgrade = UpgradeSlot::default();
-    let context = Context { broker, over_limit, upgrade: upgrade.clone() };
+    let link = Arc::new(Link::new(connection.peer, connection.tls));
+    let context = Context { broker, over_limit, upgrade: UpgradeSlot::default(), link: link.clone() };
+    let authenticates = context.authenticates();
+    tokio::select! {
+        biased;
+        ended = serve_requests(io, context, shutdown) => ended,
+        () = link.overdue(), if authenticates => Ok(()),
+        () = link.revoked() => Ok(()),
+    }
+}
+
+async fn serve_requests(io: Io, context: Context, mut shutdown: WatchReceiver<bool>) -> std::io::Result<()> {
+    let (upgrade, link) = (context.upgrade.clone(), context.link.clone());
+    let (over_limit, authenticates) = (context.over_limit, context.authenticates());
+    let closing = async {
+        tokio::select! {
+            biased;
+            _ = shutdown.changed() => {}
+            () = link.unauthenticated(), if authenticates => {}
+        }
+    };
     let service = service_fn(move |request| handle(context.clone(), request));
     let head_timeout = if over_limit { limits::HTTP_HEAD_TIMEOUT / 10 } else { limits::HTTP_HEAD_TIMEOUT };
     let serving = http1::Builder::new()
@@ -66,7 +87,7 @@ pub async fn serve(
     let ended = tokio::select! {
         biased;
         ended = serving.as_mut() => ended,
-        _ = shutdown.changed() => {
+        () = closing => {
             // Finish the request in flight and accept no further ones.
             serving.as_mut().graceful_shutdown();
             serving.as_mut().await
@@ -81,9 +102,11 @@ pub async fn serve(
 /// Routes one request, and records it in the log and the metrics.
 async fn handle(context: Context, mut request: Request<Incoming>) -> Result<Response, Infallible> {
     let (broker, over_limit) = (context.broker.clone(), context.over_limit);
-    let id = request_id::from_headers(request.headers()).unwrap_or_else(|| broker.next_request_id());
-    let span = tracing::debug_span!("request", id, method = %request.method(), path = request.uri().path());
-    request.extensions_mut().insert(broker.clone());
+    let id = request_id::from_headers(request.headers()).unwrap_or_else(|| generate_request_id(&context));
+    // The query is never logged, because it may hold a ticket. A path holds a token if that is mistaken for its id.
+    let path = request.uri().path().split_inclusive(TOKEN_PREFIX).next();
+    let span = tracing::debug_span!("request", id, method = %request.method(), path);
+    context.link.set_recipient(None);
     request.extensions_mut().insert(context);
 
     let routing = ROUTER.clone().call(request);
@@ -102,6 +125,15 @@ async fn handle(context: Context, mut request: Request<Incoming>) -> Result<Resp
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     Ok(response)
+}
+
+/// The broker's ids give away the server's name, start time and load, which a stranger must not learn.
+fn generate_request_id(context: &Context) -> String {
+    if context.authenticates() {
+        format!("{:016x}", rand::Rng::next_u64(&mut restante_runtime::rng()))
+    } else {
+        context.broker.next_request_id()
+    }
 }
 
 #[cfg(test)]

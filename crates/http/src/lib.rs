@@ -5,11 +5,15 @@
 //! [`restante_runtime`], so the same code runs in the simulator.
 //!
 //! * `connection`: serves one connection and assembles the router.
+//! * [`auth`]: reads the credentials of a request.
 //! * `v1`: the JSON API, documented in `docs/reference/http-api.md`.
 //! * [`legacy`]: the unversioned routes, documented in `docs/reference/legacy-http.md`.
 //! * `pages`: the console, `/metrics` and `/health`.
 //! * `transport`: what all routes share: byte budgets, timeouts and the `Host` and `Origin` checks.
 
+#![allow(clippy::result_large_err, reason = "an error is a response, and is no larger than a successful one")]
+
+pub mod auth;
 mod connection;
 mod error_text;
 pub mod legacy;

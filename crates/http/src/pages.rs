@@ -1,30 +1,32 @@
 //! The embedded console, the API reference page, metrics and health checks.
 
 use axum::http::StatusCode;
-use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
+use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY};
 use axum::routing::{any, get};
 use axum::{Extension, Router};
-use restante_broker::Broker;
+use restante_broker::Caller;
 use restante_broker::metrics::page;
 
+use crate::transport::context::Context;
 use crate::v1::problem::Problem;
 use crate::v1::reply::Reply;
 
 const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
-/// The console's content security policy. It may connect to any address because it fails over between servers. The
-/// console never renders user data as HTML; the policy is defence in depth.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src http: https: ws: wss:; \
+/// The console's content security policy. It may connect to any address because it watches all servers, and a public
+/// page must not list them. The console never renders user data as HTML; the policy is defence in depth.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src http: https:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// The console's files: path, content type and contents.
-const FILES: [(&str, &str, &str); 14] = [
+const FILES: [(&str, &str, &str); 15] = [
     ("/", "text/html; charset=utf-8", include_str!("console/index.html")),
     // A service worker's scope is limited to its own directory, so it is served from the root.
     ("/worker.js", "text/javascript; charset=utf-8", include_str!("console/worker.js")),
     ("/v1/docs", "text/html; charset=utf-8", include_str!("console/docs.html")),
     ("/console/style.css", "text/css; charset=utf-8", include_str!("console/style.css")),
     ("/console/main.js", "text/javascript; charset=utf-8", include_str!("console/main.js")),
+    ("/console/login.js", "text/javascript; charset=utf-8", include_str!("console/login.js")),
     ("/console/store.js", "text/javascript; charset=utf-8", include_str!("console/store.js")),
     ("/console/cluster.js", "text/javascript; charset=utf-8", include_str!("console/cluster.js")),
     ("/console/picture.js", "text/javascript; charset=utf-8", include_str!("console/picture.js")),
@@ -48,13 +50,15 @@ pub(crate) fn routes() -> Router {
         .route("/health/{*unknown}", any(async || Problem::no_such_path()))
 }
 
-async fn metrics(Extension(broker): Extension<Broker>) -> Reply {
-    Reply::bytes(StatusCode::OK, page::CONTENT_TYPE, broker.render_metrics().await)
+async fn metrics(Extension(caller): Extension<Caller>) -> Result<Reply, Problem> {
+    Ok(Reply::bytes(StatusCode::OK, page::CONTENT_TYPE, caller.render_metrics().await?))
 }
 
-async fn readiness(Extension(broker): Extension<Broker>) -> Reply {
-    match broker.readiness() {
+async fn readiness(Extension(context): Extension<Context>) -> Reply {
+    match context.broker.readiness() {
         Ok(()) => Reply::bytes(StatusCode::OK, PLAIN_TEXT, "ready\n"),
+        // The route is public, and the reason describes the cluster.
+        Err(_) if context.authenticates() => Reply::bytes(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, "not ready\n"),
         Err(reason) => Reply::bytes(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, format!("not ready: {reason}\n")),
     }
 }
@@ -64,5 +68,4 @@ fn file(content_type: &str, contents: &'static str) -> Reply {
         .with_header(CONTENT_SECURITY_POLICY, POLICY)
         .with_header(REFERRER_POLICY, "no-referrer")
         .with_header(CACHE_CONTROL, "no-cache")
-        .with_header(X_CONTENT_TYPE_OPTIONS, "nosniff")
 }

@@ -1,5 +1,5 @@
 // One client's inbox, and a form to send as that client. Sends use a producer, so a retry at another server is deduplicated.
-import { Inbox, Rejected, request, element, number, shown, size } from "./store.js";
+import { Inbox, Rejected, request, element, number, shown, size, state } from "./store.js";
 
 const REFRESH_INTERVAL_MS = 2000;
 /** Maximum number of messages on the page. Older ones remain in the inbox. */
@@ -197,7 +197,12 @@ export function clientView(name) {
       const place = document.getElementById("client-words");
       if (place.textContent !== words) place.textContent = words;
       backlog(client.backlog);
-      if (!follows) follow();
+      if (!follows) {
+        const allowed = await mayConsume();
+        if (over) return;
+        if (allowed) follow();
+        else list.querySelector(".none")?.replaceChildren(`You may not read this inbox. That needs the permission "consume client:${name}".`);
+      }
       // Another consumer has acked messages meanwhile.
       else if (!more.hidden && client.backlog < behind) follows.go();
       // Clear only load errors; leave other errors visible.
@@ -214,8 +219,14 @@ export function clientView(name) {
     if (!over) timer = setTimeout(load, REFRESH_INTERVAL_MS);
   }
 
+  /** An `EventSource` does not reveal why it was rejected, so the permission is checked first. */
+  async function mayConsume() {
+    if (!state.identity?.user) return true;
+    return (await request("GET", `/auth/check?permission=${encodeURIComponent(`consume client:${name}`)}`).catch(() => ({ allowed: true }))).allowed;
+  }
+
   function follow() {
-    follows = new Inbox(name, {
+    follows ??= new Inbox(name, {
       inbox(news) {
         inbox = news;
         behind = news.backlog;

@@ -16,7 +16,26 @@ export const state = {
   originServer: null,
   originAddress: null,
   current: null,
+  /** The response of `/v1/auth/identity`, once there is one. Its `user` is null if authentication is off. */
+  identity: null,
+  /** Whether the latest request for the identity was answered. */
+  answers: true,
+  /** Whether the server has asked for credentials. */
+  needsLogin: false,
 };
+
+/** The namespace that an administrator of the cluster has selected, or null for the user's own. */
+export const namespace = new URLSearchParams(location.search).get("namespace");
+
+/** Adds query parameters to a URL. Null values are left out. */
+function withQuery(url, parameters) {
+  const added = Object.entries(parameters).filter(([, value]) => value != null).map(([name, value]) => `${name}=${encodeURIComponent(value)}`);
+  return added.length ? `${url}${url.includes("?") ? "&" : "?"}${added.join("&")}` : url;
+}
+
+/** Asks for the identity to be checked again, because the session may have ended. */
+export const doubts = new EventTarget();
+const suspect = () => doubts.dispatchEvent(new Event("doubt"));
 
 const listeners = new Set();
 
@@ -80,6 +99,20 @@ export function origin(address) {
   return address === state.originAddress ? location.origin : `${location.protocol}//${address}`;
 }
 
+/** How long a ticket is reused, in milliseconds. It is valid for 30 seconds, and creating one costs a log entry. */
+const TICKET_REUSE_MS = 15_000;
+let ticket = null;
+
+/** Resolves to the ticket for a stream from `url`: null if it needs none, and undefined if none could be created. */
+function ticketFor(url) {
+  if (!state.identity?.user || url === location.origin) return null;
+  if (!ticket || performance.now() - ticket.at > TICKET_REUSE_MS) {
+    const value = request("POST", "/auth/tickets", undefined, true).then((created) => created.ticket, () => { ticket = null; });
+    ticket = { at: performance.now(), value };
+  }
+  return ticket.value;
+}
+
 class Feed {
   constructor(url) {
     this.url = url;
@@ -87,29 +120,41 @@ class Feed {
     feeds.add(this);
     this.open();
   }
-  open() {
+  async open() {
     this.source?.close();
     clearTimeout(this.timer);
+    const attempt = (this.attempt = {});
     if (document.hidden) return;
-    const source = new EventSource(`${this.url}/v1/events?after=${this.seen}`);
+    const ticket = await ticketFor(this.url);
+    if (this.attempt !== attempt) return;
+    if (ticket === undefined) return this.again();
+    const source = new EventSource(withQuery(`${this.url}/v1/events`, { after: this.seen, ticket, namespace }));
     this.source = source;
     source.addEventListener("status", (event) => told(this, JSON.parse(event.data)));
     source.addEventListener("event", (event) => onLogEvent(this, JSON.parse(event.data)));
     source.addEventListener("traffic", (event) => passed(this, JSON.parse(event.data)));
-    source.addEventListener("end", () => this.again());
+    source.addEventListener("end", () => { suspect(); this.again(); });
     source.onerror = () => this.again();
   }
   again() {
-    this.source.close();
+    this.source?.close();
     clearTimeout(this.timer);
     this.timer = setTimeout(() => this.open(), 1000);
     news();
   }
-  close() { feeds.delete(this); clearTimeout(this.timer); this.source?.close(); }
+  close() { feeds.delete(this); this.attempt = null; clearTimeout(this.timer); this.source?.close(); }
 }
 
 /** The stream from the page's own origin. Never closed, because another server may take over that address. */
 const first = new Feed(location.origin);
+
+/** Closes the streams of all servers for good, because the user may not read them. */
+export function stopWatching() {
+  for (const feed of feeds) if (feed instanceof Feed) feed.close();
+  state.servers.clear();
+  state.originServer = state.originAddress = state.current = null;
+  forget();
+}
 
 function leave(server) {
   if (server.feed !== first) server.feed?.close();
@@ -128,7 +173,13 @@ function listen(server) {
 
 const KNOWN = "servers";
 
+/** A server list must not outlive the login that revealed it. */
+export function forget() {
+  try { localStorage.removeItem(KNOWN); } catch { /* Storage is optional. */ }
+}
+
 function remember() {
+  if (state.identity?.user !== null) return;
   const servers = [...state.servers.values()].map(({ name, address }) => ({ name, address }));
   const text = JSON.stringify({ originServer: state.originServer, originAddress: state.originAddress, servers });
   try { if (localStorage.getItem(KNOWN) !== text) localStorage.setItem(KNOWN, text); } catch { /* Storage is optional. */ }
@@ -230,6 +281,7 @@ export const isLive = (server) => server.at != null && heard() - server.at < LIV
 
 /** Keeps the current server while it is up and ready, and otherwise fails over. */
 export function choose() {
+  if (state.identity?.user) { state.current = state.originServer; return; }
   const serves = (server) => server && isLive(server) && server.status.ready;
   if (serves(state.servers.get(state.current))) return;
   const order = [state.servers.get(state.originServer), ...state.servers.values()];
@@ -244,7 +296,7 @@ export class Rejected extends Error {
 }
 
 /**
- * Sends a request to the current server, failing over to the others. `safe` means that the request is idempotent and may be
+ * Sends a request to the current server, failing over to the others unless a user is logged in. `safe` means that the request is idempotent and may be
  * retried after an unknown outcome. An error has `doubt` set if an attempt may have taken effect.
  */
 export async function request(method, path, body, safe = method === "GET") {
@@ -254,14 +306,15 @@ export async function request(method, path, body, safe = method === "GET") {
   let doubt = false, why = "no server is available";
   for (;;) {
     choose();
-    const server = [state.servers.get(state.current), ...state.servers.values()].find((known) => known && isLive(known) && !tried.has(known.name));
+    const candidates = state.identity?.user ? [] : [state.servers.get(state.current), ...state.servers.values()];
+    const server = candidates.find((known) => known && isLive(known) && !tried.has(known.name));
     if (!server && tried.size) throw Object.assign(new Error(why), { doubt });
     const base = server ? origin(server.address) : location.origin;
     tried.add(server ? server.name : "");
     const before = doubt;
     doubt = true;
     try {
-      const response = await fetch(`${base}/v1${path}`, {
+      const response = await fetch(withQuery(`${base}/v1${path}`, { namespace }), {
         method,
         headers: body === undefined ? {} : { "Content-Type": "application/json" },
         body: body === undefined ? undefined : JSON.stringify(body),
@@ -269,6 +322,7 @@ export async function request(method, path, body, safe = method === "GET") {
       });
       if (response.ok) return response.status === 204 ? null : await response.json();
       const problem = await response.json();
+      if (problem.status === 401) suspect();
       if (problem.status !== 504) doubt = before;
       if (problem.status === 503 || (problem.status === 504 && safe)) {
         why = problem.detail;
@@ -301,9 +355,10 @@ export class Inbox {
     choose();
     this.server = state.current;
     const server = state.servers.get(this.server);
-    if (!server) { this.timer = setTimeout(() => this.open(), 500); return; }
+    const base = state.identity?.user ? location.origin : server && origin(server.address);
+    if (!base) { this.timer = setTimeout(() => this.open(), 500); return; }
     const cursor = this.after ? `?after=${this.after}&registration=${this.registration}` : "";
-    const source = new EventSource(`${origin(server.address)}/v1/clients/${encodeURIComponent(this.client)}/inbox/events${cursor}`);
+    const source = new EventSource(withQuery(`${base}/v1/clients/${encodeURIComponent(this.client)}/inbox/events${cursor}`, { namespace }));
     this.source = source;
     source.addEventListener("inbox", (event) => {
       const inbox = JSON.parse(event.data);
@@ -320,7 +375,7 @@ export class Inbox {
     const again = () => { source.close(); clearTimeout(this.timer); this.timer = setTimeout(() => this.open(), 700); };
     source.addEventListener("end", (event) => {
       const problem = JSON.parse(event.data);
-      if (problem.code === "registration_ended") this.ended();
+      if (problem.code === "registration_ended") this.ended(); else suspect();
       again();
     });
     source.onerror = () => {

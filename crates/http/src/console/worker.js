@@ -1,7 +1,7 @@
 // Caches the console's files, so that the page can be reloaded and fail over while its own server is down.
 // The server's copy is always preferred, and nothing else is cached.
 const CACHE_NAME = "console";
-const FILES = ["/", "/console/style.css", "/console/main.js", "/console/store.js", "/console/cluster.js", "/console/picture.js",
+const FILES = ["/", "/console/style.css", "/console/main.js", "/console/login.js", "/console/store.js", "/console/cluster.js", "/console/picture.js",
   "/console/queues.js", "/console/topics.js", "/console/clients.js", "/console/client.js", "/console/icon.svg"];
 /** How long to wait for the server before using a cached file, in milliseconds. */
 const TIMEOUT_MS = 2000;

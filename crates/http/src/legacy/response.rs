@@ -2,13 +2,14 @@
 
 use axum::body::Body;
 use axum::http::StatusCode;
-use axum::http::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
+use axum::http::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::response::{IntoResponse, Response};
 use restante_broker::RequestError;
-use restante_proto::{ErrorCode, Offset};
+use restante_proto::{ErrorCode, Offset, SendRejection};
 use serde_json::{Map, Value, json};
 
 use super::fields::FieldError;
+use crate::auth::{self, AuthError, CredentialError};
 use crate::error_text::{code_of, truncate_detail};
 use crate::transport::body::ResponseBody;
 use crate::transport::budget::{BodyError, BufferPermit};
@@ -24,7 +25,8 @@ pub(super) const INVALID_CLIENT: &str = "Invalid client_id";
 pub(super) struct LegacyResponse {
     status: StatusCode,
     body: Map<String, Value>,
-    retry_after: bool,
+    /// In seconds.
+    retry_after: Option<u64>,
     closing: bool,
     offset: Option<Offset>,
     permit: BufferPermit,
@@ -33,7 +35,7 @@ pub(super) struct LegacyResponse {
 impl LegacyResponse {
     fn new(status: StatusCode, message: impl Into<String>) -> Self {
         let body = Map::from_iter([("message".to_owned(), Value::String(message.into()))]);
-        Self { status, body, retry_after: false, closing: false, offset: None, permit: None }
+        Self { status, body, retry_after: None, closing: false, offset: None, permit: None }
     }
 
     /// 200 with a `message`.
@@ -72,6 +74,14 @@ impl LegacyResponse {
     pub fn method_not_allowed() -> Self {
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "Method not allowed")
             .detail("the `Allow` header lists the methods of this path")
+    }
+
+    fn forbidden(detail: impl ToString) -> Self {
+        Self::new(StatusCode::FORBIDDEN, "Forbidden").detail(detail)
+    }
+
+    fn too_many(detail: impl ToString) -> Self {
+        Self::new(StatusCode::TOO_MANY_REQUESTS, "Too many").detail(detail).retry_after()
     }
 
     fn conflict(detail: impl ToString) -> Self {
@@ -113,7 +123,7 @@ impl LegacyResponse {
     }
 
     fn retry_after(mut self) -> Self {
-        self.retry_after = true;
+        self.retry_after = Some(1);
         self
     }
 }
@@ -128,8 +138,11 @@ impl IntoResponse for LegacyResponse {
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        if self.retry_after {
-            headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        if let Some(seconds) = self.retry_after {
+            headers.insert(RETRY_AFTER, HeaderValue::from(seconds));
+        }
+        if self.status == StatusCode::UNAUTHORIZED {
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static(auth::CHALLENGE));
         }
         if let Some(offset) = self.offset {
             headers.insert("restante-position", HeaderValue::from(offset.0));
@@ -144,13 +157,23 @@ impl IntoResponse for LegacyResponse {
 impl From<HeaderError> for LegacyResponse {
     fn from(error: HeaderError) -> Self {
         match error {
-            HeaderError::Origin(_) | HeaderError::Host(_) => {
-                Self::new(StatusCode::FORBIDDEN, "Forbidden").detail(error)
-            }
+            HeaderError::Origin(_) | HeaderError::Host(_) => Self::forbidden(error),
             HeaderError::ContentType(_) => {
                 Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "Unsupported media type").detail(error)
             }
         }
+    }
+}
+
+impl From<AuthError> for LegacyResponse {
+    fn from(error: AuthError) -> Self {
+        let response = match error {
+            AuthError::Broker(failure) => failure.into(),
+            AuthError::Credentials(error @ CredentialError::Namespace) => Self::invalid(error),
+            AuthError::Credentials(error @ CredentialError::CrossSite) => Self::forbidden(error),
+            AuthError::Credentials(error) => Self::new(StatusCode::UNAUTHORIZED, "Unauthorized").detail(error),
+        };
+        response.closing()
     }
 }
 
@@ -179,11 +202,15 @@ impl From<RequestError> for LegacyResponse {
     fn from(failure: RequestError) -> Self {
         match failure {
             RequestError::Rejected(error_code) => from_error_code(error_code),
+            RequestError::Send(rejection @ SendRejection::PermissionDenied) => Self::forbidden(rejection),
             RequestError::Send(rejection) => {
                 let fields = json!({ "outcome": "refused", "reason": code_of(&rejection) });
                 Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Refused").detail(rejection).with_fields(fields)
             }
             RequestError::Producer(failure) => Self::conflict(failure),
+            RequestError::Unavailable(error_code @ (ErrorCode::QuotaExceeded(_) | ErrorCode::Unauthenticated(_))) => {
+                from_error_code(error_code)
+            }
             RequestError::Unavailable(error_code) => Self::unavailable(error_code),
             RequestError::Busy => Self::unavailable("the server has too many requests in flight; retry shortly"),
             RequestError::TargetDown(server) => {
@@ -215,9 +242,21 @@ fn from_error_code(error_code: ErrorCode) -> LegacyResponse {
         ErrorCode::NoSuchServer => LegacyResponse::invalid("the cluster has no such server"),
         ErrorCode::ReservedName => LegacyResponse::invalid(&error_code),
         ErrorCode::Malformed(_) => LegacyResponse::conflict(&error_code),
-        ErrorCode::TooManyClients { .. } | ErrorCode::TooManyProducers { .. } => {
-            LegacyResponse::new(StatusCode::TOO_MANY_REQUESTS, "Too many").detail(&error_code).retry_after()
+        ErrorCode::TooManyClients { .. } | ErrorCode::TooManyProducers { .. } | ErrorCode::QuotaExceeded(_) => {
+            LegacyResponse::too_many(&error_code)
         }
+        ErrorCode::Unauthenticated(failure) => match auth::describe_failure(failure) {
+            (StatusCode::TOO_MANY_REQUESTS, _, detail) => {
+                LegacyResponse { retry_after: Some(auth::retry_after(&error_code)), ..LegacyResponse::too_many(detail) }
+            }
+            (StatusCode::FORBIDDEN, _, detail) => LegacyResponse::forbidden(detail),
+            (status, _, detail) => LegacyResponse::new(status, "Unauthorized").detail(detail),
+        },
+        ErrorCode::PermissionDenied { permission, .. } => {
+            LegacyResponse::forbidden(&error_code).with_fields(json!({ "permission": permission }))
+        }
+        ErrorCode::NotOwner => LegacyResponse::forbidden(&error_code),
+        ErrorCode::NotFound { .. } => LegacyResponse::not_found("Not found", &error_code),
         _ => LegacyResponse::unavailable(&error_code),
     }
 }

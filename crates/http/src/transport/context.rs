@@ -9,19 +9,40 @@ use restante_broker::Broker;
 use restante_proto::ErrorCode;
 use restante_runtime::BoxFuture;
 
-/// The request extension that describes the connection. Handlers that need only the [`Broker`] extract that instead.
+use super::link::Link;
+
+/// The request extension that describes the connection. Most handlers extract the `Caller` instead.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub broker: Broker,
     /// Whether the server had too many connections when it accepted this one.
     pub over_limit: bool,
     pub upgrade: UpgradeSlot,
+    pub link: Arc<Link>,
 }
 
 impl Context {
     /// Returns the context of a request.
     pub fn of(head: &Parts) -> &Self {
         head.extensions.get().expect("`serve` adds a context to every request")
+    }
+
+    /// Whether the server requires credentials.
+    pub fn authenticates(&self) -> bool {
+        self.broker.settings().auth.is_some()
+    }
+
+    /// Whether the client connects over TLS, to this server or to a proxy in front of it.
+    pub fn is_secure(&self) -> bool {
+        self.link.tls.is_some() || self.broker.settings().tls_by_proxy
+    }
+
+    /// Whether requests may name this `host`.
+    ///
+    /// A foreign name that resolves to this server gains nothing if requests need credentials, and browsers do not
+    /// accept the server's certificate for it. Any name is then allowed, such as that of a load balancer.
+    pub fn allows_host(&self, host: &str) -> bool {
+        self.authenticates() || self.link.tls.is_some() || self.broker.is_cluster_host(host)
     }
 
     /// Rejects a request for `path` if the connection is over the server's limit.

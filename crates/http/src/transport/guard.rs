@@ -1,7 +1,7 @@
 //! Header checks against cross-site requests and DNS rebinding.
 //!
-//! There is no authentication and the server listens on loopback by default, so a web page open on the same machine
-//! must not be able to use it. Browsers send `Origin` with cross-origin requests, which exposes a foreign page. They
+//! By default the server listens on loopback without authentication, so a web page open on the same machine must not
+//! be able to use it. Browsers send `Origin` with cross-origin requests, which exposes a foreign page. They
 //! send the name they resolved in `Host`, which exposes a foreign name that points at this machine.
 
 use std::net::IpAddr;
@@ -68,6 +68,31 @@ fn foreign_origin(head: &Parts, is_ours: impl Fn(&str) -> bool) -> Result<Option
         }
     }
     Ok(None)
+}
+
+/// The page for which a browser sent a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Site {
+    /// One of this server's own pages, or the address bar.
+    Own,
+    /// A page of another origin, even if that is another server of the cluster.
+    Foreign,
+    /// The request does not say. It is from another kind of client, or a `GET` over plain HTTP.
+    Unstated,
+}
+
+/// Returns who caused a request, by headers that a page cannot set. `is_secure` says whether our pages use `https`.
+pub(crate) fn site_of(head: &Parts, is_secure: bool) -> Site {
+    let is_own = match (head.headers.get("sec-fetch-site"), head.headers.get(ORIGIN)) {
+        // Unlike the comparison below, this also holds behind a proxy that rewrites `Host`.
+        (Some(site), _) => site == "same-origin" || site == "none",
+        (None, Some(origin)) => {
+            let own = origin.as_bytes().strip_prefix(if is_secure { &b"https://"[..] } else { b"http://" });
+            own.zip(head.headers.get(HOST)).is_some_and(|(own, host)| own.eq_ignore_ascii_case(host.as_bytes()))
+        }
+        (None, None) => return Site::Unstated,
+    };
+    if is_own { Site::Own } else { Site::Foreign }
 }
 
 /// Returns whether a browser sent this request for a foreign page without an `Origin` header, as it does for the `GET`

@@ -5,6 +5,7 @@ pub(crate) mod budget;
 pub(crate) mod context;
 pub(crate) mod guard;
 pub(crate) mod io;
+pub(crate) mod link;
 pub(crate) mod request_id;
 
 /// 2^53. JSON numbers written as floats lose digits from here on.

@@ -2,6 +2,7 @@
 
 use axum::extract::{FromRequest, FromRequestParts, RawPathParams, Request};
 use axum::http::request::Parts;
+use restante_proto::auth::TokenId;
 use restante_proto::{Id, Name, NameKind, Offset, ProducerId, Sequence, limits};
 use serde::de::DeserializeOwned;
 
@@ -37,6 +38,10 @@ path_extractor!(CursorPath(Name), "cursor", parse_name);
 path_extractor!(LeasePath(Lease), "lease", str::parse::<Lease>);
 path_extractor!(TopicPath(Name), "topic", |text| Name::topic(text).map_err(invalid_name));
 path_extractor!(ServerPath(Name), "server", |text| Name::server(text).map_err(invalid_name));
+path_extractor!(UserPath(Name), "user", parse_name);
+path_extractor!(RolePath(Name), "role", parse_name);
+path_extractor!(NamespacePath(Name), "namespace", |text| Name::server(text).map_err(invalid_name));
+path_extractor!(TokenPath(TokenId), "id", parse_token_id);
 path_extractor!(FilterPath(Name), "filter", parse_filter);
 path_extractor!(OffsetPath(Offset), "offset", |text| parse_integer(text, "offset").map(Offset));
 path_extractor!(ProducerPath(ProducerId), "producer", |text| parse_integer(text, "producer id").map(Id));
@@ -44,6 +49,10 @@ path_extractor!(SequencePath(Sequence), "sequence", parse_sequence);
 
 fn parse_name(text: &str) -> Result<Name, Problem> {
     Name::new(text).map_err(invalid_name)
+}
+
+fn parse_token_id(text: &str) -> Result<TokenId, Problem> {
+    text.parse().map_err(|reason| invalid_name(format!("invalid token id: {reason}; GET /v1/tokens lists the ids")))
 }
 
 fn parse_filter(text: &str) -> Result<Name, Problem> {

@@ -1,15 +1,16 @@
-//! Middleware of `/v1` and the pages: the origin check, CORS, the connection limit and the query check.
+//! Middleware of `/v1` and the pages: the origin check, CORS, the connection limit, authentication and the query check.
 
 use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{MatchedPath, Request};
-use axum::http::header::{ACCEPT, CONTENT_TYPE, HeaderMap, HeaderName, ORIGIN, RETRY_AFTER};
+use axum::http::header::{ACCEPT, ACCESS_CONTROL_REQUEST_HEADERS, HeaderMap, HeaderName, ORIGIN, RETRY_AFTER};
 use axum::http::{Method, StatusCode};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
-use tower_http::cors::{AllowOrigin, CorsLayer};
+use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
+use super::authentication::authenticate;
 use super::problem::Problem;
 use super::query::Query;
 use super::routes::{events, query_parameters};
@@ -21,21 +22,19 @@ const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
 
 /// Adds the middleware to `routes`. A request passes the layers in the reverse of the order below.
 pub(crate) fn with_middleware(routes: Router) -> Router {
-    // `check_origin` runs first, so every origin that reaches this layer belongs to the cluster.
+    // `check_origin` runs first, so an origin that reaches this layer belongs to the cluster or needs a token. Credentials
+    // are not allowed, so browsers do not use cookies across origins.
     let cors = CorsLayer::new()
         .allow_origin(AllowOrigin::mirror_request())
         .allow_methods([Method::GET, Method::POST, Method::PUT, Method::PATCH, Method::DELETE])
-        .allow_headers([
-            CONTENT_TYPE,
-            HeaderName::from_static("idempotency-key"),
-            HeaderName::from_static("last-event-id"),
-        ])
+        .allow_headers(AllowHeaders::mirror_request())
         .expose_headers([RETRY_AFTER, HeaderName::from_static("restante-from")])
         .max_age(PREFLIGHT_MAX_AGE)
-        .vary([ORIGIN]);
+        .vary([ORIGIN, ACCESS_CONTROL_REQUEST_HEADERS]);
     routes
         .method_not_allowed_fallback(method_not_allowed)
         .layer(from_fn(check_query))
+        .layer(from_fn(authenticate))
         .layer(from_fn(check_connection_limit))
         .layer(from_fn(keep_event_sources_reconnecting))
         .layer(cors)
@@ -50,14 +49,15 @@ async fn method_not_allowed() -> Problem {
     )
 }
 
+/// Keeps foreign pages away from a server without authentication.
 async fn check_origin(request: Request, next: Next) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
-    let broker = &Context::of(&head).broker;
-    guard::check_origin_of_cluster(
-        &head,
-        |host| broker.is_cluster_host(host),
-        |server| broker.is_cluster_authority(server),
-    )?;
+    let context = Context::of(&head);
+    // Otherwise `crate::auth` decides which credentials a foreign page may use.
+    if !context.authenticates() {
+        let is_server = |server: &str| context.broker.is_cluster_authority(server);
+        guard::check_origin_of_cluster(&head, |host| context.allows_host(host), is_server)?;
+    }
     Ok(next.run(Request::from_parts(head, body)).await)
 }
 

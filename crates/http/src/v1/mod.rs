@@ -2,6 +2,7 @@
 //!
 //! To add a route, write its handler in `routes`, and list it in [`routes()`] and in `routes::openapi`.
 
+mod authentication;
 mod extract;
 mod middleware;
 mod model;

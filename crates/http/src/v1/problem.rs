@@ -11,11 +11,13 @@ use utoipa::ToSchema;
 
 use super::model::LeaseStatus;
 use super::query::QueryError;
+use crate::auth::{self, AuthError, CredentialError};
 use crate::error_text::{code_of, truncate_detail};
 use crate::transport::budget::BodyError;
 use crate::transport::guard::HeaderError;
 
 const NO_SUCH_QUEUE: &str = "the queue does not exist; create it with PUT /v1/queues/{queue}";
+const RAISE_QUOTA: &str = "use less, or raise it with PATCH /v1/namespaces/{namespace}/quotas";
 
 /// An error, and whether the request took effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
@@ -49,6 +51,12 @@ pub struct Problem {
     /// For `recipients`: the recipients that caused the rejection.
     #[serde(skip_serializing_if = "<[Unreachable]>::is_empty")]
     pub recipients: Box<[Unreachable]>,
+    /// For `permission_denied`: the missing permission, such as `send queue:jobs`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub permission: Option<String>,
+    /// The `Retry-After` header of a transient error, in seconds.
+    #[serde(skip)]
+    pub retry_after: u64,
 }
 
 /// A recipient that caused a send to several clients to be rejected.
@@ -89,6 +97,8 @@ impl Problem {
             epoch: None,
             lease_status: None,
             recipients: Box::default(),
+            permission: None,
+            retry_after: 1,
         }
     }
 
@@ -167,8 +177,14 @@ impl Problem {
 impl From<ErrorCode> for Problem {
     fn from(error_code: ErrorCode) -> Self {
         let status = match &error_code {
-            ErrorCode::InvalidSetting(_) => StatusCode::BAD_REQUEST,
+            ErrorCode::Unauthenticated(failure) => {
+                let (status, code, detail) = auth::describe_failure(failure);
+                return Self { retry_after: auth::retry_after(&error_code), ..Self::new(status, code, detail) };
+            }
+            ErrorCode::InvalidSetting(_) | ErrorCode::TlsRequired => StatusCode::BAD_REQUEST,
+            ErrorCode::PermissionDenied { .. } | ErrorCode::NotOwner => StatusCode::FORBIDDEN,
             ErrorCode::NotRegistered
+            | ErrorCode::NotFound { .. }
             | ErrorCode::NoSuchServer
             | ErrorCode::NoSuchTopic
             | ErrorCode::NoSuchQueue
@@ -176,6 +192,8 @@ impl From<ErrorCode> for Problem {
             | ErrorCode::NoSuchCursor
             | ErrorCode::NotRetained => StatusCode::NOT_FOUND,
             ErrorCode::RegistrationEnded
+            | ErrorCode::AlreadyExists { .. }
+            | ErrorCode::InUse { .. }
             | ErrorCode::QueueExists
             | ErrorCode::NoSuchDeadLetterQueue { .. }
             | ErrorCode::DeadLetterCycle { .. }
@@ -203,6 +221,8 @@ impl From<ErrorCode> for Problem {
             | ErrorCode::NoOtherServer { .. }
             | ErrorCode::Malformed(_) => StatusCode::CONFLICT,
             ErrorCode::TooManyClients { .. }
+            | ErrorCode::TooMany { .. }
+            | ErrorCode::QuotaExceeded(_)
             | ErrorCode::TooManyRequesters { .. }
             | ErrorCode::TooManyProducers { .. }
             | ErrorCode::TooManyBackups { .. }
@@ -220,12 +240,19 @@ impl From<ErrorCode> for Problem {
             ErrorCode::NotRetained => {
                 "the topic is not retained; set its retention with PUT /v1/topics/{topic}/retention".to_owned()
             }
+            ErrorCode::PermissionDenied { user, permission } => format!(
+                "user {user} lacks the permission `{permission}`; an administrator can add it to one of the user's \
+                 roles with POST /v1/roles/{{role}}/grant"
+            ),
+            ErrorCode::QuotaExceeded(quota) => format!("the namespace has reached its quota of {quota}; {RAISE_QUOTA}"),
             ErrorCode::NoSuchCursor => "the cursor does not exist; open it to create it".to_owned(),
             other => other.to_string(),
         };
         let mut problem = Self::new(status, &code_of(&error_code), detail);
-        if let ErrorCode::EpochMismatch { current } = error_code {
-            problem.epoch = Some(current.0);
+        match error_code {
+            ErrorCode::EpochMismatch { current } => problem.epoch = Some(current.0),
+            ErrorCode::PermissionDenied { permission, .. } => problem.permission = Some(permission),
+            _ => {}
         }
         problem
     }
@@ -235,11 +262,18 @@ impl From<SendRejection> for Problem {
     fn from(error_code: SendRejection) -> Self {
         let status = match error_code {
             SendRejection::NoSuchClient | SendRejection::NoSuchQueue => StatusCode::NOT_FOUND,
+            SendRejection::PermissionDenied => StatusCode::FORBIDDEN,
             SendRejection::TooManyKeys { .. } => StatusCode::TOO_MANY_REQUESTS,
             _ => StatusCode::CONFLICT,
         };
         let detail = match error_code {
             SendRejection::NoSuchQueue => NO_SUCH_QUEUE.to_owned(),
+            SendRejection::PermissionDenied => {
+                "the user lacks a permission for this send; check with GET /v1/auth/check".to_owned()
+            }
+            SendRejection::StorageQuota { limit } => {
+                format!("the namespace has reached its storage quota of {limit} bytes; {RAISE_QUOTA}")
+            }
             SendRejection::QueueFull => {
                 "the queue is full: consume its messages, or raise its limits with PATCH /v1/queues/{queue}".to_owned()
             }
@@ -288,6 +322,19 @@ impl From<RequestError> for Problem {
                 let detail = "timed out waiting for the cluster; the request may or may not take effect";
                 Self::new(StatusCode::GATEWAY_TIMEOUT, "unknown", detail).outcome(Outcome::Unknown)
             }
+        }
+    }
+}
+
+impl From<AuthError> for Problem {
+    fn from(error: AuthError) -> Self {
+        match error {
+            AuthError::Broker(failure) => failure.into(),
+            AuthError::Credentials(error @ CredentialError::Namespace) => Self::invalid(error),
+            AuthError::Credentials(error @ CredentialError::CrossSite) => {
+                Self::new(StatusCode::FORBIDDEN, "foreign_origin", error)
+            }
+            AuthError::Credentials(error) => Self::new(StatusCode::UNAUTHORIZED, "unauthenticated", error),
         }
     }
 }
@@ -350,6 +397,18 @@ mod tests {
         }
         assert_eq!(Problem::from(SendFailure::Gap { expected: Sequence(3) }).expected, Some(3));
         assert_eq!(Problem::from(ErrorCode::EpochMismatch { current: Epoch(7) }).epoch, Some(7));
+    }
+
+    #[test]
+    fn access_errors_say_what_is_missing_and_when_to_retry() {
+        use restante_proto::auth::AuthFailure;
+
+        let denied = Problem::from(ErrorCode::PermissionDenied { user: "ann".into(), permission: "admin".into() });
+        assert_eq!((denied.status, denied.permission.as_deref()), (403, Some("admin")));
+        let throttled = Problem::from(ErrorCode::Unauthenticated(AuthFailure::Throttled { retry_after_ms: 2001 }));
+        assert_eq!((throttled.status, &*throttled.code, throttled.retry_after), (429, "throttled", 3));
+        assert_eq!(Problem::from(ErrorCode::Unauthenticated(AuthFailure::UnknownToken)).status, 401);
+        assert!(Problem::from(ErrorCode::PermissionsChanged).is_transient(), "an EventSource must reconnect");
     }
 
     #[test]

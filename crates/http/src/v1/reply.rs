@@ -4,7 +4,10 @@ use std::io;
 
 use axum::body::Body;
 use axum::http::StatusCode;
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
+use axum::http::header::{
+    CACHE_CONTROL, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE,
+    X_CONTENT_TYPE_OPTIONS,
+};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
@@ -27,6 +30,7 @@ impl Reply {
         // `content_type` may come from a message. The default stays if it is not a valid header value.
         reply
             .with_header(CACHE_CONTROL, "no-store")
+            .with_header(X_CONTENT_TYPE_OPTIONS, "nosniff")
             .with_header(CONTENT_TYPE, "application/octet-stream")
             .with_header(CONTENT_TYPE, content_type)
     }
@@ -70,7 +74,11 @@ impl Reply {
         let mut text = serde_json::to_vec(problem).unwrap_or_default();
         text.push(b'\n');
         let reply = Self::bytes(status, "application/problem+json", text);
-        if problem.is_transient() { reply.with_header(RETRY_AFTER, "1") } else { reply }
+        match status {
+            StatusCode::UNAUTHORIZED => reply.with_header(WWW_AUTHENTICATE, crate::auth::CHALLENGE),
+            _ if problem.is_transient() => reply.with_header(RETRY_AFTER, &problem.retry_after.to_string()),
+            _ => reply,
+        }
     }
 
     /// Sets a header, unless `value` is not a valid header value.

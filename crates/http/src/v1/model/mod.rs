@@ -1,5 +1,6 @@
 //! The JSON types of `/v1`. Their doc comments become the descriptions in the OpenAPI document.
 
+pub(super) mod access;
 mod inbox;
 mod leases;
 mod queues;

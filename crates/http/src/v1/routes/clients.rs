@@ -12,14 +12,14 @@ use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
 
-/// Returns this server's view of the cluster, and its counters.
+/// Returns this server's view of the cluster, and its counters. Needs `monitor cluster`.
 #[utoipa::path(
     get, path = "/v1/status", tag = "cluster", operation_id = "status",
     responses((status = 200, description = "The server's status.", body = Status)),
 )]
-pub(super) async fn status(Extension(caller): Extension<Caller>) -> Reply {
-    let status = caller.status(true).await;
-    Reply::json(StatusCode::OK, &Status::new(status, &caller.broker().usage(), caller.broker().metrics()))
+pub(super) async fn status(Extension(caller): Extension<Caller>) -> Result<Reply, Problem> {
+    let status = caller.status(true).await?;
+    Ok(Reply::json(StatusCode::OK, &Status::new(status, &caller.broker().usage(), caller.broker().metrics())))
 }
 
 /// Lists registered clients in name order.

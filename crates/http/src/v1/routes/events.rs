@@ -31,7 +31,7 @@ pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// Tells an `EventSource` to reconnect after one second.
 pub(super) const RETRY_FIELD: &str = "retry: 1000\n\n";
 
-/// Streams this server's activity.
+/// Streams this server's activity. Needs `monitor cluster`.
 ///
 /// Events: `status` every second; `event` for each entry of the event log (elections, reassignments, disk problems);
 /// `traffic` with a sample of messages; `end` when the server stops. `Last-Event-ID` is the id of the last `event`
@@ -50,6 +50,7 @@ pub(super) const RETRY_FIELD: &str = "retry: 1000\n\n";
 )]
 pub(super) async fn watch(Extension(caller): Extension<Caller>, head: Parts, query: Query) -> Result<Reply, Problem> {
     let after = last_event_id(&head).or(query.integer("after")?).unwrap_or(0);
+    caller.require_monitor_cluster()?;
     let permit = push_permit(&caller)?;
     let watcher = ClusterWatcher {
         shutdown: caller.broker().stopping(),
@@ -94,9 +95,17 @@ impl ClusterWatcher {
                 () = runtime::sleep(STATUS_INTERVAL) => {}
             }
         }
-        for event in self.caller.broker().metrics().events.after(self.last_event) {
+        if let Err(problem) = self.write_events(&mut text).await {
+            self.ended = true;
+            write_event(&mut text, "end", None, &problem);
+        }
+        Some((text.into(), self))
+    }
+
+    async fn write_events(&mut self, text: &mut String) -> Result<(), Problem> {
+        for event in self.caller.events_after(self.last_event)? {
             self.last_event = event.id;
-            write_event(&mut text, "event", Some(&event.id), &event);
+            write_event(text, "event", Some(&event.id), &event);
         }
         let samples: Vec<TrafficSample> = self
             .sampler
@@ -113,13 +122,13 @@ impl ClusterWatcher {
             })
             .collect();
         if !samples.is_empty() {
-            write_event(&mut text, "traffic", None, &samples);
+            write_event(text, "traffic", None, &samples);
         }
-        let status = self.caller.status(self.ticks.is_multiple_of(DISK_CHECK_EVERY)).await;
+        let status = self.caller.status(self.ticks.is_multiple_of(DISK_CHECK_EVERY)).await?;
         let status = Status::new(status, &self.caller.broker().usage(), self.caller.broker().metrics());
-        write_event(&mut text, "status", None, &status);
+        write_event(text, "status", None, &status);
         self.ticks += 1;
-        Some((text.into(), self))
+        Ok(())
     }
 }
 

@@ -1,5 +1,6 @@
 //! The route table and the handlers of `/v1`.
 
+mod access;
 mod admin;
 mod answers;
 mod clients;
@@ -96,6 +97,7 @@ pub(crate) fn routes() -> Router {
         .route("/v1/topics/{topic}/subscriptions", get(topics::topic_subscriptions))
         .route("/v1/topics/{topic}/subscribers", get(topics::subscribers))
         .route("/v1/topics/{topic}/subscribers/{name}", put(topics::add_subscriber).delete(topics::remove_subscriber))
+        .merge(access::routes())
         .route("/v1/", any(async || Problem::no_such_path()))
         .route("/v1/{*unknown}", any(async || Problem::no_such_path()))
 }

@@ -10,7 +10,7 @@ use utoipa::openapi::RefOr;
 use utoipa::openapi::path::{Operation, ParameterIn};
 
 use super::{
-    admin, clients, cursors, deliveries, events, inbox, leases, messages, presence, queues, replay, requests,
+    access, admin, clients, cursors, deliveries, events, inbox, leases, messages, presence, queues, replay, requests,
     retention, scheduled, topics, websocket,
 };
 use crate::v1::model;
@@ -126,7 +126,11 @@ struct Document;
 /// # Errors
 /// If the document cannot be serialized as JSON.
 pub fn openapi_document() -> serde_json::Result<String> {
-    Document::openapi().to_json()
+    build().to_json()
+}
+
+fn build() -> utoipa::openapi::OpenApi {
+    access::complete_document(Document::openapi())
 }
 
 /// The methods of a path that change something, each with the names of its query parameters.
@@ -134,7 +138,7 @@ type MethodParameters = Vec<(Method, Vec<String>)>;
 
 static QUERY_PARAMETERS: LazyLock<BTreeMap<String, MethodParameters>> = LazyLock::new(|| {
     let mut paths = BTreeMap::new();
-    for (path, item) in &Document::openapi().paths.paths {
+    for (path, item) in &build().paths.paths {
         let methods = [
             (Method::POST, &item.post),
             (Method::PUT, &item.put),
@@ -182,7 +186,7 @@ mod tests {
 
     #[tokio::test]
     async fn document_matches_the_routes() {
-        let document = serde_json::to_value(Document::openapi()).unwrap();
+        let document = serde_json::to_value(build()).unwrap();
         assert_eq!(document["openapi"], "3.1.0");
         let mut router = crate::v1::routes();
         let mut operations = 0;
@@ -197,12 +201,12 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 85, "the number of documented operations changed");
+        assert_eq!(operations, 112, "the number of documented operations changed");
     }
 
     #[test]
     fn every_operation_that_checks_its_query_documents_400() {
-        let document = serde_json::to_value(Document::openapi()).unwrap();
+        let document = serde_json::to_value(build()).unwrap();
         for (path, methods) in QUERY_PARAMETERS.iter() {
             for (method, _) in methods {
                 let operation = &document["paths"][path][method.as_str().to_lowercase()];

@@ -1,0 +1,88 @@
+//! Who is at the other end of a connection, and when the connection must close because of that.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use restante_broker::{Caller, NamespacePermit, RequestError};
+use restante_proto::NamespaceId;
+use restante_runtime as runtime;
+use restante_runtime::{TlsInfo, WatchSender};
+
+/// How long a connection may exist without a successful authentication. It then gets as long again to finish its request.
+const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a revoked client has to read why its connection ends.
+const REVOCATION_GRACE: Duration = Duration::from_millis(500);
+
+/// The state that the requests of one connection share. Behind a proxy, each may come from another user.
+pub(crate) struct Link {
+    /// The remote address, as `host:port`.
+    pub remote: String,
+    pub tls: Option<TlsInfo>,
+    has_authenticated: AtomicBool,
+    /// Counts the connection towards the quota of the namespace of its latest request.
+    permit: Mutex<Option<(NamespaceId, NamespacePermit)>>,
+    /// The caller of the latest response, until the next request arrives.
+    recipient: WatchSender<Option<Caller>>,
+}
+
+impl Link {
+    pub fn new(remote: String, tls: Option<TlsInfo>) -> Self {
+        let (recipient, _) = runtime::watch(None);
+        Self { remote, tls, has_authenticated: AtomicBool::new(false), permit: Mutex::new(None), recipient }
+    }
+
+    /// Records that `caller` uses the connection. Fails if its namespace has too many connections.
+    pub fn admit(&self, caller: &Caller) -> Result<(), RequestError> {
+        let namespace = caller.grants().namespace();
+        let mut permit = self.permit.lock();
+        if permit.as_ref().is_none_or(|(counted, _)| *counted != namespace) {
+            *permit = Some((namespace, caller.count_connection()?));
+        }
+        self.has_authenticated.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Records whose response, stream or WebSocket the connection carries from now on.
+    pub fn set_recipient(&self, caller: Option<Caller>) {
+        self.recipient.send_if_modified(|recipient| {
+            let is_changed = recipient.is_some() || caller.is_some();
+            *recipient = caller;
+            is_changed
+        });
+    }
+
+    /// Completes when the connection must accept no further request, because none has authenticated in time.
+    pub async fn unauthenticated(&self) {
+        runtime::sleep(UNAUTHENTICATED_TIMEOUT).await;
+        if self.has_authenticated.load(Ordering::Relaxed) {
+            std::future::pending().await
+        }
+    }
+
+    /// Completes when the connection must be dropped, because it has still not authenticated.
+    pub async fn overdue(&self) {
+        self.unauthenticated().await;
+        self.unauthenticated().await;
+    }
+
+    /// Completes when the connection must be dropped, because its recipient was revoked.
+    ///
+    /// Streams end by themselves and say why. This covers idle connections, downloads, and clients that do not read.
+    pub async fn revoked(&self) {
+        let mut recipient = self.recipient.subscribe();
+        loop {
+            let caller = recipient.borrow_and_update().clone();
+            let revoked = async {
+                let Some(caller) = caller else { return std::future::pending().await };
+                caller.revoked().await;
+                runtime::sleep(REVOCATION_GRACE).await;
+            };
+            tokio::select! {
+                biased;
+                _ = recipient.changed() => {}
+                () = revoked => return,
+            }
+        }
+    }
+}

@@ -1,0 +1,412 @@
+//! The JSON types of users, roles, tokens and namespaces.
+
+use restante_proto::access::{self, NamespaceQuota};
+use restante_proto::auth::Secret;
+use restante_proto::permission::Permission;
+use restante_proto::{Name, Timestamp, limits};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Object, name, nullable_integer};
+use crate::v1::problem::Problem;
+
+/// A stored user.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct User {
+    /// The user's name.
+    pub name: String,
+    /// Its roles, in name order.
+    pub roles: Vec<String>,
+    /// Whether it is locked out.
+    pub disabled: bool,
+    /// Whether it has a password.
+    pub has_password: bool,
+    /// When it was created, in RFC 3339.
+    #[schema(format = DateTime)]
+    pub created_at: String,
+}
+
+impl From<access::UserInfo> for User {
+    fn from(user: access::UserInfo) -> Self {
+        let access::UserInfo { name, roles, disabled, has_password, created_at } = user;
+        Self {
+            name: name.to_string(),
+            roles: texts(&roles),
+            disabled,
+            has_password,
+            created_at: created_at.to_string(),
+        }
+    }
+}
+
+/// A page of users.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Users {
+    /// The users, in name order.
+    pub users: Vec<User>,
+    /// Whether more follow. Pass the last name as `after` to get them.
+    pub more: bool,
+}
+
+/// The name of a role.
+#[derive(Debug, Deserialize, ToSchema)]
+#[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "app")]
+pub struct RoleName(String);
+
+/// A request to create a user.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateUserRequest {
+    /// The user's name.
+    #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "alice")]
+    pub name: String,
+    /// Its roles, which must exist. Without any, it may do nothing.
+    #[serde(default)]
+    #[schema(max_items = 16)]
+    pub roles: Vec<RoleName>,
+}
+
+/// A change to a user. Omitted fields keep their values.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UpdateUserRequest {
+    /// Replaces its roles.
+    #[schema(max_items = 16)]
+    pub roles: Option<Vec<RoleName>>,
+    /// Whether it is locked out. Its password and tokens are kept.
+    pub disabled: Option<bool>,
+}
+
+/// Parses the field `roles`.
+pub fn role_names(roles: &[RoleName]) -> Result<Vec<Name>, Problem> {
+    at_most("roles", roles.len(), limits::ROLES_PER_USER_MAX)?;
+    roles.iter().map(|role| name("roles", &role.0)).collect()
+}
+
+/// A new password.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PasswordRequest {
+    /// The password, of at least 8 characters and at most 1024 bytes.
+    // Any value is deserialized, because serde's error for one of the wrong type would quote it.
+    #[schema(value_type = String, format = Password, min_length = 8, max_length = 1024, example = "correct horse battery")]
+    password: serde_json::Value,
+}
+
+impl PasswordRequest {
+    pub fn password(&self) -> Result<Secret, Problem> {
+        let min = limits::PASSWORD_BYTES_MIN;
+        let password = self.password.as_str().filter(|password| password.chars().count() >= min);
+        let password = password
+            .ok_or_else(|| Problem::invalid(format!("`password` must be a string of at least {min} characters")))?;
+        check_size("password", password, limits::PASSWORD_BYTES_MAX).map(|()| Secret::new(password))
+    }
+}
+
+/// A named set of permissions.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Role {
+    /// The role's name.
+    pub name: String,
+    /// Its permissions.
+    pub permissions: Vec<String>,
+    /// Whether every namespace has it. Such a role cannot be changed.
+    pub built_in: bool,
+}
+
+impl From<access::RoleInfo> for Role {
+    fn from(role: access::RoleInfo) -> Self {
+        Self { name: role.name.to_string(), permissions: texts(&role.permissions), built_in: role.built_in }
+    }
+}
+
+/// A page of roles.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Roles {
+    /// The roles, in name order.
+    pub roles: Vec<Role>,
+    /// Whether more follow. Pass the last name as `after` to get them.
+    pub more: bool,
+}
+
+/// `ACTION KIND:PATTERN`, such as `send queue:jobs`, or `monitor cluster`, or `admin`. The pattern of a client or a queue
+/// is a name, or a prefix followed by `*`. That of a topic is a filter. `${user}` stands for the user's name.
+#[derive(Debug, Deserialize, ToSchema)]
+#[schema(
+    pattern = "^(admin|monitor cluster|((send|consume|manage|monitor) (client|queue)|(publish|subscribe|manage|monitor) topic):[^\\x00-\\x1f\\x7f-\\x9f]+)$",
+    example = "send queue:jobs"
+)]
+pub struct PermissionText(String);
+
+/// Parses the permission in `field`.
+pub fn permission(field: &str, text: &str) -> Result<Permission, Problem> {
+    text.parse().map_err(|reason| Problem::invalid(format!("`{field}`: {reason}")))
+}
+
+/// Parses the field `permissions`.
+pub fn permissions(texts: &[PermissionText]) -> Result<Vec<Permission>, Problem> {
+    at_most("permissions", texts.len(), limits::PERMISSIONS_PER_ROLE_MAX)?;
+    texts.iter().map(|text| permission("permissions", &text.0)).collect()
+}
+
+/// A request to create a role.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateRoleRequest {
+    /// The role's name.
+    #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "worker")]
+    pub name: String,
+    /// Its permissions.
+    #[serde(default)]
+    #[schema(max_items = 128)]
+    pub permissions: Vec<PermissionText>,
+}
+
+/// Some permissions of a role.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PermissionsRequest {
+    /// The permissions.
+    #[schema(max_items = 128)]
+    pub permissions: Vec<PermissionText>,
+}
+
+/// An API token, without its secret.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Token {
+    /// The id by which to revoke it. It is not secret.
+    pub id: String,
+    /// The user that it authenticates.
+    pub user: String,
+    /// A note on what it is for.
+    pub description: String,
+    /// When it was created, in RFC 3339.
+    #[schema(format = DateTime)]
+    pub created_at: String,
+    /// When it stops being accepted, in RFC 3339. Absent if it does not expire.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub expires_at: Option<String>,
+}
+
+impl From<access::TokenInfo> for Token {
+    fn from(token: access::TokenInfo) -> Self {
+        Self {
+            id: token.id.to_string(),
+            user: token.user.to_string(),
+            description: token.description,
+            created_at: token.created_at.to_string(),
+            expires_at: token.expires_at.map(|at| at.to_string()),
+        }
+    }
+}
+
+/// A page of API tokens.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Tokens {
+    /// The tokens, by user and id.
+    pub tokens: Vec<Token>,
+    /// The `after` of the next page, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}
+
+/// A request to create an API token.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateTokenRequest {
+    /// The user that it authenticates. Defaults to the caller.
+    #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "alice")]
+    pub user: Option<String>,
+    /// A note on what it is for, of at most 255 bytes.
+    #[serde(default)]
+    #[schema(max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]*$", example = "billing service")]
+    description: String,
+    /// When it stops being accepted, in RFC 3339. By default it does not expire.
+    #[schema(format = DateTime)]
+    expires_at: Option<String>,
+}
+
+impl CreateTokenRequest {
+    pub fn description(&self) -> Result<String, Problem> {
+        if self.description.chars().any(char::is_control) {
+            return Err(Problem::invalid("`description` must not have control characters"));
+        }
+        check_size("description", &self.description, limits::DESCRIPTION_BYTES_MAX).map(|()| self.description.clone())
+    }
+
+    pub fn expires_at(&self) -> Result<Option<Timestamp>, Problem> {
+        let parsed = self.expires_at.as_deref().map(str::parse::<Timestamp>).transpose();
+        parsed.map_err(|reason| Problem::invalid(format!("`expires_at`: {reason}")))
+    }
+}
+
+/// A new API token.
+#[derive(Serialize, ToSchema)]
+pub struct CreatedToken {
+    /// The secret, for `Authorization: Bearer`. The cluster stores only its hash, and cannot show it again.
+    pub token: String,
+    /// The id by which to revoke it. It is not secret.
+    pub id: String,
+    /// The user that it authenticates.
+    pub user: String,
+    /// When it stops being accepted, in RFC 3339. Absent if it does not expire.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(format = DateTime)]
+    pub expires_at: Option<String>,
+}
+
+/// A short-lived credential for the URL of an event stream or a WebSocket.
+#[derive(Serialize, ToSchema)]
+pub struct Ticket {
+    /// The value for the query parameter `ticket`.
+    pub ticket: String,
+    /// When it stops opening connections, in RFC 3339. Open ones continue.
+    #[schema(format = DateTime)]
+    pub expires_at: String,
+}
+
+/// Who the caller is.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Identity {
+    /// The user's name, or null if authentication is off.
+    #[schema(required)]
+    pub user: Option<String>,
+    /// The namespace that the request acts in.
+    pub namespace: String,
+    /// The user's roles.
+    pub roles: Vec<String>,
+    /// The permissions of those roles, with the user's name filled in.
+    pub permissions: Vec<String>,
+    /// Whether the caller may read the status and the metrics of the servers.
+    pub monitors_cluster: bool,
+    /// Whether the caller may administer servers, backups and all namespaces.
+    pub administers_cluster: bool,
+}
+
+/// The result of a permission check.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct PermissionCheck {
+    /// Whether the user has the permission.
+    pub allowed: bool,
+}
+
+/// The limits of a namespace. `null` means no limit. In a change, omitted fields keep their values.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NamespaceQuotas {
+    /// Sends, registrations and new queues are rejected while `stored_bytes` is at least this.
+    #[serde(default, deserialize_with = "nullable_integer")]
+    #[schema(value_type = Option<u64>, minimum = 1)]
+    storage_bytes: Option<Option<u64>>,
+    /// Maximum number of connections to each server.
+    #[serde(default, deserialize_with = "nullable_integer")]
+    #[schema(value_type = Option<u64>, minimum = 1)]
+    connections: Option<Option<u64>>,
+    /// Maximum rate of sends and publishes through each server.
+    #[serde(default, deserialize_with = "nullable_integer")]
+    #[schema(value_type = Option<u64>, minimum = 1)]
+    messages_per_second: Option<Option<u64>>,
+}
+
+impl NamespaceQuotas {
+    pub fn changes(&self) -> Vec<NamespaceQuota> {
+        let changes = [
+            self.storage_bytes.map(NamespaceQuota::StorageBytes),
+            self.connections.map(NamespaceQuota::Connections),
+            self.messages_per_second.map(NamespaceQuota::MessagesPerSecond),
+        ];
+        changes.into_iter().flatten().collect()
+    }
+}
+
+/// A request to create a namespace.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateNamespaceRequest {
+    /// The namespace's name.
+    #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "shop")]
+    pub name: String,
+    #[serde(default, deserialize_with = "quotas")]
+    pub quotas: NamespaceQuotas,
+}
+
+fn quotas<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<NamespaceQuotas, D::Error> {
+    Object::deserialize(deserializer).map(|object| object.0)
+}
+
+/// A tenant's own names, users and quotas.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Namespace {
+    /// The namespace's name.
+    pub name: String,
+    pub quotas: NamespaceQuotas,
+    /// What counts against its storage quota, in bytes.
+    pub stored_bytes: u64,
+    /// Number of clients.
+    pub clients: u64,
+    /// Number of queues.
+    pub queues: u64,
+    /// Number of topics.
+    pub topics: u64,
+    /// Number of stored users.
+    pub users: u64,
+}
+
+impl From<access::NamespaceInfo> for Namespace {
+    fn from(namespace: access::NamespaceInfo) -> Self {
+        let access::NamespaceInfo { name, quotas, stored_bytes, clients, queues, topics, users } = namespace;
+        let quotas = NamespaceQuotas {
+            storage_bytes: Some(quotas.storage_bytes),
+            connections: Some(quotas.connections),
+            messages_per_second: Some(quotas.messages_per_second),
+        };
+        Self { name: name.to_string(), quotas, stored_bytes, clients, queues, topics, users }
+    }
+}
+
+/// A page of namespaces.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Namespaces {
+    /// The namespaces, in name order.
+    pub namespaces: Vec<Namespace>,
+    /// Whether more follow. Pass the last name as `after` to get them.
+    pub more: bool,
+}
+
+/// Displays each of `items`.
+pub fn texts(items: &[impl ToString]) -> Vec<String> {
+    items.iter().map(ToString::to_string).collect()
+}
+
+fn at_most(field: &str, count: usize, max: usize) -> Result<(), Problem> {
+    if count > max { Err(Problem::invalid(format!("`{field}` may have at most {max} items"))) } else { Ok(()) }
+}
+
+/// Fails with 413 if only the size in bytes is wrong, which the schema cannot state, and otherwise with 400.
+fn check_size(field: &str, text: &str, bytes_max: usize) -> Result<(), Problem> {
+    if text.len() <= bytes_max {
+        return Ok(());
+    }
+    let detail = format!("`{field}` may have at most {bytes_max} bytes");
+    Err(if text.chars().count() > bytes_max { Problem::invalid(detail) } else { Problem::too_large(detail) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejected_password_is_not_quoted() {
+        for password in ["12345678", r#""12345""#, &format!(r#""{}""#, "12345".repeat(300))] {
+            let request: PasswordRequest = serde_json::from_str(&format!(r#"{{"password": {password}}}"#)).unwrap();
+            assert!(!request.password().unwrap_err().detail.contains("12345"));
+        }
+    }
+
+    #[test]
+    fn null_removes_a_quota_and_omitting_keeps_it() {
+        let quotas: NamespaceQuotas = serde_json::from_str(r#"{"storage_bytes": null, "connections": 5}"#).unwrap();
+        assert_eq!(quotas.changes(), [NamespaceQuota::StorageBytes(None), NamespaceQuota::Connections(Some(5))]);
+    }
+}

@@ -1,0 +1,157 @@
+//! Roles and their permissions.
+
+use axum::Extension;
+use axum::http::StatusCode;
+use restante_broker::{Caller, Session};
+use restante_proto::Name;
+use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, ListChange};
+use restante_proto::permission::Permission;
+
+use super::{change, conflict_if_invalid, read};
+use crate::v1::extract::{Json, RolePath};
+use crate::v1::model::access::{CreateRoleRequest, PermissionsRequest, Role, Roles, permissions};
+use crate::v1::model::name;
+use crate::v1::problem::Problem;
+use crate::v1::query::Query;
+use crate::v1::reply::Reply;
+
+/// Lists the namespace's roles in name order, including the built-in `admin`, `app` and `monitor`. Needs `admin`.
+#[utoipa::path(
+    get, path = "/v1/roles", tag = "roles", operation_id = "listRoles",
+    params(
+        ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 500),
+    ),
+    responses(
+        (status = 200, description = "A page of roles.", body = Roles),
+    ),
+)]
+pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
+    let query = AccessQuery::Roles { after: query.name("after")?, limit: query.listing_limit()? };
+    let AccessAnswer::Roles(page) = read(&caller.connect()?, query).await? else {
+        return Err(Problem::unexpected_answer());
+    };
+    let roles = page.items.into_iter().map(Role::from).collect();
+    Ok(Reply::json(StatusCode::OK, &Roles { roles, more: page.more }))
+}
+
+/// Creates a role. Needs `admin`.
+#[utoipa::path(
+    post, path = "/v1/roles", tag = "roles", operation_id = "createRole",
+    request_body(content = CreateRoleRequest, content_type = "application/json"),
+    responses(
+        (status = 201, description = "The role was created.", body = Role),
+        (status = 409, description = "`already_exists`", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn create(
+    Extension(caller): Extension<Caller>,
+    Json(body, _permit): Json<CreateRoleRequest>,
+) -> Result<Reply, Problem> {
+    let (session, role, permissions) = (caller.connect()?, name("name", &body.name)?, permissions(&body.permissions)?);
+    change(&session, AccessChange::CreateRole { role: role.clone(), permissions }).await?;
+    Ok(Reply::json(StatusCode::CREATED, &describe(&session, role).await.map_err(Problem::after_partial_success)?))
+}
+
+/// Returns a role. Needs `admin`.
+#[utoipa::path(
+    get, path = "/v1/roles/{role}", tag = "roles", operation_id = "getRole",
+    params(("role" = String, Path, description = "The role's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    responses(
+        (status = 200, description = "The role.", body = Role),
+        (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn get(Extension(caller): Extension<Caller>, RolePath(role): RolePath) -> Result<Reply, Problem> {
+    Ok(Reply::json(StatusCode::OK, &describe(&caller.connect()?, role).await?))
+}
+
+async fn describe(session: &Session, role: Name) -> Result<Role, Problem> {
+    match read(session, AccessQuery::Role(role)).await? {
+        AccessAnswer::Role(role) => Ok(role.into()),
+        _ => Err(Problem::unexpected_answer()),
+    }
+}
+
+/// Replaces all permissions of a role. Needs `admin`. Idempotent.
+#[utoipa::path(
+    patch, path = "/v1/roles/{role}", tag = "roles", operation_id = "updateRole",
+    params(("role" = String, Path, description = "The role's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    request_body(content = PermissionsRequest, content_type = "application/json"),
+    responses(
+        (status = 204, description = "The role has exactly these permissions."),
+        (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`in_use`: the role is built in.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn update(
+    Extension(caller): Extension<Caller>,
+    RolePath(role): RolePath,
+    Json(body, _permit): Json<PermissionsRequest>,
+) -> Result<Reply, Problem> {
+    change_permissions(&caller, role, ListChange::Replace(permissions(&body.permissions)?)).await
+}
+
+/// Adds permissions to a role. Needs `admin`. Idempotent.
+#[utoipa::path(
+    post, path = "/v1/roles/{role}/grant", tag = "roles", operation_id = "grantPermissions",
+    params(("role" = String, Path, description = "The role's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    request_body(content = PermissionsRequest, content_type = "application/json"),
+    responses(
+        (status = 204, description = "The role has these permissions."),
+        (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`in_use`: the role is built in.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn grant(
+    Extension(caller): Extension<Caller>,
+    RolePath(role): RolePath,
+    Json(body, _permit): Json<PermissionsRequest>,
+) -> Result<Reply, Problem> {
+    change_permissions(&caller, role, ListChange::Add(permissions(&body.permissions)?)).await
+}
+
+/// Removes permissions from a role. Needs `admin`.
+///
+/// The open connections of users who lose a permission end within a second.
+#[utoipa::path(
+    post, path = "/v1/roles/{role}/revoke", tag = "roles", operation_id = "revokePermissions",
+    params(("role" = String, Path, description = "The role's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    request_body(content = PermissionsRequest, content_type = "application/json"),
+    responses(
+        (status = 204, description = "The permissions were removed."),
+        (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`in_use`: the role is built in; `not_granted`: it lacks one of the permissions, and none was removed.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn revoke(
+    Extension(caller): Extension<Caller>,
+    RolePath(role): RolePath,
+    Json(body, _permit): Json<PermissionsRequest>,
+) -> Result<Reply, Problem> {
+    change_permissions(&caller, role, ListChange::Remove(permissions(&body.permissions)?)).await
+}
+
+async fn change_permissions(
+    caller: &Caller,
+    role: Name,
+    permissions: ListChange<Permission>,
+) -> Result<Reply, Problem> {
+    let changed = change(&caller.connect()?, AccessChange::UpdateRole { role, permissions }).await;
+    changed.map(|()| Reply::no_content()).map_err(|failure| conflict_if_invalid(failure, "not_granted"))
+}
+
+/// Deletes a role that no user has. Needs `admin`.
+#[utoipa::path(
+    delete, path = "/v1/roles/{role}", tag = "roles", operation_id = "deleteRole",
+    params(("role" = String, Path, description = "The role's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    responses(
+        (status = 204, description = "The role was deleted."),
+        (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`in_use`: the role is built in, or a user has it.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn delete(Extension(caller): Extension<Caller>, RolePath(role): RolePath) -> Result<Reply, Problem> {
+    change(&caller.connect()?, AccessChange::DeleteRole { role }).await?;
+    Ok(Reply::no_content())
+}

@@ -1,0 +1,150 @@
+//! Users and their passwords.
+
+use axum::Extension;
+use axum::http::StatusCode;
+use restante_broker::{Caller, Session};
+use restante_proto::Name;
+use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, ListChange};
+
+use super::{change, new_request_id, read};
+use crate::v1::extract::{Json, UserPath};
+use crate::v1::model::access::{CreateUserRequest, PasswordRequest, UpdateUserRequest, User, Users, role_names};
+use crate::v1::model::name;
+use crate::v1::problem::Problem;
+use crate::v1::query::Query;
+use crate::v1::reply::Reply;
+
+/// Lists the namespace's users in name order. Needs `admin`.
+#[utoipa::path(
+    get, path = "/v1/users", tag = "users", operation_id = "listUsers",
+    params(
+        ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("limit" = Option<u32>, Query, description = "Page size. Defaults to 100.", minimum = 1, maximum = 500),
+    ),
+    responses(
+        (status = 200, description = "A page of users.", body = Users),
+    ),
+)]
+pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
+    let query = AccessQuery::Users { after: query.name("after")?, limit: query.listing_limit()? };
+    let AccessAnswer::Users(page) = read(&caller.connect()?, query).await? else {
+        return Err(Problem::unexpected_answer());
+    };
+    let users = page.items.into_iter().map(User::from).collect();
+    Ok(Reply::json(StatusCode::OK, &Users { users, more: page.more }))
+}
+
+/// Creates a user, who has no password and no token yet. Needs `admin`.
+#[utoipa::path(
+    post, path = "/v1/users", tag = "users", operation_id = "createUser",
+    request_body(content = CreateUserRequest, content_type = "application/json"),
+    responses(
+        (status = 201, description = "The user was created.", body = User),
+        (status = 404, description = "`not_found`: a role does not exist.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`already_exists`", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn create(
+    Extension(caller): Extension<Caller>,
+    Json(body, _permit): Json<CreateUserRequest>,
+) -> Result<Reply, Problem> {
+    let (session, user) = (caller.connect()?, name("name", &body.name)?);
+    change(&session, AccessChange::CreateUser { user: user.clone(), roles: role_names(&body.roles)? }).await?;
+    Ok(Reply::json(StatusCode::CREATED, &describe(&session, user).await.map_err(Problem::after_partial_success)?))
+}
+
+/// Returns a user.
+#[utoipa::path(
+    get, path = "/v1/users/{user}", tag = "users", operation_id = "getUser",
+    params(("user" = String, Path, description = "The user's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    responses(
+        (status = 200, description = "The user.", body = User),
+        (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn get(Extension(caller): Extension<Caller>, UserPath(user): UserPath) -> Result<Reply, Problem> {
+    Ok(Reply::json(StatusCode::OK, &describe(&caller.connect()?, user).await?))
+}
+
+async fn describe(session: &Session, user: Name) -> Result<User, Problem> {
+    match read(session, AccessQuery::User(user)).await? {
+        AccessAnswer::User(user) => Ok(user.into()),
+        _ => Err(Problem::unexpected_answer()),
+    }
+}
+
+/// Replaces a user's roles, or disables or enables the user. Needs `admin`. Idempotent.
+///
+/// If the user loses a permission, its open connections end within a second.
+#[utoipa::path(
+    patch, path = "/v1/users/{user}", tag = "users", operation_id = "updateUser",
+    params(("user" = String, Path, description = "The user's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    request_body(content = UpdateUserRequest, content_type = "application/json"),
+    responses(
+        (status = 204, description = "The user was changed."),
+        (status = 404, description = "`not_found`: the user or a role does not exist.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn update(
+    Extension(caller): Extension<Caller>,
+    UserPath(user): UserPath,
+    Json(body, _permit): Json<UpdateUserRequest>,
+) -> Result<Reply, Problem> {
+    let roles = body.roles.as_deref().map(role_names).transpose()?.map(ListChange::Replace);
+    change(&caller.connect()?, AccessChange::UpdateUser { user, roles, disabled: body.disabled }).await?;
+    Ok(Reply::no_content())
+}
+
+/// Deletes a user with its tokens, and ends its connections. Needs `admin`.
+#[utoipa::path(
+    delete, path = "/v1/users/{user}", tag = "users", operation_id = "deleteUser",
+    params(("user" = String, Path, description = "The user's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    responses(
+        (status = 204, description = "The user was deleted."),
+        (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn delete(Extension(caller): Extension<Caller>, UserPath(user): UserPath) -> Result<Reply, Problem> {
+    change(&caller.connect()?, AccessChange::DeleteUser { user }).await?;
+    Ok(Reply::no_content())
+}
+
+/// Sets a user's password, and ends the sessions and connections that used the old one. Its tokens stay valid.
+///
+/// Needs `admin`, or the user's current password in `Authorization: Basic`.
+#[utoipa::path(
+    put, path = "/v1/users/{user}/password", tag = "users", operation_id = "setPassword",
+    params(("user" = String, Path, description = "The user's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    request_body(content = PasswordRequest, content_type = "application/json"),
+    responses(
+        (status = 204, description = "The password was set."),
+        (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn set_password(
+    Extension(caller): Extension<Caller>,
+    UserPath(user): UserPath,
+    Json(body, _permit): Json<PasswordRequest>,
+) -> Result<Reply, Problem> {
+    caller.connect()?.set_password(new_request_id(), &user, Some(body.password()?)).await?;
+    Ok(Reply::no_content())
+}
+
+/// Removes a user's password. Its tokens stay valid. Idempotent.
+///
+/// Needs `admin`, or the user's current password in `Authorization: Basic`.
+#[utoipa::path(
+    delete, path = "/v1/users/{user}/password", tag = "users", operation_id = "removePassword",
+    params(("user" = String, Path, description = "The user's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
+    responses(
+        (status = 204, description = "The user has no password."),
+        (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn remove_password(
+    Extension(caller): Extension<Caller>,
+    UserPath(user): UserPath,
+) -> Result<Reply, Problem> {
+    caller.connect()?.set_password(new_request_id(), &user, None).await?;
+    Ok(Reply::no_content())
+}
