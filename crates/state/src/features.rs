@@ -98,11 +98,11 @@ mod tests {
     use bytes::BytesMut;
     use restante_proto::batch::{Batch, BatchHeader, encode_entry};
     use restante_proto::command::{self, Command};
-    use restante_proto::{Name, NamespaceId, Origin, Time, frame};
+    use restante_proto::{Name, Origin, Time, frame};
 
     use super::*;
     use crate::load::{LoadError, Loader};
-    use crate::records::{self, Kind, MetaRecord, RECORDS_VERSION, RegistrationRecord, TopicRecord};
+    use crate::records::{self, Kind, MetaRecord, RECORDS_VERSION};
     use crate::{ApplyError, Change};
 
     const NEXT: FeatureLevel = FeatureLevel(FeatureLevel::SUPPORTED.0 + 1);
@@ -173,9 +173,8 @@ mod tests {
             frame::put(&mut frames, kind, &variant, b"");
             assert_eq!(apply_frame(&mut cluster(), 1, Scope::DEFAULT, frames), Some(Unsupported::Command { index: 1 }));
         }
-        for scope in [Scope { shard: 1, ..Scope::DEFAULT }, Scope { namespace: NamespaceId(1), ..Scope::DEFAULT }] {
-            assert_eq!(apply_frame(&mut cluster(), 1, scope, BytesMut::new()), Some(Unsupported::Scope(scope)));
-        }
+        let scope = Scope { shard: 1, ..Scope::DEFAULT };
+        assert_eq!(apply_frame(&mut cluster(), 1, scope, BytesMut::new()), Some(Unsupported::Scope(scope)));
     }
 
     #[test]
@@ -199,21 +198,5 @@ mod tests {
         assert_eq!(load(&[(key.clone(), vec![RECORDS_VERSION])]), None);
         let other_shard = Scope { shard: 1, ..Scope::DEFAULT };
         assert_eq!(load(&[(vec![0, 1, Kind::Meta as u8], vec![])]), Some(Unsupported::Scope(other_shard)));
-        let namespace = NamespaceId(5);
-        for record in [
-            (
-                Kind::Registration,
-                records::encode(&RegistrationRecord {
-                    namespace,
-                    role: crate::registry::Role::Client,
-                    name: "a",
-                    request_id: 1,
-                }),
-            ),
-            (Kind::Topic, records::encode(&TopicRecord { namespace, name: "a", request_id: 1 })),
-        ] {
-            let records = [meta(FeatureLevel::INITIAL), (records::key(record.0, &[1]), record.1)];
-            assert_eq!(load(&records), Some(Unsupported::Scope(Scope { namespace, ..Scope::DEFAULT })));
-        }
     }
 }

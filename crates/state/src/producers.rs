@@ -272,7 +272,7 @@ mod tests {
     }
 
     fn producer(count: u64) -> Producer {
-        let mut producer = Producer::new(Id(1), 0, Id(2), 3, Time(0));
+        let mut producer = Producer::new(Id(1), 0, Principal::default(), Id(2), 3, Time(0));
         for sequence in 1..=count {
             producer.push(sequence * 100, accepted(sequence));
         }
@@ -280,7 +280,7 @@ mod tests {
     }
 
     fn failure(producer: &Producer, sequence: u64, digest: u64) -> Option<SendFailure> {
-        match producer.check_sequence(Sequence(sequence), digest, 4) {
+        match producer.check_sequence(Sequence(sequence), Some(digest), 4) {
             SequenceCheck::Resolved(Err(failure)) => Some(failure),
             _ => None,
         }
@@ -289,7 +289,7 @@ mod tests {
     #[test]
     fn only_the_next_sequence_is_accepted() {
         let producer = producer(2);
-        assert_eq!(producer.check_sequence(Sequence(3), 1, 4), SequenceCheck::Next);
+        assert_eq!(producer.check_sequence(Sequence(3), Some(1), 4), SequenceCheck::Next);
         assert_eq!(failure(&producer, 4, 1), Some(SendFailure::Gap { expected: Sequence(3) }));
         assert_eq!(failure(&producer, u64::MAX, 1), Some(SendFailure::Gap { expected: Sequence(3) }));
     }
@@ -299,7 +299,7 @@ mod tests {
         let mut producer = producer(1);
         producer.push(7, SendOutcome::Rejected(SendRejection::NoSuchClient));
         producer.push(8, SendOutcome::Rejected(SendRejection::InboxFull));
-        assert_eq!(producer.check_sequence(Sequence(1), 100, 4), SequenceCheck::Resolved(Ok(accepted(1))));
+        assert_eq!(producer.check_sequence(Sequence(1), Some(100), 4), SequenceCheck::Resolved(Ok(accepted(1))));
         assert_eq!(failure(&producer, 1, 101), Some(SendFailure::ContentMismatch));
         assert_eq!(producer.outcome(Sequence(2)), Some(SendOutcome::Rejected(SendRejection::NoSuchClient)));
         assert_eq!(producer.outcome(Sequence(3)), Some(SendOutcome::Rejected(SendRejection::InboxFull)));
@@ -312,7 +312,7 @@ mod tests {
         producer.confirm(Sequence(2));
         assert_eq!(failure(&producer, 2, 200), Some(SendFailure::AlreadyConfirmed));
         assert_eq!(failure(&producer, 0, 0), Some(SendFailure::AlreadyConfirmed));
-        assert_eq!(producer.check_sequence(Sequence(3), 300, 4), SequenceCheck::Resolved(Ok(accepted(3))));
+        assert_eq!(producer.check_sequence(Sequence(3), Some(300), 4), SequenceCheck::Resolved(Ok(accepted(3))));
         producer.confirm(Sequence(1));
         assert_eq!((producer.confirmed, producer.last()), (2, 3), "the mark never moves back");
         producer.confirm(Sequence(u64::MAX));
@@ -324,14 +324,14 @@ mod tests {
         let mut producer = producer(4);
         assert_eq!(failure(&producer, 5, 1), Some(SendFailure::TooManyInFlight { max_in_flight: 4 }));
         producer.confirm(Sequence(1));
-        assert_eq!(producer.check_sequence(Sequence(5), 1, 4), SequenceCheck::Next);
+        assert_eq!(producer.check_sequence(Sequence(5), Some(1), 4), SequenceCheck::Next);
     }
 
     #[test]
     fn idle_order_is_updated_lazily() {
         let mut producers = Producers::default();
-        let a = producers.insert(Producer::new(Id(1), 0, Id(9), 0, Time(0)));
-        let b = producers.insert(Producer::new(Id(2), 0, Id(9), 0, Time(5)));
+        let a = producers.insert(Producer::new(Id(1), 0, Principal::default(), Id(9), 0, Time(0)));
+        let b = producers.insert(Producer::new(Id(2), 0, Principal::default(), Id(9), 0, Time(5)));
         producers.get_mut(a).last_used = Time(50);
         assert_eq!(producers.next_due(100), Some(Time(100)));
         assert_eq!(producers.check_next(Time(99), 100), None);

@@ -6,8 +6,8 @@ use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
 use restante_proto::limits;
 use restante_proto::sharing::{ClientUpdate, SendOptions, Target, WhenFull};
-use restante_proto::{ErrorCode, Origin, ProducerId, Quotas, SendOutcome, SendRejection, Sequence, Time};
-use restante_state::{Change, Effect, Response, StateMachine};
+use restante_proto::{ErrorCode, NamespaceId, Origin, ProducerId, Quotas, SendOutcome, SendRejection, Sequence, Time};
+use restante_state::{Change, Effect, Principal, Response, StateMachine};
 
 const CONTENT: [u8; 1001] = [0; 1001];
 
@@ -44,11 +44,19 @@ impl Cluster {
         let entry = encode_entry(Time(index), &[Batch { header, frames }]);
         let mut effects = Vec::new();
         let collect = &mut |effect: Effect<'_>| match effect {
-            Effect::Sent { origin, producer, sequence, count, result, duplicate: repeated } => {
-                effects.push(Effect::Sent { origin, producer, sequence, count, result, duplicate: repeated });
+            Effect::Sent { principal, origin, producer, sequence, count, result, duplicate: repeated } => {
+                effects.push(Effect::Sent {
+                    principal,
+                    origin,
+                    producer,
+                    sequence,
+                    count,
+                    result,
+                    duplicate: repeated,
+                });
             }
-            Effect::Responded { origin, request_id, response: answer } => {
-                effects.push(Effect::Responded { origin, request_id, response: answer })
+            Effect::Responded { principal, origin, request_id, response: answer } => {
+                effects.push(Effect::Responded { principal, origin, request_id, response: answer })
             }
             Effect::Appended { registration, offset, count } => {
                 effects.push(Effect::Appended { registration, offset, count })
@@ -73,7 +81,8 @@ impl Cluster {
         }
         for n in 0..subscribers {
             let name = format!("client{n}");
-            let expected = cluster.state.registration(&name).expect("it is registered").registration.0;
+            let expected =
+                cluster.state.registration(NamespaceId::DEFAULT, &name).expect("it is registered").registration.0;
             let change = ClientUpdate::Subscribe("all", WhenFull::Skip);
             cluster.put(
                 &Command::UpdateClient { request_id: 1 + n as u128, name: &name, expected, writer: 1, change },
@@ -150,7 +159,8 @@ fn filter_lookups_count_toward_the_entry_limit() {
     let (mut cluster, producer) = Cluster::with_subscribers(1);
     let topic = ["a"; LEVELS].join(".");
     cluster.put(&Command::CreateTopic { request_id: 2, topic: &topic }, b"");
-    let joined = cluster.state.registration("client0").expect("it is registered").registration.0 + 1;
+    let joined =
+        cluster.state.registration(NamespaceId::DEFAULT, "client0").expect("it is registered").registration.0 + 1;
     for n in 0..1u64 << (LEVELS - 1) {
         let parts = (0..LEVELS - 1).map(|part| if n >> part & 1 == 0 { "a." } else { "*." });
         let filter = parts.collect::<String>() + "b";
@@ -178,7 +188,8 @@ fn fanout_per_message_is_limited() {
     assert_eq!(results(&cluster.apply()), [reached]);
     cluster.put(&Command::Register { request_id: 1, name: "one-more", server: "a" }, b"");
     cluster.apply();
-    let expected = cluster.state.registration("one-more").expect("it is registered").registration.0;
+    let expected =
+        cluster.state.registration(NamespaceId::DEFAULT, "one-more").expect("it is registered").registration.0;
     let change = ClientUpdate::Subscribe("all", WhenFull::Skip);
     cluster.put(&Command::UpdateClient { request_id: 5, name: "one-more", expected, writer: 1, change }, b"");
     let full = Response::Rejected(ErrorCode::TopicFull { limit: limits::FANOUT_MAX as u64 });
@@ -209,7 +220,8 @@ fn delayed_fanout_is_truncated_to_the_limit() {
     // Another client subscribes before the messages are due.
     cluster.put(&Command::Register { request_id: 1, name: "one-more", server: "a" }, b"");
     cluster.apply();
-    let expected = cluster.state.registration("one-more").expect("it is registered").registration.0;
+    let expected =
+        cluster.state.registration(NamespaceId::DEFAULT, "one-more").expect("it is registered").registration.0;
     let change = ClientUpdate::SubscribeFilter("*", WhenFull::Skip);
     cluster.put(&Command::UpdateClient { request_id: 5, name: "one-more", expected, writer: 1, change }, b"");
     cluster.apply();
@@ -220,7 +232,7 @@ fn delayed_fanout_is_truncated_to_the_limit() {
         assert_eq!(arrived, limits::FANOUT_MAX);
     }
     assert_eq!(
-        cluster.state.registration("one-more").map(|last| last.backlog),
+        cluster.state.registration(NamespaceId::DEFAULT, "one-more").map(|last| last.backlog),
         Some(0),
         "the newest registration is left out"
     );

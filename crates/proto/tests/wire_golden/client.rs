@@ -1,5 +1,6 @@
 //! Goldens of client requests, replies, send outcomes and error codes.
 
+use restante_proto::auth::{AuthFailure, Credentials, Secret, TokenId};
 use restante_proto::client::{
     ClientInfo, Delivery, DeliveryRun, DiskCondition, DiskStatus, MemoryStatus, OutcomeRun, PresenceChange,
     PresenceEvent, QuarantineInfo, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure, ServerInfo, Status,
@@ -11,8 +12,8 @@ use restante_proto::queue::{DeadLetter, History, LeaseStatus, Tags};
 use restante_proto::retention::Bookmark;
 use restante_proto::sharing::{Address, DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Unreached};
 use restante_proto::{
-    ClusterId, Epoch, ErrorCode, FeatureLevel, InboxQuota, Offset, SendOutcome, SendRejection, Sequence, Tag, Time,
-    Timestamp, VersionRange, frame, limits,
+    AccessKind, ClusterId, Epoch, ErrorCode, ExceededQuota, FeatureLevel, InboxQuota, Offset, SendOutcome,
+    SendRejection, Sequence, Tag, Time, Timestamp, VersionRange, frame, limits,
 };
 
 use crate::{Golden, ID, REQUEST_ID, VERSIONS, name, server, variants};
@@ -24,17 +25,32 @@ mod requests {
     variants!(Request:
         Hello, Ping, ListClients, Status, Goodbye, AddServer, RemoveServer, TransferLeadership, Backup, ReadBackup, SetDrained,
         Flush,
-        ListTopics, ListSubscribers, ListRetained, Inbox, Presence, Peek, SetInboxQuota, Query,
+        ListTopics, ListSubscribers, ListRetained, Inbox, Presence, Peek, SetInboxQuota, Query, SetPassword, CreateToken,
     );
 
     #[test]
     fn requests() {
         let mut golden = Golden::open("requests.hex");
         for (note, value) in [
-            (".first", Request::Hello { versions: VERSIONS, cluster: None, agent: "restante 0.1.0".to_owned() }),
+            (
+                ".first",
+                Request::Hello {
+                    versions: VERSIONS,
+                    cluster: None,
+                    agent: "restante 0.1.0".to_owned(),
+                    credentials: None,
+                    namespace: None,
+                },
+            ),
             (
                 ".again",
-                Request::Hello { versions: VERSIONS, cluster: Some(ClusterId(REQUEST_ID)), agent: String::new() },
+                Request::Hello {
+                    versions: VERSIONS,
+                    cluster: Some(ClusterId(REQUEST_ID)),
+                    agent: String::new(),
+                    credentials: Some(Credentials::Token(Secret::new("token"))),
+                    namespace: Some(name("acme")),
+                },
             ),
             ("", Request::Ping(u64::MAX)),
             (".first", Request::ListClients { request_id: REQUEST_ID, after: None, limit: 1000 }),
@@ -42,6 +58,24 @@ mod requests {
             (".plain", Request::Status { request_id: REQUEST_ID, detail: StatusDetail::default() }),
             (".detail", Request::Status { request_id: REQUEST_ID, detail: StatusDetail { disk: true, digest: true } }),
             ("", Request::Goodbye),
+            (
+                "",
+                Request::SetPassword {
+                    request_id: REQUEST_ID,
+                    user: name("alice"),
+                    password: Some(Secret::new("password")),
+                },
+            ),
+            (
+                "",
+                Request::CreateToken {
+                    request_id: REQUEST_ID,
+                    user: name("alice"),
+                    token: Secret::new("token"),
+                    description: "ci".to_owned(),
+                    expires_at: Some(Timestamp(300)),
+                },
+            ),
             ("", Request::Flush),
             ("", Request::AddServer { request_id: REQUEST_ID, server: server("d", 8083) }),
             ("", Request::RemoveServer { request_id: REQUEST_ID, server: name("a"), force: false }),
@@ -83,7 +117,7 @@ mod replies {
         Deliver, Acked, Fenced, Rejected, Redirect, Clients, Status, Done, Servers,
         BackupStarted, BackupPart, DeliveryReceipt, Withdrawn, Topics, Subscribers,
         Retained, Inbox, Presence, Peeked, Clock, Operated, Answer, Consuming, Leased, Settled, LeasesExpired,
-        ConsumerDetached,
+        ConsumerDetached, TokenCreated, SendDenied,
     );
 
     fn delivery(offset: u64, redelivered: bool, content_bytes: u32) -> Delivery {
@@ -243,6 +277,18 @@ mod replies {
                 b"",
             ),
             ("", Reply::Pong(300), b""),
+            ("", Reply::TokenCreated { request_id: REQUEST_ID, id: TokenId(300) }, b""),
+            (
+                "",
+                Reply::SendDenied {
+                    producer: ID,
+                    first: Sequence(300),
+                    count: 2,
+                    user: "alice".to_owned(),
+                    permission: "admin".to_owned(),
+                },
+                b"",
+            ),
             ("", Reply::Registered { request_id, registration }, b""),
             ("", Reply::Deregistered { request_id }, b""),
             ("", Reply::ProducerOpened { request_id, producer, registration }, b""),
@@ -389,7 +435,8 @@ mod outcomes {
     mod rejections {
         use super::*;
         variants!(SendRejection: NoSuchClient, InboxFull, Recipients, NoSubscribers, TooManyInboxes, NoCapacityForReceipt,
-            TooManyScheduled, NoSuchQueue, QueueFull, SubscriberFull, KeyReused, TooManyKeys, DeliveryEnded);
+            TooManyScheduled, NoSuchQueue, QueueFull, SubscriberFull, KeyReused, TooManyKeys, DeliveryEnded,
+            PermissionDenied, StorageQuota);
         pub const ALL: &[&str] = VARIANTS;
         pub fn name(value: SendRejection) -> &'static str {
             variant(&value)
@@ -422,6 +469,8 @@ mod outcomes {
             SendRejection::KeyReused,
             SendRejection::TooManyKeys { limit: 300 },
             SendRejection::DeliveryEnded(LeaseStatus::Expired),
+            SendRejection::PermissionDenied,
+            SendRejection::StorageQuota { limit: 300 },
         ] {
             all.push(rejections::name(error_code));
             let value = SendOutcome::Rejected(error_code);
@@ -444,7 +493,8 @@ mod error_codes {
         Busy, TooManyRequesters, ReservedName, FeatureLevel,
         NoSuchQueue, QueueExists, TooManyQueues, InvalidSetting, NoSuchDeadLetterQueue, DeadLetterCycle,
         TooManyConsumers, ConsumerEnded, NoSuchMessage, MessageLeased, NotRetained, LogReplaced, OffsetOutOfRange,
-        NoSuchCursor, CursorTaken, CursorMoved, TooManyCursors, Unrecognized,
+        NoSuchCursor, CursorTaken, CursorMoved, TooManyCursors, Unauthenticated, PermissionDenied, PermissionsChanged,
+        NotOwner, NotFound, AlreadyExists, InUse, TooMany, QuotaExceeded, TlsRequired, Unrecognized,
     );
 
     #[test]
@@ -508,6 +558,16 @@ mod error_codes {
             ErrorCode::CursorTaken,
             ErrorCode::CursorMoved,
             ErrorCode::TooManyCursors { limit: 300 },
+            ErrorCode::Unauthenticated(AuthFailure::Disabled),
+            ErrorCode::PermissionDenied { user: "alice".to_owned(), permission: "admin".to_owned() },
+            ErrorCode::PermissionsChanged,
+            ErrorCode::NotOwner,
+            ErrorCode::NotFound { kind: AccessKind::User, name: "alice".to_owned() },
+            ErrorCode::AlreadyExists { kind: AccessKind::Namespace, name: "acme".to_owned() },
+            ErrorCode::InUse { kind: AccessKind::Role, reason: "built in".to_owned() },
+            ErrorCode::TooMany { kind: AccessKind::Token, limit: 300 },
+            ErrorCode::QuotaExceeded(ExceededQuota::MessagesPerSecond(300)),
+            ErrorCode::TlsRequired,
             ErrorCode::Unrecognized { code: 300 },
         ] {
             golden.value(variant(&value), &value);

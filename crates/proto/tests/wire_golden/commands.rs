@@ -11,14 +11,14 @@ use restante_proto::sharing::{
 };
 use restante_proto::{Epoch, FeatureLevel, Offset, Quotas, Sequence, Tag, Time, Timestamp, frame};
 
-use crate::{Golden, ID, REQUEST_ID, name, queues, variants};
+use crate::{Golden, ID, REQUEST_ID, access, name, queues, variants};
 
 variants!(Command:
     Send, Ack, Confirm, Register, Deregister, OpenProducer, CloseProducer, Attach, Detach, Join, SetQuotas, Tick,
         ConsumerLost, AddServer, RemoveServer, AssignServer, ReassignClients, AttachSessionless, AckSessionless, SetDrained,
         SendWithOptions, CollectReceipts, CreateTopic, DeleteTopic, UpdateClient, StreamOpened, ReadClock, SendBatch,
         DeclareFeatureLevel, RaiseFeatureLevel, SetInboxQuota, Operate, Consume, Receive, Settle, CloseConsumer,
-        QueueConsumerLost,
+        QueueConsumerLost, ActAs, DenySends,
 );
 
 fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
@@ -171,7 +171,12 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("ack-lease", ack_and_send(Delivered::Lease { consumer: ID, tag: Tag(300) }), b"\x00hello"),
         (
             "ack-inbox",
-            ack_and_send(Delivered::Inbox { registration: ID, epoch: Epoch(2), offset: Offset(300) }),
+            ack_and_send(Delivered::Inbox {
+                client: name("bob"),
+                registration: ID,
+                epoch: Epoch(2),
+                offset: Offset(300),
+            }),
             b"\x00hello",
         ),
         ("ack-cursor", ack_and_send(Delivered::Cursor { cursor: queues::cursor(), offset: Offset(7) }), b"\x00hello"),
@@ -194,6 +199,8 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("", Command::Settle { request_id, consumer: ID, started: Tag(300), settlements }, b""),
         ("", Command::CloseConsumer { request_id, consumer: ID, started: Tag(300) }, b""),
         ("", Command::QueueConsumerLost { consumer: ID, connection: 2, closed_by_client: true }, b""),
+        ("", Command::ActAs(access::actor()), b""),
+        ("", Command::DenySends { producer: ID, sequence: Sequence(300), confirmed: Sequence(2), count: 3 }, b""),
     ]
 }
 

@@ -15,6 +15,7 @@
 //!
 //! That only appends lines. To regenerate a line, delete it first, and only if its format was never released.
 
+mod access;
 mod client;
 mod commands;
 mod entries;

@@ -1,5 +1,6 @@
 //! Goldens of operations and queries, their results, and what they contain.
 
+use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery};
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{
     Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, MessageState, Page, Query, QueueInfo, Rates, Scheduled,
@@ -39,11 +40,12 @@ macro_rules! goldens {
         }
     };
 }
+pub(crate) use goldens;
 
 goldens!(operations, "operations.hex", Operation:
     CreateQueue, UpdateQueue, DeleteQueue, Purge, DeleteMessage, Redrive, SubscribeQueue, UnsubscribeQueue,
     UpdateInboxRetry, NackInbox, SetRetention, OpenCursor, MoveCursor, CommitCursor, DeleteCursor, CancelScheduled,
-    SetIdempotencyWindow;
+    SetIdempotencyWindow, Access;
     operation_examples());
 
 fn operation_examples() -> Vec<Operation> {
@@ -81,6 +83,7 @@ fn operation_examples() -> Vec<Operation> {
         Operation::DeleteCursor { topic: topic(), name: name("audit") },
         Operation::CancelScheduled { to: Address::Broadcast, id: Some(ID) },
         Operation::SetIdempotencyWindow { window_ms: 300 },
+        Operation::Access(AccessChange::DeleteUser { user: name("alice") }),
     ]
 }
 
@@ -118,7 +121,7 @@ goldens!(starts, "starts.hex", Start: Earliest, Latest, Offset, Time, Bookmark;
     [Start::Earliest, Start::Latest, Start::Offset(Offset(300)), Start::Time(INSTANT), Start::Bookmark(BOOKMARK)]);
 
 goldens!(queries, "queries.hex", Query:
-    Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals; [
+    Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access; [
     Query::Queues { after: Some(name("jobs")), limit: 300 },
     Query::Queue(name("jobs")),
     Query::Consumers { queue: name("jobs"), after: Some(ID), limit: 300 },
@@ -131,10 +134,11 @@ goldens!(queries, "queries.hex", Query:
     Query::Cursor { topic: name("events"), name: name("audit") },
     Query::Scheduled { to: Some(Address::Queue(name("jobs"))), after: Some((1, 2)), limit: 300 },
     Query::Totals,
+    Query::Access(AccessQuery::Identity),
 ]);
 
 goldens!(answers, "answers.hex", Answer:
-    Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals;
+    Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access;
     answer_examples());
 
 fn page<T>(item: T) -> Page<T> {
@@ -203,7 +207,13 @@ fn answer_examples() -> Vec<Answer> {
         Answer::Peek { id: ID, states: Page { items: states, more: false } },
         Answer::Inbox(Box::new(InboxInfo { retry, dead_letter_queue: name("failed"), stats })),
         Answer::Topic(Box::new(TopicDetails { name: name("events"), log })),
-        Answer::Subscriptions(page(Subscription { subscriber, subscriber_id: ID, filter: name("*"), when_full })),
+        Answer::Subscriptions(page(Subscription {
+            subscriber,
+            subscriber_id: ID,
+            filter: name("*"),
+            when_full,
+            suspended: true,
+        })),
         Answer::Read { next: BOOKMARK, missed: 1, end: Offset(2) },
         Answer::Cursors(page(cursor.clone())),
         Answer::Cursor(cursor),
@@ -212,5 +222,6 @@ fn answer_examples() -> Vec<Answer> {
             next: Some((1, 2)),
         },
         Answer::Totals { counters, idempotency_keys: 300, idempotency_window_ms: 2 },
+        Answer::Access(AccessAnswer::Check(true)),
     ]
 }

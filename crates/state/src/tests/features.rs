@@ -2,8 +2,9 @@
 
 use restante_proto::client::PresenceChange;
 use restante_proto::internal::{internal_request_id, reply_name};
+use restante_proto::permission::Grants;
 use restante_proto::sharing::{ClientUpdate, DeliveryOutcome, InboxSettings, Overflow, SendOptions, Target, WhenFull};
-use restante_proto::{ErrorCode, Name, Timestamp, limits};
+use restante_proto::{ErrorCode, Name, NamespaceId, Timestamp, limits};
 
 use super::*;
 
@@ -50,7 +51,7 @@ enum End {
 
 impl Fixture {
     fn update(&mut self, name: &str, change: ClientUpdate<'_>) -> Response {
-        let expected = self.state.subscriptions(name).map_or(0, |(revision, ..)| revision);
+        let expected = self.state.subscriptions(NamespaceId::DEFAULT, name).map_or(0, |(revision, ..)| revision);
         self.request(Command::UpdateClient { request_id: expected.into(), name, expected, writer: 1, change })
     }
 
@@ -61,7 +62,7 @@ impl Fixture {
 
     /// Attaches a sessionless consumer to `name`, fencing the current one.
     fn take_over(&mut self, name: &str) {
-        let expected = self.state.registration(name).expect("a client").epoch;
+        let expected = self.state.registration(NamespaceId::DEFAULT, name).expect("a client").epoch;
         let request_id = expected.0.into();
         let attach =
             Command::AttachSessionless { request_id, name, registration: None, expected, prefetch: 9, stream: None };
@@ -69,7 +70,8 @@ impl Fixture {
     }
 
     fn ack_all(&mut self, name: &str) {
-        let RegistrationView { registration, epoch, .. } = self.state.registration(name).expect("a client");
+        let RegistrationView { registration, epoch, .. } =
+            self.state.registration(NamespaceId::DEFAULT, name).expect("a client");
         let Some(up_to) = self.pending(registration).last().map(|last| last.offset) else { return };
         let ack = Command::AckSessionless { request_id: 1, name, registration, epoch, up_to, ranges: Vec::new() };
         assert!(matches!(self.request(ack), Response::Acked { .. }));
@@ -95,7 +97,7 @@ impl Fixture {
         let mut frames = BytesMut::new();
         command.put(&mut frames, b"");
         self.sequence += 1;
-        let change = |effect| if let Effect::Presence(event) = effect { Some(event.change) } else { None };
+        let change = |effect| if let Effect::Presence(_, event) = effect { Some(event.change) } else { None };
         self.entry(&[batch(ORIGIN, self.sequence, frames.freeze(), 1)]).into_iter().filter_map(change).collect()
     }
 }
@@ -188,7 +190,7 @@ fn check_combination(route: Route, start: Start, interruption: Interruption, end
     let outcomes: Vec<_> = fixture.pending(a).iter().map(|message| Some(message.receipt?.outcome)).collect();
     assert_eq!(outcomes, [Some(expected)], "{case}: one delivery receipt");
     fixture.advance_to(20_000);
-    let retained = fixture.state.inbox_settings_of("b").map_or(0, |(_, retained)| retained);
+    let retained = fixture.state.inbox_settings_of(NamespaceId::DEFAULT, "b").map_or(0, |(_, retained)| retained);
     assert_eq!(retained, u64::from(end == End::Ack), "{case}: only an acked message is retained, beyond its TTL");
 }
 
@@ -228,10 +230,16 @@ fn internal_objects_are_not_listed_counted_or_charged_to_quotas() {
 
     let Totals { clients, producers, backlog, backlog_bytes, .. } = fixture.state.visible_totals();
     assert_eq!((clients, producers, backlog, backlog_bytes), (2, 1, 0, 0));
-    let (rows, more) = fixture.state.list_clients(None, 2);
+    let (rows, more) = fixture.state.list_clients(&Grants::unrestricted(NamespaceId::DEFAULT), None, 2);
     let rows: Vec<_> = rows.iter().map(|row| (&*row.name, row.producers)).collect();
     assert_eq!((rows, more), (vec![("a", 1), ("b", 0)], false));
-    assert_eq!((fixture.state.client(REPLY_INBOX), fixture.state.registration(REPLY_INBOX)), (None, None));
+    assert_eq!(
+        (
+            fixture.state.client(NamespaceId::DEFAULT, REPLY_INBOX),
+            fixture.state.registration(NamespaceId::DEFAULT, REPLY_INBOX)
+        ),
+        (None, None)
+    );
     let unknown = Response::Rejected(ErrorCode::NotRegistered);
     assert_eq!(fixture.update(REPLY_INBOX, ClientUpdate::SubscribeFilter(">", WhenFull::Skip)), unknown);
     assert_eq!(fixture.request(Command::OpenProducer { request_id: 1, name: REPLY_INBOX }), unknown);

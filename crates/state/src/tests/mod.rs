@@ -1,5 +1,6 @@
 //! Tests of the whole state machine. Each component's own rules are tested in its module.
 
+mod access;
 mod checkpoints;
 mod features;
 mod rules;
@@ -66,7 +67,7 @@ impl Fixture {
         let applied = Effect::Batch { origin: ORIGIN, sequence: self.sequence, outcome: BatchOutcome::Applied };
         effects.remove(effects.iter().position(|effect| *effect == applied).expect("the batch is applied"));
         // Presence events are covered by the model test.
-        effects.retain(|effect| !matches!(effect, Effect::Presence(_)));
+        effects.retain(|effect| !matches!(effect, Effect::Presence(..)));
         effects
     }
 
@@ -149,20 +150,20 @@ fn owned(effect: &Effect<'_>) -> Effect<'static> {
     match effect.clone() {
         Effect::Batch { origin, sequence, outcome: verdict } => Effect::Batch { origin, sequence, outcome: verdict },
         // The `duplicate` flag is covered by the model test.
-        Effect::Sent { origin, producer, sequence, count, result, .. } => {
-            Effect::Sent { origin, producer, sequence, count, result, duplicate: false }
+        Effect::Sent { principal, origin, producer, sequence, count, result, .. } => {
+            Effect::Sent { principal, origin, producer, sequence, count, result, duplicate: false }
         }
-        Effect::Responded { origin, request_id, response: answer } => {
-            Effect::Responded { origin, request_id, response: answer }
+        Effect::Responded { principal, origin, request_id, response: answer } => {
+            Effect::Responded { principal, origin, request_id, response: answer }
         }
         Effect::Appended { registration, offset, count } => Effect::Appended { registration, offset, count },
         Effect::Acked { registration, epoch, up_to } => Effect::Acked { registration, epoch, up_to },
         Effect::Fenced { registration, epoch, by } => Effect::Fenced { registration, epoch, by },
         Effect::ConsumerLost { registration, epoch, server } => Effect::ConsumerLost { registration, epoch, server },
-        Effect::ProducerClosed { producer } => Effect::ProducerClosed { producer },
+        Effect::ProducerClosed { principal, producer } => Effect::ProducerClosed { principal, producer },
         Effect::Withdrawn { registration, offset, dropped } => Effect::Withdrawn { registration, offset, dropped },
-        Effect::DeliveryReceipt { producer, receipt_index, sequence, outcome } => {
-            Effect::DeliveryReceipt { producer, receipt_index, sequence, outcome }
+        Effect::DeliveryReceipt { principal, producer, receipt_index, sequence, outcome } => {
+            Effect::DeliveryReceipt { principal, producer, receipt_index, sequence, outcome }
         }
         Effect::Leased { consumer, tags, queue, offset } => Effect::Leased { consumer, tags, queue, offset },
         Effect::LeasesExpired { consumer, tags } => Effect::LeasesExpired { consumer, tags },
@@ -170,7 +171,8 @@ fn owned(effect: &Effect<'_>) -> Effect<'static> {
             Effect::ConsumerDetached { consumer, connection, server }
         }
         Effect::Changed { id } => Effect::Changed { id },
-        Effect::Presence(event) => Effect::Presence(event),
+        Effect::Presence(namespace, event) => Effect::Presence(namespace, event),
+        Effect::AccessChanged => Effect::AccessChanged,
         Effect::Skipped { origin, .. } => Effect::Skipped { origin, reason: "" },
     }
 }

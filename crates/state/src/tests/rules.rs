@@ -1,10 +1,20 @@
 use super::*;
+use crate::Principal;
 use restante_proto::client::SendFailure;
+use restante_proto::permission::Grants;
 use restante_proto::sharing::{ClientUpdate, SendOptions, Target, WhenFull};
-use restante_proto::{ErrorCode, Name, SendOutcome, SendRejection};
+use restante_proto::{ErrorCode, Name, NamespaceId, SendOutcome, SendRejection};
 
 fn sent(producer: ProducerId, sequence: u64, result: Result<SendOutcome, SendFailure>) -> Effect<'static> {
-    Effect::Sent { origin: ORIGIN, producer, sequence: Sequence(sequence), count: 1, result, duplicate: false }
+    Effect::Sent {
+        principal: Principal::default(),
+        origin: ORIGIN,
+        producer,
+        sequence: Sequence(sequence),
+        count: 1,
+        result,
+        duplicate: false,
+    }
 }
 
 fn accepted(offset: u64) -> Result<SendOutcome, SendFailure> {
@@ -120,12 +130,17 @@ fn deregistering_ends_everything_and_frees_the_name() {
     fixture.send(producer, 1, "b", b"x");
     fixture.run(&[(attach(3, "b", 0, 1), b"")]);
     let effects = fixture.run(&[(Command::Deregister { request_id: 4, name: "b", registration: None }, b"")]);
-    let answer = Effect::Responded { origin: ORIGIN, request_id: 4, response: Response::Deregistered };
-    let closed = of_b.map(|producer| Effect::ProducerClosed { producer });
+    let answer = Effect::Responded {
+        principal: Principal::default(),
+        origin: ORIGIN,
+        request_id: 4,
+        response: Response::Deregistered,
+    };
+    let closed = of_b.map(|producer| Effect::ProducerClosed { principal: Principal::default(), producer });
     let fenced = Effect::Fenced { registration: b, epoch: Epoch(1), by: None };
     assert_eq!(effects, [closed[0].clone(), closed[1].clone(), fenced, answer]);
     assert_eq!(fixture.state.totals(), Totals { clients: 1, producers: 1, ..Totals::default() });
-    assert!(fixture.state.registration("b").is_none());
+    assert!(fixture.state.registration(NamespaceId::DEFAULT, "b").is_none());
     assert_eq!(fixture.send(producer, 2, "b", b"x"), [sent(producer, 2, rejected(SendRejection::NoSuchClient))]);
 
     // An inbox that never had a consumer is fenced too, because a peek may be waiting on it.
@@ -141,7 +156,7 @@ fn deregistering_ends_everything_and_frees_the_name() {
     let again = fixture.register("b");
     assert_ne!(again, b);
     assert_eq!(fixture.request(by_id), Response::Deregistered, "and the new registration stays");
-    assert_eq!(fixture.state.registration("b").map(|r| r.registration), Some(again));
+    assert_eq!(fixture.state.registration(NamespaceId::DEFAULT, "b").map(|r| r.registration), Some(again));
     let other = Command::Deregister { request_id: 4, name: "a", registration: Some(again) };
     assert!(matches!(fixture.request(other), Response::Rejected(ErrorCode::Malformed(_))));
 }
@@ -247,7 +262,10 @@ fn open_producer_is_idempotent_and_close_is_final() {
     assert_eq!(fixture.request(third.clone()), Response::Rejected(ErrorCode::TooManyProducers { quota: 2 }));
     assert_ne!(fixture.open(5, "b"), producer, "request ids are scoped to a client");
     let close = Command::CloseProducer { request_id: 8, producer };
-    assert_eq!(fixture.run(&[(close.clone(), b"")])[0], Effect::ProducerClosed { producer });
+    assert_eq!(
+        fixture.run(&[(close.clone(), b"")])[0],
+        Effect::ProducerClosed { principal: Principal::default(), producer }
+    );
     assert_eq!(fixture.request(close), Response::ProducerClosed);
     assert_eq!(fixture.send(producer, 1, "b", b"x"), [sent(producer, 1, Err(SendFailure::ProducerClosed))]);
     assert_ne!(fixture.open(5, "a"), producer);
@@ -267,7 +285,10 @@ fn attach_checks_the_epoch_and_fences_the_previous_consumer() {
     let elsewhere =
         Command::Attach { request_id: 1, name: "b", server: "other", expected: Epoch(0), resumes: None, prefetch: 9 };
     assert_eq!(fixture.request(elsewhere), attached(1), "the same request through another server");
-    assert_eq!(fixture.state.registration("b").map(|r| r.server.to_string()), Some("other".into()));
+    assert_eq!(
+        fixture.state.registration(NamespaceId::DEFAULT, "b").map(|r| r.server.to_string()),
+        Some("other".into())
+    );
     assert_eq!(
         fixture.request(attach(2, "b", 0, 9)),
         Response::Rejected(ErrorCode::EpochMismatch { current: Epoch(1) })
@@ -363,9 +384,9 @@ fn detach_sets_the_redelivery_mark() {
     };
     assert_eq!(fixture.request(detach(0, None)), Response::Rejected(ErrorCode::EpochMismatch { current: Epoch(0) }));
     fixture.request(attach(1, "b", 0, 2));
-    assert!(fixture.state.list_clients(None, 9).0[1].online);
+    assert!(fixture.state.list_clients(&Grants::unrestricted(NamespaceId::DEFAULT), None, 9).0[1].online);
     assert_eq!(fixture.request(detach(1, Some(1))), Response::Detached);
-    assert!(!fixture.state.list_clients(None, 9).0[1].online);
+    assert!(!fixture.state.list_clients(&Grants::unrestricted(NamespaceId::DEFAULT), None, 9).0[1].online);
     assert_eq!(fixture.request(detach(1, None)), Response::Detached, "a repeat changes nothing");
     fixture.request(attach(2, "b", 1, 2));
     assert_eq!(fixture.backlog(b), [(1, true), (2, false), (3, false)]);
@@ -388,13 +409,19 @@ fn only_idle_producers_expire() {
     fixture.time = 99;
     assert_eq!(fixture.run(&[(Command::Tick, b"")]), []);
     fixture.time = 100;
-    assert_eq!(fixture.run(&[(Command::Tick, b"")]), [Effect::ProducerClosed { producer: quiet }]);
+    assert_eq!(
+        fixture.run(&[(Command::Tick, b"")]),
+        [Effect::ProducerClosed { principal: Principal::default(), producer: quiet }]
+    );
     assert_eq!(fixture.state.next_due(), Some(Time(160)));
     fixture.time = 20;
     assert_eq!(fixture.run(&[(Command::Tick, b"")]), []);
     assert_eq!(fixture.state.time(), Time(100), "the cluster's time never goes back");
     fixture.time = 160;
-    assert_eq!(fixture.run(&[(Command::Tick, b"")]), [Effect::ProducerClosed { producer }]);
+    assert_eq!(
+        fixture.run(&[(Command::Tick, b"")]),
+        [Effect::ProducerClosed { principal: Principal::default(), producer }]
+    );
     assert_eq!(fixture.state.next_due(), None);
 }
 
@@ -426,7 +453,7 @@ fn malformed_commands_are_skipped_and_counted() {
     let effects = fixture.run_frames(frames.freeze(), 6);
     let skipped = Effect::Skipped { origin: ORIGIN, reason: "" };
     assert_eq!(effects.iter().filter(|effect| **effect == skipped).count(), 3);
-    assert_eq!(fixture.state.registration("b").map(|r| r.registration), Some(Id::at(1, 3)));
+    assert_eq!(fixture.state.registration(NamespaceId::DEFAULT, "b").map(|r| r.registration), Some(Id::at(1, 3)));
     assert_eq!((fixture.state.totals().malformed, fixture.state.totals().clients), (3, 2));
     for cut_off in [&good[..3], &good[..good.len() - 1]] {
         assert_eq!(fixture.run_frames(Bytes::copy_from_slice(cut_off), 1), std::slice::from_ref(&skipped));
@@ -450,13 +477,13 @@ fn ids_count_over_the_batches_of_an_entry() {
     let effects = fixture.entry(&batches);
     assert!(effects.contains(&Effect::Skipped { origin: ORIGIN, reason: "" }), "more than the header says");
     assert!(effects.contains(&Effect::Batch { origin: ORIGIN, sequence: 1, outcome: BatchOutcome::Duplicate }));
-    assert_eq!(fixture.state.registration("b").map(|r| r.registration), Some(Id::at(1, 1)));
-    assert_eq!(fixture.state.registration("c").map(|r| r.registration), Some(Id::at(1, 5)));
-    assert!(fixture.state.registration("d").is_none());
+    assert_eq!(fixture.state.registration(NamespaceId::DEFAULT, "b").map(|r| r.registration), Some(Id::at(1, 1)));
+    assert_eq!(fixture.state.registration(NamespaceId::DEFAULT, "c").map(|r| r.registration), Some(Id::at(1, 5)));
+    assert!(fixture.state.registration(NamespaceId::DEFAULT, "d").is_none());
     let past_the_ordinals = [batch(other, 2, frames(&["f"]), u32::MAX), batch(other, 3, frames(&["g"]), 1)];
     fixture.entry(&past_the_ordinals);
-    assert!(fixture.state.registration("f").is_some());
-    assert!(fixture.state.registration("g").is_none(), "its ordinal would overflow");
+    assert!(fixture.state.registration(NamespaceId::DEFAULT, "f").is_some());
+    assert!(fixture.state.registration(NamespaceId::DEFAULT, "g").is_none(), "its ordinal would overflow");
 }
 
 #[test]
@@ -597,7 +624,13 @@ fn clients_are_listed_by_name() {
     let names = |(rows, more): (Vec<restante_proto::client::ClientInfo>, bool)| {
         (rows.iter().map(|row| row.name.to_string()).collect::<Vec<_>>().concat(), more)
     };
-    let (first, _) = fixture.state.list_clients(None, 1);
-    assert_eq!(names(fixture.state.list_clients(None, 2)), ("ab".into(), true));
-    assert_eq!(names(fixture.state.list_clients(Some(&first[0].name), 2)), ("bc".into(), false));
+    let (first, _) = fixture.state.list_clients(&Grants::unrestricted(NamespaceId::DEFAULT), None, 1);
+    assert_eq!(
+        names(fixture.state.list_clients(&Grants::unrestricted(NamespaceId::DEFAULT), None, 2)),
+        ("ab".into(), true)
+    );
+    assert_eq!(
+        names(fixture.state.list_clients(&Grants::unrestricted(NamespaceId::DEFAULT), Some(&first[0].name), 2)),
+        ("bc".into(), false)
+    );
 }

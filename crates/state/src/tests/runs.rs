@@ -1,5 +1,6 @@
 //! Runs, and removals that take several entries.
 
+use crate::Principal;
 use restante_proto::SendOutcome;
 use restante_proto::limits::{PREFETCH_MAX, RUN_MESSAGES_MAX};
 use restante_proto::sharing::Target;
@@ -53,7 +54,15 @@ fn run_is_one_effect_one_index_entry_and_one_slice() {
     let effects = fixture.run(&[(send_batch(producer, 1, &[3; RUN_MESSAGES_MAX]), &contents)]);
     let (count, offset) = (RUN_MESSAGES_MAX as u32, Offset(1));
     let result = Ok(SendOutcome::Accepted(offset));
-    let sent = Effect::Sent { origin: ORIGIN, producer, sequence: Sequence(1), count, result, duplicate: false };
+    let sent = Effect::Sent {
+        principal: Principal::default(),
+        origin: ORIGIN,
+        producer,
+        sequence: Sequence(1),
+        count,
+        result,
+        duplicate: false,
+    };
     assert_eq!(effects, [sent, Effect::Appended { registration: b, offset, count }]);
     let message_state = fixture.flush().iter().filter(|change| change.key() > &last_catalog_key()[..]).count();
     assert_eq!(message_state, 3, "a run, a span and the contents");

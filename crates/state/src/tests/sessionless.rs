@@ -1,7 +1,8 @@
 //! Sessionless consumers and server assignment.
 
 use super::*;
-use restante_proto::{ErrorCode, Name};
+use restante_proto::permission::Grants;
+use restante_proto::{ErrorCode, Name, NamespaceId};
 
 fn attach_sessionless(request_id: RequestId, expected: u64, prefetch: u32) -> Command<'static> {
     Command::AttachSessionless {
@@ -48,7 +49,15 @@ fn sessionless_consumer_is_exclusive() {
     assert_eq!(fixture.run(&[(ack(b, 1, 4, &[]), b"")]), [], "the session is fenced");
     let view = fixture.state.consumer(b).expect("it is registered");
     assert_eq!((view.kind, view.attached, &*view.server), (ConsumerKind::Sessionless, true, "first"));
-    assert!(!fixture.state.list_clients(None, 9).0.iter().any(|row| row.online), "it has no connection");
+    assert!(
+        !fixture
+            .state
+            .list_clients(&Grants::unrestricted(NamespaceId::DEFAULT), None, 9)
+            .0
+            .iter()
+            .any(|row| row.online),
+        "it has no connection"
+    );
     // The prefetch windows of both earlier consumers are marked as redelivered.
     assert_eq!(fixture.request(attach(4, "b", 2, 9)), attached(3));
     assert_eq!(fixture.backlog(b), [(1, true), (2, true), (3, false), (4, false)]);
@@ -100,7 +109,11 @@ fn assign_server_is_compare_and_set() {
     let (mut fixture, b) = with_backlog();
     let set = |server, instead_of| Command::AssignServer { request_id: 9, name: "b", server, instead_of };
     let server = |fixture: &Fixture| {
-        fixture.state.registration("b").map(|existing| existing.server.to_string()).unwrap_or_default()
+        fixture
+            .state
+            .registration(NamespaceId::DEFAULT, "b")
+            .map(|existing| existing.server.to_string())
+            .unwrap_or_default()
     };
     assert_eq!(fixture.request(set("two", None)), Response::ServerAssigned { registration: b });
     let moved = ErrorCode::ServerMismatch { server: Name::new("two").expect("a name") };
@@ -134,8 +147,9 @@ fn reassignment_spreads_clients_and_honours_its_deadline() {
     fixture.request(attach(1, "b", 0, 9));
     fixture.time = 100;
     let moves = |until| Command::ReassignClients { from: "first", to: vec!["first", "one", "two"], until: Time(until) };
-    let servers =
-        |fixture: &Fixture| names.map(|name| fixture.state.registration(name).expect("there").server.to_string());
+    let servers = |fixture: &Fixture| {
+        names.map(|name| fixture.state.registration(NamespaceId::DEFAULT, name).expect("there").server.to_string())
+    };
     assert_eq!(fixture.run(&[(moves(99), b"")]), [], "the deadline has passed");
     let alone = Command::ReassignClients { from: "first", to: vec!["first"], until: Time(100) };
     assert_eq!(fixture.run(&[(alone, b"")]), []);

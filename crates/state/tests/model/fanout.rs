@@ -8,6 +8,7 @@ use restante_proto::sharing::{
 };
 use restante_proto::{Id, Offset, Origin, ProducerId, RegistrationId, SendOutcome, SendRejection, Sequence};
 use restante_state::Effect;
+use restante_state::Principal;
 
 use super::model::{Client, Effects, Key, Message, Model, Tracked};
 
@@ -181,7 +182,15 @@ impl Model {
         effects: &mut Effects,
     ) {
         let header = format!("send {to:?} {options:?}");
-        let sent = |result, duplicate| Effect::Sent { origin, producer, sequence, count: 1, result, duplicate };
+        let sent = |result, duplicate| Effect::Sent {
+            principal: Principal::default(),
+            origin,
+            producer,
+            sequence,
+            count: 1,
+            result,
+            duplicate,
+        };
         let (at, from) = match self.admit(producer, sequence, confirmed, &header, content) {
             Ok(admitted) => admitted,
             Err(result) => return effects.push(sent(result.clone(), result.is_ok())),
@@ -432,6 +441,7 @@ impl Model {
                 open.receipts.push((message, sequence, outcome));
                 let receipt_index = open.receipts.len() as u64;
                 effects.push(Effect::DeliveryReceipt {
+                    principal: Principal::default(),
                     producer,
                     receipt_index,
                     sequence: Sequence(sequence),

@@ -14,7 +14,7 @@ use restante_proto::{
     Epoch, Id, Name, Offset, Origin, ProducerId, Quotas, RegistrationId, RequestId, SendOutcome, SendRejection,
     Sequence,
 };
-use restante_state::{BatchOutcome, Effect, Response};
+use restante_state::{BatchOutcome, Effect, Principal, Response};
 
 use super::fanout::{Delayed, Due};
 
@@ -283,7 +283,15 @@ impl Model {
             Command::Send { producer, sequence, confirmed, to } => {
                 let (producer, sequence) = (*producer, *sequence);
                 let (result, repeated, arrived) = self.send((id, producer, sequence), *confirmed, to, content, effects);
-                effects.push(Effect::Sent { origin, producer, sequence, count: 1, result, duplicate: repeated });
+                effects.push(Effect::Sent {
+                    principal: Principal::default(),
+                    origin,
+                    producer,
+                    sequence,
+                    count: 1,
+                    result,
+                    duplicate: repeated,
+                });
                 effects.extend(arrived.map(|(registration, offset)| Effect::Appended {
                     registration,
                     offset,
@@ -329,6 +337,7 @@ impl Model {
                     known.collected = known.collected.max((*up_to).min(known.receipts.len() as u64));
                     let rest = (1u64..).zip(&known.receipts).filter(|(index, _)| *index > known.collected);
                     effects.extend(rest.map(|(receipt_index, (_, sequence, outcome))| Effect::DeliveryReceipt {
+                        principal: Principal::default(),
                         producer: *producer,
                         receipt_index,
                         sequence: Sequence(*sequence),
@@ -337,7 +346,15 @@ impl Model {
                 } else {
                     let (producer, sequence) = (*producer, Sequence(0));
                     let result = Err(SendFailure::ProducerClosed);
-                    effects.push(Effect::Sent { origin, producer, sequence, count: 1, result, duplicate: false });
+                    effects.push(Effect::Sent {
+                        principal: Principal::default(),
+                        origin,
+                        producer,
+                        sequence,
+                        count: 1,
+                        result,
+                        duplicate: false,
+                    });
                 }
             }
             Command::Confirm { producer, confirmed } => {
@@ -398,7 +415,12 @@ impl Model {
             other => {
                 let answer = self.request((origin, id), other, effects).unwrap_or_else(Response::Rejected);
                 let request_id = other.request_id().expect("all other commands have a request id");
-                effects.push(Effect::Responded { origin, request_id, response: answer });
+                effects.push(Effect::Responded {
+                    principal: Principal::default(),
+                    origin,
+                    request_id,
+                    response: answer,
+                });
             }
         }
     }
@@ -530,7 +552,7 @@ impl Model {
 
     fn remove_producer(&mut self, producer: ProducerId, effects: &mut Effects) -> Option<Producer> {
         let at = self.producers.iter().position(|s| s.id == producer)?;
-        effects.push(Effect::ProducerClosed { producer });
+        effects.push(Effect::ProducerClosed { principal: Principal::default(), producer });
         Some(self.producers.remove(at))
     }
 
@@ -552,7 +574,8 @@ pub fn expand_runs(effects: Effects) -> Effects {
     let mut expanded = Effects::new();
     let mut effects = effects.into_iter();
     while let Some(effect) = effects.next() {
-        let Effect::Sent { origin, producer, sequence, count: count @ 2.., result, duplicate } = effect else {
+        let Effect::Sent { principal, origin, producer, sequence, count: count @ 2.., result, duplicate } = effect
+        else {
             expanded.push(effect);
             continue;
         };
@@ -567,7 +590,7 @@ pub fn expand_runs(effects: Effects) -> Effects {
                     _ => panic!("a run was published but not appended: {copy:?}"),
                 }));
                 let (sequence, result) = (Sequence(sequence.0 + index), result.clone());
-                expanded.push(Effect::Sent { origin, producer, sequence, count: 1, result, duplicate });
+                expanded.push(Effect::Sent { principal, origin, producer, sequence, count: 1, result, duplicate });
             }
             continue;
         }
@@ -580,7 +603,15 @@ pub fn expand_runs(effects: Effects) -> Effects {
         for index in 0..u64::from(count) {
             let (sequence, offset) = (Sequence(sequence.0 + index), Offset(first.0 + index));
             let result = Ok(SendOutcome::Accepted(offset));
-            expanded.push(Effect::Sent { origin, producer, sequence, count: 1, result, duplicate });
+            expanded.push(Effect::Sent {
+                principal: Principal::default(),
+                origin,
+                producer,
+                sequence,
+                count: 1,
+                result,
+                duplicate,
+            });
             expanded.push(Effect::Appended { registration, offset, count: 1 });
         }
     }

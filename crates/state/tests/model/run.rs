@@ -11,7 +11,8 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::{Delivery, PresenceChange, PresenceEvent};
 use restante_proto::command::Command;
 use restante_proto::internal::{is_internal_request_id, is_reply_name};
-use restante_proto::{Id, Name, Offset, Origin, Sequence, Stamp, Time, Timestamp, frame};
+use restante_proto::permission::Grants;
+use restante_proto::{Id, Name, NamespaceId, Offset, Origin, Sequence, Stamp, Time, Timestamp, frame};
 use restante_state::{
     ApplyError, BatchOutcome, Change, ConsumerKind, Content, Effect, MemoryStore, PendingRun, RecordStore,
     RecordVisitor, Response, StateMachine, content_key,
@@ -152,7 +153,7 @@ impl Run {
         let mut seen = expand_runs(self.apply(index, &entry));
         self.log.push((index, entry));
         seen.retain(|effect| match effect {
-            Effect::Presence(event) => {
+            Effect::Presence(_, event) => {
                 self.follow(index, event);
                 false
             }
@@ -270,25 +271,25 @@ impl Run {
             let backlog = (client.backlog().len() as u64, client.backlog_bytes());
             (client.name.clone(), client.id, client.server().to_owned(), online, client.last_seen, backlog, producers)
         });
-        let (seen, more) = state.list_clients(None, 99);
+        let (seen, more) = state.list_clients(&Grants::unrestricted(NamespaceId::DEFAULT), None, 99);
         let seen = seen.into_iter().map(|r| {
             let backlog = (r.backlog, r.backlog_bytes);
             (r.name.to_string(), r.registration, r.server.to_string(), r.online, r.last_seen.0, backlog, r.producers)
         });
         assert_eq!(seen.collect::<Vec<_>>(), rows.collect::<Vec<_>>());
         assert!(!more);
-        let rows = state.list_clients(None, 99).0;
+        let rows = state.list_clients(&Grants::unrestricted(NamespaceId::DEFAULT), None, 99).0;
         let present = rows.into_iter().map(|row| (row.registration, (row.server, row.online)));
         assert_eq!(present.collect::<BTreeMap<_, _>>(), self.present);
         for name in NAMES {
-            let held = state.registration(name);
+            let held = state.registration(NamespaceId::DEFAULT, name);
             assert_eq!(held.as_ref().map(|r| r.registration), model.visible_named(name).map(|client| client.id));
             if let (Some(held), Some(client)) = (held, model.named(name)) {
                 assert_eq!((held.epoch.0, held.attached), (client.epoch, client.present));
             }
             let Ok(name) = Name::new(name) else { continue };
             let after = clients.iter().filter(|client| *client.name > *name).count();
-            let (rows, more) = state.list_clients(Some(&name), 1);
+            let (rows, more) = state.list_clients(&Grants::unrestricted(NamespaceId::DEFAULT), Some(&name), 1);
             assert_eq!((rows.len(), more), (after.min(1), after > 1));
         }
     }
@@ -296,7 +297,7 @@ impl Run {
     fn compare_topics(&self) {
         let mut topics: Vec<_> = self.model.topics.iter().collect();
         topics.sort_by(|a, b| a.name.cmp(&b.name));
-        let (seen, more) = self.state.list_topics(None, 99);
+        let (seen, more) = self.state.list_topics(&Grants::unrestricted(NamespaceId::DEFAULT), None, 99);
         let seen = seen.iter().map(|row| (&*row.name, row.subscribers));
         assert_eq!(
             seen.collect::<Vec<_>>(),
@@ -306,10 +307,16 @@ impl Run {
         for name in operation::TOPICS {
             let known = topics.iter().find(|known| known.name == name);
             let Some(known) = known else {
-                assert_eq!(self.state.list_subscribers(name, None, 99), None);
+                assert_eq!(
+                    self.state.list_subscribers(&Grants::unrestricted(NamespaceId::DEFAULT), name, None, 99),
+                    None
+                );
                 continue;
             };
-            let (subscribers, more) = self.state.list_subscribers(name, None, 99).expect("the topic exists");
+            let (subscribers, more) = self
+                .state
+                .list_subscribers(&Grants::unrestricted(NamespaceId::DEFAULT), name, None, 99)
+                .expect("the topic exists");
             assert!(subscribers.iter().map(|member| &member.registration).eq(known.subscribers.keys()) && !more);
         }
     }
@@ -355,7 +362,7 @@ impl Run {
                 assert_eq!(*content, message.content);
             }
             if is_reply_name(&client.name) {
-                assert_eq!(state.inbox_settings_of(&client.name), None);
+                assert_eq!(state.inbox_settings_of(NamespaceId::DEFAULT, &client.name), None);
             } else {
                 self.compare_settings(client);
             }
@@ -380,8 +387,9 @@ impl Run {
     fn compare_settings(&self, client: &Client) {
         let state = &self.state;
         let retained = |from, max_messages, max_bytes| {
-            let page =
-                state.retained(&client.name, Offset(from), max_messages, max_bytes).expect("a readable checkpoint");
+            let page = state
+                .retained(NamespaceId::DEFAULT, &client.name, Offset(from), max_messages, max_bytes)
+                .expect("a readable checkpoint");
             let (registration, runs, more) = page.expect("the client is registered");
             (registration, self.messages(&runs), more)
         };
@@ -395,8 +403,14 @@ impl Run {
             let (_, seen, more) = retained(*offset, 1, 99);
             assert_eq!((seen[0].0.offset.0, more), (*offset, client.retained.len() > 2));
         }
-        assert_eq!(state.inbox_settings_of(&client.name), Some((client.settings, client.retained.len() as u64)));
-        assert_eq!(state.subscriptions(&client.name).map(|(changes, ..)| changes), Some(client.revision));
+        assert_eq!(
+            state.inbox_settings_of(NamespaceId::DEFAULT, &client.name),
+            Some((client.settings, client.retained.len() as u64))
+        );
+        assert_eq!(
+            state.subscriptions(NamespaceId::DEFAULT, &client.name).map(|(changes, ..)| changes),
+            Some(client.revision)
+        );
     }
 
     fn backlog(&self, inbox: Id, from: u64, max_messages: usize, max_bytes: usize) -> Vec<(Delivery, Bytes)> {
@@ -445,7 +459,7 @@ fn in_order(mut effects: Effects) -> Effects {
     let closed = |effect: &Effect<'_>| matches!(effect, Effect::ProducerClosed { .. });
     for run in effects.chunk_by_mut(|a, b| closed(a) && closed(b)) {
         run.sort_by_key(|effect| match effect {
-            Effect::ProducerClosed { producer } => *producer,
+            Effect::ProducerClosed { producer, .. } => *producer,
             _ => Id(0),
         });
     }
@@ -456,20 +470,20 @@ fn in_order(mut effects: Effects) -> Effects {
 fn owned(effect: &Effect<'_>) -> Effect<'static> {
     match effect.clone() {
         Effect::Batch { origin, sequence, outcome: verdict } => Effect::Batch { origin, sequence, outcome: verdict },
-        Effect::Sent { origin, producer, sequence: number, count, result, duplicate: repeated } => {
-            Effect::Sent { origin, producer, sequence: number, count, result, duplicate: repeated }
+        Effect::Sent { principal, origin, producer, sequence: number, count, result, duplicate: repeated } => {
+            Effect::Sent { principal, origin, producer, sequence: number, count, result, duplicate: repeated }
         }
-        Effect::Responded { origin, request_id, response: answer } => {
-            Effect::Responded { origin, request_id, response: answer }
+        Effect::Responded { principal, origin, request_id, response: answer } => {
+            Effect::Responded { principal, origin, request_id, response: answer }
         }
         Effect::Appended { registration, offset, count } => Effect::Appended { registration, offset, count },
         Effect::Acked { registration, epoch, up_to } => Effect::Acked { registration, epoch, up_to },
         Effect::Fenced { registration, epoch, by } => Effect::Fenced { registration, epoch, by },
         Effect::ConsumerLost { registration, epoch, server } => Effect::ConsumerLost { registration, epoch, server },
-        Effect::ProducerClosed { producer } => Effect::ProducerClosed { producer },
+        Effect::ProducerClosed { principal, producer } => Effect::ProducerClosed { principal, producer },
         Effect::Withdrawn { registration, offset, dropped } => Effect::Withdrawn { registration, offset, dropped },
-        Effect::DeliveryReceipt { producer, receipt_index: sequence, sequence: number, outcome } => {
-            Effect::DeliveryReceipt { producer, receipt_index: sequence, sequence: number, outcome }
+        Effect::DeliveryReceipt { principal, producer, receipt_index: sequence, sequence: number, outcome } => {
+            Effect::DeliveryReceipt { principal, producer, receipt_index: sequence, sequence: number, outcome }
         }
         Effect::Leased { .. }
         | Effect::LeasesExpired { .. }
@@ -477,7 +491,8 @@ fn owned(effect: &Effect<'_>) -> Effect<'static> {
         | Effect::Changed { .. } => {
             panic!("the history has no queue or retained topic: {effect:?}")
         }
-        Effect::Presence(event) => Effect::Presence(event),
+        Effect::Presence(namespace, event) => Effect::Presence(namespace, event),
+        Effect::AccessChanged => Effect::AccessChanged,
         Effect::Skipped { origin, .. } => Effect::Skipped { origin, reason: "" },
     }
 }

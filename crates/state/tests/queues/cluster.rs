@@ -9,8 +9,9 @@ use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::Delivery;
 use restante_proto::command::Command;
+use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
-use restante_proto::{ConsumerId, ErrorCode, IdBase, Origin, Tag, Time};
+use restante_proto::{ConsumerId, ErrorCode, IdBase, NamespaceId, Origin, Tag, Time};
 use restante_state::{
     Change, Content, Effect, IdRenewal, MemoryStore, PendingRun, RecordStore, RecordVisitor, RequestError,
     StateMachine, content_key, last_catalog_key, restored_record,
@@ -95,7 +96,12 @@ impl Cluster {
     }
 
     pub fn query(&self, query: &Query) -> Result<(Answer, Messages), ErrorCode> {
-        let ask = |state: &StateMachine, store: &MemoryStore| match state.answer(query, Time(self.time), 1 << 20) {
+        let ask = |state: &StateMachine, store: &MemoryStore| match state.answer(
+            &Grants::unrestricted(NamespaceId::DEFAULT),
+            query,
+            Time(self.time),
+            1 << 20,
+        ) {
             Ok((answer, runs)) => Ok((answer, messages(&runs, store))),
             Err(RequestError::Rejected(code)) => Err(code),
             Err(RequestError::Read(error)) => panic!("{query:?}: {error}"),
@@ -113,7 +119,7 @@ impl Cluster {
 
     /// The pending messages of an inbox.
     pub fn inbox(&self, name: &str) -> Messages {
-        let inbox = self.state.inbox_of(name).expect("a client");
+        let inbox = self.state.inbox_of(NamespaceId::DEFAULT, name).expect("a client");
         let runs = self.state.backlog(inbox, Default::default(), usize::MAX, usize::MAX);
         messages(&runs.expect("a readable checkpoint"), &self.disk.records)
     }
@@ -212,15 +218,17 @@ fn messages(runs: &[PendingRun], store: &MemoryStore) -> Messages {
 /// Converts an effect to one that borrows nothing, unless it is of no interest here.
 fn owned(effect: Effect<'_>) -> Option<Effect<'static>> {
     Some(match effect {
-        Effect::Sent { origin, producer, sequence, count, result, duplicate } => {
-            Effect::Sent { origin, producer, sequence, count, result, duplicate }
+        Effect::Sent { principal, origin, producer, sequence, count, result, duplicate } => {
+            Effect::Sent { principal, origin, producer, sequence, count, result, duplicate }
         }
-        Effect::Responded { origin, request_id, response } => Effect::Responded { origin, request_id, response },
+        Effect::Responded { principal, origin, request_id, response } => {
+            Effect::Responded { principal, origin, request_id, response }
+        }
         Effect::Appended { registration, offset, count } => Effect::Appended { registration, offset, count },
         Effect::Acked { registration, epoch, up_to } => Effect::Acked { registration, epoch, up_to },
         Effect::Withdrawn { registration, offset, dropped } => Effect::Withdrawn { registration, offset, dropped },
-        Effect::DeliveryReceipt { producer, receipt_index, sequence, outcome } => {
-            Effect::DeliveryReceipt { producer, receipt_index, sequence, outcome }
+        Effect::DeliveryReceipt { principal, producer, receipt_index, sequence, outcome } => {
+            Effect::DeliveryReceipt { principal, producer, receipt_index, sequence, outcome }
         }
         Effect::Leased { consumer, tags, queue, offset } => Effect::Leased { consumer, tags, queue, offset },
         Effect::LeasesExpired { consumer, tags } => Effect::LeasesExpired { consumer, tags },

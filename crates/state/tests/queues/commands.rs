@@ -93,7 +93,7 @@ impl Model {
     ) -> Result<SendOutcome, SendRejection> {
         let status = match &operation.ack {
             Delivered::Lease { consumer, tag } => self.consumers[self.consumer_index(*consumer)].status(tag.0),
-            Delivered::Inbox { registration, epoch, offset } => {
+            Delivered::Inbox { registration, epoch, offset, .. } => {
                 match self.inbox(*registration).map(|it| &self.logs[&it]) {
                     Some(log) if log.epoch == epoch.0 && log.messages.contains_key(&offset.0) => LeaseStatus::Leased,
                     Some(log) if log.epoch == epoch.0 && offset.0 <= log.end => LeaseStatus::Forgotten,
@@ -367,6 +367,7 @@ impl Model {
     fn operate(&mut self, id: Id, operation: Operation) -> Result<Outcome, ErrorCode> {
         let removed = |messages| Ok(Outcome::Removed { messages, more: false });
         match operation {
+            Operation::Access(_) => unreachable!("histories do not change users or namespaces"),
             Operation::CreateQueue { queue, settings } => {
                 let settings = self.changed_settings(&queue, settings)?;
                 match self.queue(&queue) {

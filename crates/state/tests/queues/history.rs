@@ -428,10 +428,11 @@ fn open_cursor(dice: &mut Dice, model: &Model) -> (OpenCursor, Offset) {
 fn delivered(dice: &mut Dice, model: &Model) -> Option<Delivered> {
     Some(match dice.below(4) {
         0 => {
-            let log = model.logs.get(&Address::Inbox(name(dice.pick(&CLIENTS))))?;
+            let client = name(dice.pick(&CLIENTS));
+            let log = model.logs.get(&Address::Inbox(client.clone()))?;
             let (epoch, offset) =
                 (Epoch(log.epoch + u64::from(dice.one_in(8))), Offset((log.floor() + dice.below(3)).max(1)));
-            Delivered::Inbox { registration: model.base.apply(log.id), epoch, offset }
+            Delivered::Inbox { client, registration: model.base.apply(log.id), epoch, offset }
         }
         1 => {
             let (cursor, offset) = open_cursor(dice, model);

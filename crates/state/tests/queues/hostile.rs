@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use restante_proto::command::{self, Command};
+use restante_proto::permission::Grants;
 use restante_proto::query::Query;
 use restante_proto::retention::Start;
 use restante_proto::sharing::Address;
-use restante_proto::{Offset, Tag, Time, Timestamp, frame};
+use restante_proto::{NamespaceId, Offset, Tag, Time, Timestamp, frame};
 use restante_state::{MemoryStore, StateMachine, check_command};
 
 use super::cluster::entry;
@@ -80,7 +81,7 @@ pub fn records(mix: u128, steps: &[u128]) {
         let _ = StateMachine::verify(records.clone().into_iter());
         let Ok(mut state) = StateMachine::load(Arc::new(MemoryStore::from_iter(records))) else { continue };
         for query in queries(&run) {
-            let _ = state.answer(&query, Time(0), 1 << 20);
+            let _ = state.answer(&Grants::unrestricted(NamespaceId::DEFAULT), &query, Time(0), 1 << 20);
         }
         for consumer in &run.model.consumers {
             let _ = state.leased(run.model.base.apply(consumer.id), Tag(0), 100, 1 << 20);

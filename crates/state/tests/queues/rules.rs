@@ -8,7 +8,7 @@ use restante_proto::queue::Settlement::{Ack, Extend};
 use restante_proto::queue::{DeadLetter, Nack, QueueSetting, RetrySetting, Settlement};
 use restante_proto::retention::{OpenCursor, Retention, Start};
 use restante_proto::sharing::{Address, Delivered, SendOptions, Target};
-use restante_proto::{Epoch, ErrorCode, IdBase, Offset, SendOutcome, SendRejection, Tag, Time, Timestamp};
+use restante_proto::{Epoch, ErrorCode, IdBase, NamespaceId, Offset, SendOutcome, SendRejection, Tag, Time, Timestamp};
 use restante_state::{Effect, Response};
 
 use super::commands::name;
@@ -249,7 +249,7 @@ fn restore_returns_leases_and_rejects_old_ids() {
     fixture.settle(old, 1..=2, Extend { lease_ms: None });
     let open = Operation::OpenCursor { topic: name("events"), name: name("c"), start: Start::Offset(Offset(2)) };
     let Ok(Outcome::Cursor { epoch, bookmark }) = fixture.operate(open.clone()) else { panic!("no cursor") };
-    let queue = fixture.state.id_of(&Address::Queue(name("jobs")));
+    let queue = fixture.state.id_of(NamespaceId::DEFAULT, &Address::Queue(name("jobs")));
 
     fixture.restore(IdBase(1 << 44));
     let new = fixture.consume(9);

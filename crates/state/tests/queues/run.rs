@@ -14,7 +14,7 @@ use restante_proto::query::{Answer, MessageState, Query, Stats};
 use restante_proto::queue::Tags;
 use restante_proto::retention::Start;
 use restante_proto::sharing::{Address, DeliveryOutcome};
-use restante_proto::{Id, IdBase, Name, Offset, Quotas, Tag, Timestamp};
+use restante_proto::{Id, IdBase, Name, NamespaceId, Offset, Quotas, Tag, Timestamp};
 use restante_state::{Effect, Response};
 
 use super::cluster::{Cluster, Effects, Messages};
@@ -247,7 +247,10 @@ impl Run {
             [MessageState::Ready, MessageState::InFlight, MessageState::Blocked].map(count)
         );
         assert_eq!(info.settings, log.settings);
-        assert_eq!(self.cluster.state.leasable_in(queue), Some(if log.settings.paused { 0 } else { ready }));
+        assert_eq!(
+            self.cluster.state.leasable_in(NamespaceId::DEFAULT, queue),
+            Some(if log.settings.paused { 0 } else { ready })
+        );
         (info.stats, messages)
     }
 

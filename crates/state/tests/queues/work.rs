@@ -8,7 +8,7 @@ use restante_proto::operation::{Operation, Outcome};
 use restante_proto::queue::{LeaseStatus, QueueSetting, Settlement, Tags};
 use restante_proto::retention::{Retention, Start};
 use restante_proto::sharing::{Address, Overflow, SendOptions, WhenFull};
-use restante_proto::{ErrorCode, Offset, Tag};
+use restante_proto::{ErrorCode, NamespaceId, Offset, Tag};
 use restante_state::{Effect, Response};
 
 use super::commands::name;
@@ -29,7 +29,7 @@ fn large_purge_leases_nothing_meanwhile_and_spares_leased_and_later_messages() {
     let removed = fixture.operate(Operation::Purge(Address::Queue(name("jobs"))));
     assert_eq!(removed, Ok(Outcome::Removed { messages: MANY as u64 - 1, more: false }));
     fixture.send_runs(JOBS, &[""]);
-    assert_eq!(fixture.state.leasable_in("jobs"), Some(0));
+    assert_eq!(fixture.state.leasable_in(NamespaceId::DEFAULT, "jobs"), Some(0));
     let next = fixture.consume(9);
     fixture.finish_work();
     assert_eq!((fixture.offsets(holder), fixture.offsets(next)), (vec![1], vec![MANY as u64 + 1]));
