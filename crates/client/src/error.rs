@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use restante_proto::auth::AuthFailure;
 use restante_proto::client::SendFailure;
 use restante_proto::limits;
+use restante_proto::permission::BadPermission;
 use restante_proto::queue::LeaseStatus;
-use restante_proto::{BadName, ClusterId, Epoch, ErrorCode, Name, Offset, SendRejection};
+use restante_proto::{BadName, ClusterId, Epoch, ErrorCode, ExceededQuota, Name, Offset, SendRejection};
+use restante_runtime::tls::TlsError;
 
 /// Why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -17,6 +20,9 @@ pub enum Error {
     /// A string is not a valid name.
     #[error(transparent)]
     InvalidName(#[from] BadName),
+    /// A string is not a valid permission.
+    #[error(transparent)]
+    InvalidPermission(#[from] BadPermission),
     /// A message has both a delay and a delivery instant. Nothing was sent.
     #[error("the message has both a delay and a delivery instant; set only one")]
     DelayAndDeliverAt,
@@ -75,16 +81,55 @@ pub enum Error {
         /// The server's most recent error with a leading separator, or an empty string.
         last_error: String,
     },
-    /// The connection was lost during a request that cannot be retried automatically.
+    /// The connection was lost during a request that cannot be retried automatically, or whose retry was not allowed.
     #[error(
-        "connection lost while {operation}, so the outcome is unknown; check the current state before \
-             retrying"
+        "connection lost while {operation}, so the outcome is unknown; check the current state before retrying{}",
+        cause.as_ref().map_or(String::new(), |cause| format!(" (cannot retry: {cause})"))
     )]
     Unknown {
         /// The interrupted operation.
         operation: &'static str,
+        /// What prevented the retry, such as a revoked token or permission.
+        cause: Option<Box<Error>>,
     },
-    /// The cluster rejected the request, and nothing was changed.
+    /// The servers do not accept the credentials, or no longer do, and the client has shut down. The request had no effect.
+    ///
+    /// The client first tries every server that it knows. Once it has been connected, a majority of them must agree. The
+    /// same holds for [`Error::Tls`], [`Error::TlsRequired`] and [`Error::PlaintextCredentials`].
+    #[error("authentication failed at {address}: {failure}")]
+    Unauthenticated {
+        /// The address of the first server that said so.
+        address: String,
+        /// Why.
+        failure: AuthFailure,
+    },
+    /// The TLS settings of the client and the servers do not match, or a certificate is not valid, and the client has shut
+    /// down. The request had no effect.
+    #[error("cannot connect securely to {address}: {error}")]
+    Tls {
+        /// The address of the first server with which this happened.
+        address: String,
+        /// What is wrong.
+        error: TlsError,
+    },
+    /// The servers accept only TLS, which the settings do not enable, and the client has shut down.
+    #[error("the server at {address} requires TLS; connect with its CA certificate")]
+    TlsRequired {
+        /// The address of the first server that said so.
+        address: String,
+    },
+    /// A certificate or key in the TLS settings cannot be used.
+    #[error(transparent)]
+    InvalidTls(TlsError),
+    /// The credentials were not sent because the connection is neither encrypted nor local, and the client has shut down.
+    /// See [`ClientSettings::allow_plaintext_credentials`](crate::ClientSettings::allow_plaintext_credentials).
+    #[error("refusing to send credentials to {address} in plain text; use TLS, or allow plain text explicitly")]
+    PlaintextCredentials {
+        /// The server's address.
+        address: String,
+    },
+    /// The cluster rejected the request, and nothing was changed. [`ErrorCode::PermissionDenied`] names a missing
+    /// permission.
     #[error(transparent)]
     Rejected(#[from] ErrorCode),
     /// A server belongs to a different cluster than expected, and the client has shut down. If the cluster was
@@ -177,6 +222,31 @@ pub enum Error {
     Closed,
 }
 
+impl Error {
+    /// Whether the request was turned away before the cluster looked for an earlier copy of it.
+    fn is_denial(&self) -> bool {
+        matches!(
+            self,
+            Self::Unauthenticated { .. }
+                | Self::Tls { .. }
+                | Self::TlsRequired { .. }
+                | Self::PlaintextCredentials { .. }
+                | Self::Send(SendError::PermissionDenied { .. })
+                | Self::Rejected(
+                    ErrorCode::PermissionDenied { .. } | ErrorCode::QuotaExceeded(ExceededQuota::MessagesPerSecond(_))
+                )
+        )
+    }
+
+    /// The error to report for `operation`. A denial says nothing about an earlier copy that may have been applied.
+    pub(crate) fn for_attempt(self, operation: &'static str, maybe_applied: bool) -> Self {
+        match maybe_applied && self.is_denial() {
+            true => Self::Unknown { operation, cause: Some(Box::new(self)) },
+            false => self,
+        }
+    }
+}
+
 /// Why a send got no publish ack. The variant says whether the message may have been stored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -184,6 +254,16 @@ pub enum SendError {
     /// The cluster rejected the message permanently. It was not stored.
     #[error("rejected: {0}")]
     Rejected(#[from] SendRejection),
+    /// The user lacks a permission. The message was not stored, and the producer remains usable. The client reports
+    /// [`SendRejection::PermissionDenied`] in this form only.
+    #[error(
+        "rejected: the user lacks {}; an administrator can add it to one of the user's roles with `restante role grant`",
+        permission.as_ref().map_or("a permission".to_owned(), |permission| format!("the permission `{permission}`"))
+    )]
+    PermissionDenied {
+        /// The missing permission. `None` if the server that named it failed first.
+        permission: Option<String>,
+    },
     /// The message may or may not have been stored. Sending it again creates a new message, so both may be delivered.
     #[error("the outcome is unknown: {0}")]
     Unknown(AbortReason),
@@ -200,9 +280,10 @@ impl SendError {
     pub(crate) fn not_sent(error: Error) -> Self {
         Self::NotSent(match error {
             Error::Closed => AbortReason::Closed,
-            Error::ProducerLost { .. } | Error::RegistrationEnded { .. } | Error::Rejected(_) => {
-                AbortReason::ProducerClosed
-            }
+            Error::ProducerLost { .. }
+            | Error::RegistrationEnded { .. }
+            | Error::Rejected(ErrorCode::NotRegistered | ErrorCode::RegistrationEnded) => AbortReason::ProducerClosed,
+            Error::Rejected(error_code) => AbortReason::NotReopened(error_code),
             error => AbortReason::Ended(Box::new(error)),
         })
     }
@@ -227,6 +308,10 @@ pub enum AbortReason {
     /// The producer was closed or expired, and an earlier attempt may already have been stored.
     #[error("the producer was closed while the send was in flight")]
     ProducerClosed,
+    /// The cluster had closed the producer, usually because it was idle, and rejected opening it again. The next send
+    /// tries again.
+    #[error("cannot reopen the producer: {0}")]
+    NotReopened(ErrorCode),
     /// The cluster processed the send earlier and no longer stores its outcome.
     #[error("the cluster already processed this send and no longer stores its outcome")]
     Forgotten,

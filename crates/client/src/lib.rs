@@ -11,6 +11,10 @@
 //! * [`Requester`] implements request/reply with a deadline.
 //! * [`Presence`] reports clients registering, connecting and leaving.
 //! * [`Admin`] changes cluster membership, reads the status and downloads backups.
+//! * [`Access`] manages users, roles, tokens and namespaces.
+//!
+//! [`ClientSettings`] holds the [`Credentials`], the namespace and the TLS settings. TLS needs the feature `tls`, which is
+//! on by default.
 //!
 //! After a failover, unanswered operations are resent to the next server. This creates no duplicates, because sends
 //! carry sequence numbers and other requests carry request ids.
@@ -20,6 +24,7 @@
 
 mod api;
 mod connection;
+mod credentials;
 mod error;
 mod message;
 #[doc(hidden)]
@@ -29,11 +34,16 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
+pub use restante_proto::access::{
+    Identity, NamespaceInfo, NamespaceQuota, NamespaceQuotas, RoleInfo, TokenInfo, UserInfo,
+};
+pub use restante_proto::auth::{AuthFailure, Secret, TokenId};
 pub use restante_proto::client::{
     ClientInfo, DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, SendFailure, ServerInfo, Status, StatusDetail,
     TopicInfo,
 };
 pub use restante_proto::operation::{Operation, Outcome};
+pub use restante_proto::permission::Permission;
 pub use restante_proto::query::{
     Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, MessageState, Query, QueueInfo, Rates, Stats, Subscription,
     TopicDetails, TopicLog,
@@ -50,14 +60,20 @@ pub use restante_proto::{
     Timestamp,
 };
 pub use restante_runtime::WatchReceiver;
+#[cfg(feature = "tls")]
+pub use restante_runtime::tls::ClientTls;
+pub use restante_runtime::tls::TlsError;
 
 pub use self::api::{
-    AckAndSendError, AckAndSendFuture, AckFuture, Admin, Backup, BackupError, BatchAckFuture, BatchError,
-    CORRELATION_ID, Client, Consumer, Cursor, DEADLINE_MS, InboxPage, Job, NackFuture, Outgoing, Presence,
+    Access, AckAndSendError, AckAndSendFuture, AckFuture, Admin, Backup, BackupError, BatchAckFuture, BatchError,
+    CORRELATION_ID, Client, Consumer, Cursor, DEADLINE_MS, InboxPage, Job, NackFuture, NewToken, Outgoing, Presence,
     PresenceChange, Producer, PublishAckFuture, Queue, QueueConsumer, QueueOptions, QueuePage, QueuedMessage, REPLY_TO,
     ReceiptFuture, Redriven, RequestError, Requester, RetentionOptions, RetryOptions, ScheduledMessage, Topic,
     TopicEvent, TopicReader, Totals, TrackedSend,
 };
+#[doc(hidden)]
+pub use self::connection::dialer::is_private;
+pub use self::credentials::Credentials;
 pub use self::error::{AbortReason, Error, ReceiptError, SendError};
 pub use self::message::{Delivery, DeliveryBatch, Message, PublishAck, Registration};
 pub use self::settings::{ClientSettings, ConsumeOptions};

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::credentials::Credentials;
 use crate::message::millis_rounded_up;
 use restante_proto::limits;
 use restante_proto::{ClusterId, Name};
@@ -17,6 +18,17 @@ pub struct ClientSettings {
     pub preferred_server: Option<Name>,
     /// The expected cluster id. Defaults to that of the first server reached.
     pub cluster: Option<ClusterId>,
+    /// What to authenticate with. Default: nothing, which suits a client certificate and servers without authentication.
+    pub credentials: Option<Credentials>,
+    /// The namespace to act in. Default: that of the user. Only administrators of the cluster may choose another one.
+    pub namespace: Option<Name>,
+    /// Encrypts every connection, and verifies that each server's certificate names the host that was dialed. Default:
+    /// plain text.
+    #[cfg(feature = "tls")]
+    pub tls: Option<restante_runtime::tls::ClientTls>,
+    /// Whether to send credentials without TLS to servers that are not on the loopback interface, including discovered
+    /// ones. Set it only if something else encrypts the traffic. Default: `false`.
+    pub allow_plaintext_credentials: bool,
     /// Timeout for requests other than sends, including failovers. It does not affect how soon the client fails over.
     /// Default: 10 s.
     pub timeout: Duration,
@@ -32,6 +44,9 @@ pub struct ClientSettings {
     pub heartbeat_timeout: Duration,
     /// The client tries the next server when connecting, or then the handshake, takes this long. Each needs one round
     /// trip. It also limits the wait for the preferred server to find a leader. Default: 500 ms.
+    ///
+    /// Connecting with TLS may take twice as long, and a handshake with a password four times. After handshakes with
+    /// credentials have timed out, they are given up to ten times as long.
     pub connect_timeout: Duration,
     /// Initial reconnect delay, doubled after each round through all servers. Default: 10 ms.
     pub backoff_min: Duration,
@@ -60,6 +75,11 @@ impl ClientSettings {
             servers: servers.into_iter().map(Into::into).collect(),
             preferred_server: None,
             cluster: None,
+            credentials: None,
+            namespace: None,
+            #[cfg(feature = "tls")]
+            tls: None,
+            allow_plaintext_credentials: false,
             timeout: Duration::from_secs(10),
             send_timeout: None,
             agent: concat!("restante/", env!("CARGO_PKG_VERSION")).to_owned(),
@@ -73,6 +93,14 @@ impl ClientSettings {
             max_pending_bytes: 32 << 20,
             confirm_after: Duration::from_millis(200),
         }
+    }
+
+    /// Whether connections are encrypted.
+    pub(crate) fn uses_tls(&self) -> bool {
+        #[cfg(feature = "tls")]
+        return self.tls.is_some();
+        #[cfg(not(feature = "tls"))]
+        false
     }
 
     /// Clamps every duration to [`DURATION_MAX`].

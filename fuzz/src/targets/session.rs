@@ -194,6 +194,7 @@ impl Run {
                     assert!(self.waiting.remove(&token), "duplicate or unsolicited delivery receipt");
                 }
                 Output::Attached(_)
+                | Output::FetchToken
                 | Output::Capacity(_)
                 | Output::Arrived(_)
                 | Output::JobArrived(_)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rand::Rng;
 
+use crate::connection::dialer::Dialer;
 use crate::connection::driver;
 use crate::connection::shared::{Handle, ResponseFuture, Shared};
 use crate::error::Error;
@@ -87,8 +88,10 @@ impl Client {
     /// Connects through the network of `host`, which may be simulated.
     ///
     /// # Errors
-    /// [`Error::NoServers`], [`Error::NoSuchServer`], [`Error::WrongCluster`], or [`Error::Unreachable`] if no server
-    /// responds within [`ClientSettings::timeout`].
+    /// [`Error::NoServers`], [`Error::NoSuchServer`], [`Error::WrongCluster`], [`Error::Unauthenticated`],
+    /// [`Error::InvalidTls`], [`Error::Tls`], [`Error::TlsRequired`],
+    /// [`Error::PlaintextCredentials`], [`Error::Rejected`] if the namespace does not exist, or
+    /// [`Error::Unreachable`] if no server responds within [`ClientSettings::timeout`].
     pub async fn start(settings: ClientSettings, host: Host) -> Result<Self, Error> {
         if settings.servers.is_empty() {
             return Err(Error::NoServers);
@@ -97,9 +100,10 @@ impl Client {
         let mut seed = [0; 32];
         runtime::rng().fill_bytes(&mut seed);
         let (timeout, close_timeout) = (settings.timeout, settings.close_timeout);
+        let dialer = Dialer::new(&settings, host.network)?;
         let shared = Arc::new(Shared::new(Session::new(settings, seed), runtime::now));
         let (sender, server) = watch(None);
-        drop(runtime::spawn(driver::drive(Arc::clone(&shared), host, sender)));
+        drop(runtime::spawn(driver::drive(Arc::clone(&shared), dialer, sender)));
         let client = Self { handle: Arc::new(Handle(shared)), server, timeout, close_timeout };
         client.request(Session::start).await?;
         Ok(client)

@@ -1,5 +1,6 @@
 //! The handles that applications use.
 
+mod access;
 mod ack_and_send;
 mod admin;
 mod backup;
@@ -24,6 +25,7 @@ mod scheduled;
 mod settle;
 mod topics;
 
+pub use self::access::{Access, NewToken};
 pub use self::ack_and_send::{AckFuture, Outgoing};
 pub use self::admin::Admin;
 pub use self::backup::{Backup, BackupError};

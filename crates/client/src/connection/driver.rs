@@ -1,7 +1,6 @@
 //! The task that owns the connection and moves frames between the socket and the session.
 
 use std::future::{Future, poll_fn};
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,13 +10,16 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+use super::dialer::{DialError, Dialer};
 use super::shared::{Observation, Shared};
 use crate::session::Output;
 use restante_proto::ServerAddress;
+use restante_proto::auth::Secret;
 use restante_proto::frame;
 use restante_proto::limits;
 use restante_runtime as runtime;
-use restante_runtime::{BoxFuture, Connection, Event, Host, WatchSender};
+use restante_runtime::tls::TlsError;
+use restante_runtime::{BoxFuture, Connection, Event, WatchSender};
 
 /// Size of the read buffer. Payloads are handed to the application as slices of it.
 const READ_BYTES: usize = 128 << 10;
@@ -29,8 +31,9 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(200);
 /// The socket and its buffers.
 struct Driver {
     shared: Arc<Shared>,
-    host: Host,
-    connecting: Option<BoxFuture<'static, io::Result<Connection>>>,
+    dialer: Dialer,
+    fetching: Option<BoxFuture<'static, Result<Secret, String>>>,
+    connecting: Option<BoxFuture<'static, Result<Connection, DialError>>>,
     connection: Option<Connection>,
     inbound: BytesMut,
     outbound: BytesMut,
@@ -58,17 +61,21 @@ struct Wakeup {
     wrote: bool,
     /// A stalled write made progress.
     unstalled: bool,
-    connected: Option<io::Result<Connection>>,
+    fetched: Option<Result<Secret, String>>,
+    connected: Option<Result<Connection, DialError>>,
     lost: Option<String>,
+    /// In TLS 1.3, a client learns only from its first read that its certificate was rejected.
+    tls_failure: Option<TlsError>,
     notified: bool,
     tick: bool,
 }
 
 /// Drives a client's session until it finishes.
-pub(crate) async fn drive(shared: Arc<Shared>, host: Host, server: WatchSender<Option<ServerAddress>>) {
+pub(crate) async fn drive(shared: Arc<Shared>, dialer: Dialer, server: WatchSender<Option<ServerAddress>>) {
     let mut driver = Driver {
         shared,
-        host,
+        dialer,
+        fetching: None,
         connecting: None,
         connection: None,
         inbound: BytesMut::new(),
@@ -108,10 +115,8 @@ impl Driver {
             }
             for action in actions {
                 match action {
-                    Output::Connect { address } => {
-                        let network = Arc::clone(&self.host.network);
-                        self.connecting = Some(Box::pin(async move { network.connect(&address).await }));
-                    }
+                    Output::FetchToken => self.fetching = self.dialer.fetch_token(),
+                    Output::Connect { address } => self.connecting = Some(self.dialer.connect(address)),
                     Output::Disconnect => self.disconnect(),
                     Output::Attached(server) => {
                         runtime::observe(|| attached_event(server.as_ref()));
@@ -126,6 +131,7 @@ impl Driver {
     }
 
     fn disconnect(&mut self) {
+        self.fetching = None;
         self.connecting = None;
         self.connection = None;
         self.inbound = BytesMut::new();
@@ -148,9 +154,15 @@ impl Driver {
     /// Polls the socket, the timer and the application until one needs attention. Both socket directions are polled
     /// each time, so neither starves the other.
     async fn wait(&mut self, mut sleep: Pin<&mut tokio::time::Sleep>, timed: bool) -> Wakeup {
-        let Self { shared, connecting, connection, inbound, outbound, stalled, .. } = self;
+        let Self { shared, fetching, connecting, connection, inbound, outbound, stalled, .. } = self;
         poll_fn(|context| {
             let mut wakeup = Wakeup::default();
+            if let Some(future) = fetching
+                && let Poll::Ready(result) = future.as_mut().poll(context)
+            {
+                *fetching = None;
+                wakeup.fetched = Some(result);
+            }
             if let Some(future) = connecting
                 && let Poll::Ready(result) = future.as_mut().poll(context)
             {
@@ -173,6 +185,12 @@ impl Driver {
                         }
                     }
                 }
+                // TLS keeps what the socket did not take, and sends it only when it is written to or flushed again.
+                if outbound.is_empty()
+                    && let Poll::Ready(Err(error)) = Pin::new(&mut *writer).poll_flush(context)
+                {
+                    wakeup.lost.get_or_insert_with(|| error.to_string());
+                }
                 // Rewind the buffer unless a payload still references it, so that reads keep to the few pages that are
                 // resident and in the CPU's cache.
                 if inbound.is_empty() {
@@ -188,14 +206,18 @@ impl Driver {
                         wakeup.lost.get_or_insert_with(|| "the server closed the connection".to_owned());
                     }
                     Poll::Ready(Ok(_)) => wakeup.read = true,
-                    Poll::Ready(Err(error)) => wakeup.lost = Some(error.to_string()),
+                    Poll::Ready(Err(error)) => {
+                        wakeup.tls_failure = TlsError::of(&error).cloned();
+                        wakeup.lost = Some(error.to_string());
+                    }
                     Poll::Pending => {}
                 }
             }
             wakeup.notified = shared.poll_notified(context);
             wakeup.tick = timed && sleep.as_mut().poll(context).is_ready();
-            let Wakeup { read, wrote, unstalled, connected, lost, notified, tick } = &wakeup;
-            if *read || *wrote || *unstalled || *notified || *tick || connected.is_some() || lost.is_some() {
+            let Wakeup { read, wrote, unstalled, fetched, connected, lost, notified, tick, tls_failure: _ } = &wakeup;
+            let has_result = fetched.is_some() || connected.is_some() || lost.is_some();
+            if *read || *wrote || *unstalled || *notified || *tick || has_result {
                 Poll::Ready(wakeup)
             } else {
                 Poll::Pending
@@ -210,12 +232,17 @@ impl Driver {
         let Self { shared, connection, inbound, .. } = self;
         shared.with(|state, now| {
             let session = &mut state.session;
+            if let Some(token) = wakeup.fetched {
+                session.token_fetched(now, token);
+            }
             match wakeup.connected {
                 Some(Ok(opened)) => {
                     *connection = Some(opened);
                     session.connected(now);
                 }
-                Some(Err(error)) => session.disconnected(now, error.to_string()),
+                Some(Err(DialError::Io(cause))) => session.disconnected(now, cause),
+                Some(Err(DialError::Tls(reason))) => session.tls_failed(now, reason),
+                Some(Err(DialError::Plaintext)) => session.credentials_withheld(now),
                 None => {}
             }
             if wakeup.unstalled {
@@ -237,7 +264,10 @@ impl Driver {
                 }
             }
             if let Some(cause) = lost {
-                session.disconnected(now, cause);
+                match wakeup.tls_failure {
+                    Some(reason) => session.tls_failed(now, reason),
+                    None => session.disconnected(now, cause),
+                }
                 *connection = None;
             }
         });

@@ -210,7 +210,11 @@ impl State {
                 Output::Arrived(consumer) => wakers.extend(self.arrivals.remove(&consumer)),
                 Output::JobArrived(consumer) => wakers.extend(self.job_arrivals.remove(&consumer)),
                 Output::Acked { consumer, up_to } => self.observations.push(Observation::Acked { consumer, up_to }),
-                action @ (Output::Connect { .. } | Output::Disconnect | Output::Attached(_) | Output::Finish) => {
+                action @ (Output::FetchToken
+                | Output::Connect { .. }
+                | Output::Disconnect
+                | Output::Attached(_)
+                | Output::Finish) => {
                     self.actions.push_back(action);
                     self.driver_notified = true;
                 }

@@ -171,7 +171,7 @@ impl Session {
             }
             error_code => {
                 self.consumers.remove(key);
-                self.respond(request.token, Err(Error::Rejected(error_code)));
+                self.respond(request.token, Err(request.failure(error_code.into())));
             }
         }
     }
@@ -393,11 +393,14 @@ impl Session {
         let closing = consumer.closing;
         let flushes = std::mem::take(&mut consumer.flushes);
         for flush in flushes {
-            self.respond(Some(flush.token), Err(reason.clone()));
+            self.respond(Some(flush.token), Err(reason.clone().for_attempt("flushing acks", true)));
         }
         for request in self.requests.take_for_consumer(key) {
             let detached = matches!(request.kind, RequestKind::Detach { .. });
-            self.respond(request.token, if detached { Ok(Response::Done) } else { Err(reason.clone()) });
+            self.respond(
+                request.token,
+                if detached { Ok(Response::Done) } else { Err(request.failure(reason.clone())) },
+            );
         }
         self.outputs.push_back(Output::Arrived(key));
         // A pending close succeeds, since the consumer is no longer attached.

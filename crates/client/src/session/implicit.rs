@@ -99,9 +99,13 @@ impl Session {
             }),
             Err(SendError::Rejected(SendRejection::NoSuchClient)) if is_reply && lease.is_some() => None,
             Err(error @ SendError::Unknown(_)) => Some(Err(error.into())),
+            Err(error @ SendError::PermissionDenied { .. }) if is_repeated => {
+                Some(Err(Error::from(error).for_attempt("acking and sending", true)))
+            }
             Err(SendError::Failed(_) | SendError::NotSent(_)) if is_repeated => {
                 Some(Err(SendError::Unknown(AbortReason::ProducerClosed).into()))
             }
+            Err(SendError::NotSent(AbortReason::NotReopened(error_code))) => not_acked(error_code.into()),
             Err(error) => match (&error, &self.producers.all[producer].state) {
                 // Report why the producer could not be opened.
                 (SendError::Failed(SendFailure::ProducerClosed), State::Lost(reason)) => not_acked(reason.clone()),

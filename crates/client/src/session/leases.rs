@@ -7,6 +7,7 @@ use bytes::BytesMut;
 
 use super::Token;
 use super::ranges::Ranges;
+use crate::error::Error;
 use crate::message::Delivery;
 use restante_proto::command::Command;
 use restante_proto::queue::{Nack, Settlement, Tags};
@@ -36,6 +37,15 @@ pub(super) struct Entry {
     pub(super) tag: u64,
     pub(super) settlement: Settlement,
     pub(super) token: Option<Token>,
+    /// It was sent on a lost connection.
+    maybe_applied: bool,
+}
+
+impl Entry {
+    /// The error to report if the settlement fails with `error`.
+    pub(super) fn failure(&self, error: Error) -> Error {
+        error.for_attempt("settling a job", self.maybe_applied)
+    }
 }
 
 /// A `Settle` command that was sent on the current connection.
@@ -179,7 +189,7 @@ impl Leases {
     /// Queues an ack or a nack.
     pub(super) fn settle(&mut self, tag: u64, settlement: Settlement, token: Option<Token>) {
         self.stop_extending(tag, tag);
-        self.unsent.push(Entry { tag, settlement, token });
+        self.unsent.push(Entry { tag, settlement, token, maybe_applied: false });
     }
 
     /// Queues a manual extension by at most [`limits::LEASE_MS_MAX`].
@@ -191,6 +201,7 @@ impl Leases {
             tag,
             settlement: Settlement::Extend { lease_ms: Some(lease_ms) },
             token: Some(token),
+            maybe_applied: false,
         });
     }
 
@@ -349,7 +360,8 @@ impl Leases {
 
     /// Takes every entry that has no outcome, oldest first.
     pub(super) fn take_entries(&mut self) -> Vec<Entry> {
-        self.in_flight.drain(..).flat_map(|settle| settle.entries).chain(self.unsent.drain(..)).collect()
+        let sent = self.in_flight.drain(..).flat_map(|settle| settle.entries);
+        sent.map(|entry| Entry { maybe_applied: true, ..entry }).chain(self.unsent.drain(..)).collect()
     }
 
     /// Prepares to resend everything unanswered. That is safe because a lease ends only once.

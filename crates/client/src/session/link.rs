@@ -5,16 +5,21 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use super::bandwidth::BandwidthEstimate;
+use super::login::Login;
 use super::servers::Servers;
 use super::{Error, Output, Session};
 use crate::settings::ClientSettings;
+use restante_proto::auth::{AuthFailure, Secret};
 use restante_proto::client::{REQUEST_KIND, Request};
-use restante_proto::{CLIENT_MAGIC, CLIENT_VERSIONS, ClusterId, ErrorCode, Name, ServerAddress, frame};
+use restante_proto::{AccessKind, CLIENT_MAGIC, CLIENT_VERSIONS, ClusterId, ErrorCode, Name, ServerAddress, frame};
+use restante_runtime::tls::TlsError;
 
 #[derive(Debug)]
 enum Phase {
     /// Disconnected until the next attempt at `at`.
     Waiting { at: Duration },
+    /// The driver is calling the application's token source.
+    Fetching { deadline: Duration },
     /// The driver is opening a connection.
     Connecting { deadline: Duration },
     /// `Hello` was sent, and `Welcome` is outstanding.
@@ -30,6 +35,7 @@ enum Phase {
 pub(super) struct Link {
     phase: Phase,
     pub(super) servers: Servers,
+    login: Login,
     cluster: Option<ClusterId>,
     last_received: Duration,
     last_sent: Duration,
@@ -57,12 +63,15 @@ const STABLE_AFTER: Duration = Duration::from_secs(1);
 const REDIRECT_CAUSE_LIFETIME: Duration = Duration::from_secs(2);
 /// Maximum time between pings. It must stay well below the server's idle timeout.
 const PING_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// Delay before calling a token source again that has failed.
+const FETCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl Link {
     pub(super) fn new(settings: &ClientSettings) -> Self {
         Self {
             phase: Phase::Waiting { at: Duration::ZERO },
             servers: Servers::new(&settings.servers, settings.backoff_min, settings.backoff_max),
+            login: Login::new(settings),
             cluster: settings.cluster,
             last_received: Duration::ZERO,
             last_sent: Duration::ZERO,
@@ -178,7 +187,9 @@ impl Link {
     pub(super) fn next_tick(&self, settings: &ClientSettings) -> Option<Duration> {
         match self.phase {
             Phase::Waiting { at } => Some(at),
-            Phase::Connecting { deadline } | Phase::Handshake { deadline } => Some(deadline),
+            Phase::Fetching { deadline } | Phase::Connecting { deadline } | Phase::Handshake { deadline } => {
+                Some(deadline)
+            }
             Phase::Up { .. } => Some(self.ping_due(settings)),
             Phase::Closed => None,
         }
@@ -189,7 +200,7 @@ impl Session {
     /// Starts the handshake on a newly opened connection.
     pub fn connected(&mut self, now: Duration) {
         let Phase::Connecting { .. } = self.link.phase else { return };
-        self.link.phase = Phase::Handshake { deadline: now + self.settings.connect_timeout };
+        self.link.phase = Phase::Handshake { deadline: now + self.handshake_timeout() };
         self.link.last_received(now);
         self.link.bandwidth.begin(now);
         self.control.clear();
@@ -198,8 +209,54 @@ impl Session {
             versions: CLIENT_VERSIONS,
             cluster: self.link.cluster,
             agent: self.settings.agent.clone(),
+            credentials: self.link.login.present(),
+            namespace: self.settings.namespace.clone(),
         };
         frame::put(&mut self.control, REQUEST_KIND, &hello, &[]);
+    }
+
+    fn connect_timeout(&self) -> Duration {
+        self.settings.connect_timeout * if self.settings.uses_tls() { 2 } else { 1 }
+    }
+
+    fn handshake_timeout(&self) -> Duration {
+        self.settings.connect_timeout * self.link.login.timeout_factor()
+    }
+
+    /// Handles the result of [`Output::FetchToken`].
+    pub fn token_fetched(&mut self, now: Duration, token: Result<Secret, String>) {
+        let Phase::Fetching { .. } = self.link.phase else { return };
+        self.link.phase = match token {
+            Ok(token) => {
+                self.link.login.supply(now, token);
+                Phase::Waiting { at: now }
+            }
+            Err(error) => {
+                self.link.cause = format!("the token source failed: {error}");
+                Phase::Waiting { at: now + FETCH_RETRY_DELAY }
+            }
+        };
+    }
+
+    /// Handles a TLS error that retrying will not resolve.
+    pub fn tls_failed(&mut self, now: Duration, error: TlsError) {
+        self.fail_permanently(now, error.to_string(), |address| Error::Tls { address, error });
+    }
+
+    /// Handles a connection that the driver closed because it would have exposed the credentials.
+    pub fn credentials_withheld(&mut self, now: Duration) {
+        let cause = "refusing to send credentials in plain text".to_owned();
+        self.fail_permanently(now, cause, |address| Error::PlaintextCredentials { address });
+    }
+
+    /// Fails over, and counts this server as one that the client cannot use. An established connection does not count,
+    /// because the next one may have a new token or certificate.
+    fn fail_permanently(&mut self, now: Duration, cause: String, error: impl FnOnce(String) -> Error) {
+        if matches!(self.link.phase, Phase::Connecting { .. } | Phase::Handshake { .. }) {
+            let error = error(self.link.servers.address().to_owned());
+            self.link.servers.failed_permanently(error);
+        }
+        self.drop_link(now, cause);
     }
 
     /// Handles a lost connection or a failed connection attempt.
@@ -243,10 +300,14 @@ impl Session {
             }
             self.outputs.push_back(Output::Attached(None));
         }
+        let permanent_error = self.link.servers.conclude_attempt();
         self.link.servers.lost(now);
         let at = now + self.link.servers.advance(&mut self.rng);
         self.link.phase = Phase::Waiting { at };
         self.reset_connection_state();
+        if let Some(error) = permanent_error {
+            self.end(error);
+        }
     }
 
     /// Completes the handshake: checks the cluster id, learns the server list and switches to the preferred server if
@@ -270,6 +331,7 @@ impl Session {
             }
         }
         self.link.servers.learn(&server, servers);
+        self.link.login.on_welcome();
         if let Some(preferred) = self.settings.preferred_server.clone().filter(|_| !self.link.preferred_chosen) {
             self.link.preferred_chosen = true;
             if preferred != server {
@@ -315,21 +377,47 @@ impl Session {
                 self.outputs.push_back(Output::Disconnect);
                 self.end(Error::WrongCluster { address, actual, expected });
             }
+            ErrorCode::Unauthenticated(AuthFailure::Throttled { retry_after_ms }) => {
+                self.drop_link(now, error_code.to_string());
+                // Each server throttles by itself, so the wait is spread over a round through all of them.
+                let wait = Duration::from_millis(retry_after_ms).min(self.settings.backoff_max);
+                if let Phase::Waiting { at } = &mut self.link.phase {
+                    *at = (*at).max(now + wait / self.link.servers.count());
+                }
+            }
+            ErrorCode::Unauthenticated(failure) => {
+                self.fail_permanently(now, failure.to_string(), |address| Error::Unauthenticated { address, failure });
+            }
+            ErrorCode::TlsRequired => {
+                self.fail_permanently(now, error_code.to_string(), |address| Error::TlsRequired { address })
+            }
+            ErrorCode::NotFound { kind: AccessKind::Namespace, .. } => {
+                self.fail_permanently(now, error_code.to_string(), |_| error_code.into());
+            }
             error_code => self.drop_link(now, error_code.to_string()),
         }
     }
 
     pub(super) fn tick_link(&mut self, now: Duration) {
         match self.link.phase {
+            Phase::Waiting { at } if at <= now && self.link.login.needs_token(now) => {
+                self.link.phase = Phase::Fetching { deadline: now + self.settings.timeout };
+                self.outputs.push_back(Output::FetchToken);
+            }
+            Phase::Fetching { deadline } if deadline <= now => {
+                self.outputs.push_back(Output::Disconnect);
+                self.token_fetched(now, Err(format!("no token within {:?}", self.settings.timeout)));
+            }
             Phase::Waiting { at } if at <= now => {
-                self.link.phase = Phase::Connecting { deadline: now + self.settings.connect_timeout };
+                self.link.phase = Phase::Connecting { deadline: now + self.connect_timeout() };
                 self.outputs.push_back(Output::Connect { address: self.link.servers.address().to_owned() });
             }
             Phase::Connecting { deadline } if deadline <= now => {
-                self.drop_link(now, format!("connect timed out after {:?}", self.settings.connect_timeout));
+                self.drop_link(now, format!("connect timed out after {:?}", self.connect_timeout()));
             }
             Phase::Handshake { deadline } if deadline <= now => {
-                self.drop_link(now, format!("handshake timed out after {:?}", self.settings.connect_timeout));
+                self.drop_link(now, format!("handshake timed out after {:?}", self.handshake_timeout()));
+                self.link.login.on_timeout();
             }
             Phase::Up { .. } if self.link.ping_due(&self.settings) <= now => {
                 // Require two unanswered pings as well as the timeout: if this process was paused, the timestamps are

@@ -13,6 +13,7 @@ mod consumers;
 mod implicit;
 mod leases;
 mod link;
+mod login;
 mod nacks;
 mod producer;
 mod producers;
@@ -44,11 +45,12 @@ use self::producers::Producers;
 pub use self::producers::SendAttempt;
 pub use self::queue_consumers::NextJob;
 use self::queue_consumers::QueueConsumers;
-pub use self::requests::{AdminRequest, ClientChange, Query, TopicRequest};
+pub use self::requests::{AdminRequest, ClientChange, Query, SecretRequest, TopicRequest};
 use self::requests::{RequestKind, Requests};
 use crate::error::{AbortReason, Error, ReceiptError, SendError};
 use crate::message::{Delivery, PublishAck, Registration};
 use crate::settings::ClientSettings;
+use restante_proto::auth::TokenId;
 use restante_proto::client::{ClientInfo, PresenceEvent, REPLY_KIND, Reply, Status, StatusDetail, TopicInfo};
 use restante_proto::frame::Frame;
 use restante_proto::operation::Outcome;
@@ -62,6 +64,8 @@ pub type Token = usize;
 /// An action or result for the driver.
 #[derive(Debug)]
 pub enum Output {
+    /// Call the application's token source, then [`Session::token_fetched`].
+    FetchToken,
     /// Open a connection to this address, then call [`Session::connected`] or [`Session::disconnected`].
     Connect { address: String },
     /// Close the connection or cancel the attempt, without calling [`Session::disconnected`].
@@ -114,6 +118,7 @@ pub enum Response {
     },
     Status(Box<Status>),
     Clock(restante_proto::Time),
+    TokenCreated(TokenId),
     Topics {
         topics: Vec<TopicInfo>,
         more: bool,
@@ -307,7 +312,13 @@ impl Session {
                 self.respond_to(request_id, |kind| matches!(kind, RequestKind::ReadClock), Response::Clock(time))?;
             }
             Reply::Done { request_id } => self.take_done(request_id, |kind| {
-                matches!(kind, RequestKind::Admin(_) | RequestKind::Topic(_) | RequestKind::CloseConsumer { .. })
+                matches!(
+                    kind,
+                    RequestKind::Admin(_)
+                        | RequestKind::Topic(_)
+                        | RequestKind::CloseConsumer { .. }
+                        | RequestKind::Secret(SecretRequest::SetPassword { .. })
+                )
             })?,
             Reply::BackupStarted { request_id } => {
                 self.respond_to(
@@ -370,6 +381,14 @@ impl Session {
             Reply::Settled { request_id, lease_ms, statuses } => self.on_settled(request_id, lease_ms, &statuses)?,
             Reply::LeasesExpired { consumer, tags } => self.on_leases_expired(consumer, tags),
             Reply::ConsumerDetached { consumer, connection } => self.on_consumer_detached(consumer, connection),
+            Reply::TokenCreated { request_id, id } => self.respond_to(
+                request_id,
+                |kind| matches!(kind, RequestKind::Secret(SecretRequest::CreateToken { .. })),
+                Response::TokenCreated(id),
+            )?,
+            Reply::SendDenied { producer, first, count, permission, .. } => {
+                self.on_send_denied(producer, first, count, permission)
+            }
             Reply::Servers { servers } => {
                 let current = self.link.server_name().clone();
                 self.link.servers.learn(&current, &servers);
@@ -474,7 +493,7 @@ impl Session {
         self.ended = Some(error.clone());
         self.link.close();
         for request in self.requests.take_all() {
-            self.respond(request.token, Err(error.clone()));
+            self.respond(request.token, Err(request.failure(error.clone())));
         }
         let abort_reason =
             if error == Error::Closed { AbortReason::Closed } else { AbortReason::Ended(Box::new(error.clone())) };
@@ -492,7 +511,7 @@ impl Session {
         self.disconnect_consumers();
         self.disconnect_queue_consumers();
         for request in self.requests.on_disconnect() {
-            self.respond(request.token, Err(Error::Unknown { operation: request.kind.description() }));
+            self.respond(request.token, Err(Error::Unknown { operation: request.kind.description(), cause: None }));
         }
     }
 
@@ -600,6 +619,10 @@ impl Session {
         self.request(now, RequestKind::Admin(operation), token);
     }
 
+    pub fn secret_request(&mut self, now: Duration, request: SecretRequest, token: Token) {
+        self.request(now, RequestKind::Secret(request), token);
+    }
+
     pub fn query(&mut self, now: Duration, query: Query, token: Token) {
         self.request(now, RequestKind::Query(query), token);
     }
@@ -619,6 +642,11 @@ impl Session {
 
 fn random_request_id(rng: &mut StdRng) -> RequestId {
     u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64())
+}
+
+/// Whether an error means that the server has ended this connection's login. A new connection shows what remains of it.
+fn ends_login(error_code: &ErrorCode) -> bool {
+    matches!(error_code, ErrorCode::Unauthenticated(_) | ErrorCode::PermissionsChanged)
 }
 
 /// Whether an error means that the server is temporarily unavailable and did not process the request.

@@ -66,7 +66,8 @@ impl Session {
     /// The held message under its consumer's current epoch, unless the consumer has ended.
     pub fn held_delivery(&self, hold: Hold) -> Option<Delivered> {
         let consumer = self.consumers.holder(hold)?;
-        Some(Delivered::Inbox { registration: consumer.registration?, epoch: consumer.epoch, offset: hold.offset })
+        let (client, registration, epoch) = (consumer.name.clone(), consumer.registration?, consumer.epoch);
+        Some(Delivered::Inbox { client, registration, epoch, offset: hold.offset })
     }
 
     /// Ends a hold. A message that has left the inbox counts as acked, so that later acks are cumulative again.
@@ -118,7 +119,7 @@ impl Session {
             Err(ErrorCode::EpochMismatch { current }) if current <= epoch => return self.retry_with_new_id(request),
             Err(ErrorCode::EpochMismatch { current }) => Err(Error::Fenced { name, epoch, by: Some(current) }),
             Err(ErrorCode::RegistrationEnded) => Err(Error::RegistrationEnded { name }),
-            result => result.map(Response::Operated).map_err(Error::Rejected),
+            result => result.map(Response::Operated).map_err(|error_code| request.failure(error_code.into())),
         };
         self.end_hold(hold, matches!(result, Ok(_) | Err(Error::Rejected(ErrorCode::NoSuchMessage))));
         self.respond(request.token, result);

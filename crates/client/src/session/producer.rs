@@ -1,6 +1,6 @@
 //! The state of one producer: queued, in-flight and answered sends.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -152,6 +152,10 @@ pub(super) struct ProducerState {
     pub(super) backoff: Duration,
     /// The server's most recent error. Cleared by the next publish ack.
     pub(super) last_error: Option<ErrorCode>,
+    /// Why the producer could not be reopened, until a blocked send has reported it.
+    pub(super) reopen_error: Option<ErrorCode>,
+    /// The permissions that unanswered sends lack: the end of each range of sequence numbers, by its start.
+    pub(super) denials: BTreeMap<u64, (u64, String)>,
     /// Sends below this sequence number have been answered or have timed out.
     pub(super) timed_out_below: u64,
     /// The producer is in the transmit queue.
@@ -191,6 +195,8 @@ impl ProducerState {
             held: false,
             backoff: BACKOFF_MIN,
             last_error: None,
+            reopen_error: None,
+            denials: BTreeMap::new(),
             timed_out_below: 1,
             ready: false,
             has_waiters: false,
@@ -252,6 +258,19 @@ impl ProducerState {
     /// Releases the recipients and contents of the sends before `base`.
     pub(super) fn release_bytes(&mut self) {
         self.bytes.release(self.slots.front().map_or(self.bytes.end(), |slot| slot.start));
+    }
+
+    /// The permission for which a server has denied this send.
+    pub(super) fn missing_permission(&self, sequence: u64) -> Option<String> {
+        let mut ranges = self.denials.range(..=sequence).rev().map(|(_, range)| range);
+        ranges.find(|(end, _)| sequence < *end).map(|(_, permission)| permission.clone())
+    }
+
+    /// Forgets the denials of answered sends.
+    pub(super) fn release_denials(&mut self) {
+        while let Some(first) = self.denials.first_entry().filter(|first| first.get().0 <= self.base) {
+            first.remove();
+        }
     }
 
     /// Whether some received publish acks have not been confirmed to the cluster.

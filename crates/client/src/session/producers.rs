@@ -10,13 +10,13 @@ use slab::Slab;
 use super::implicit::PendingAckAndSend;
 use super::producer::{AckWaiter, Destination, DestinationKind, ProducerState, SEND_OVERHEAD_BYTES, State};
 use super::requests::RequestKind;
-use super::{AbortReason, Error, Output, PublishAck, Response, SendError, Session, TRANSMIT_BYTES, Token};
+use super::{AbortReason, Error, Output, PublishAck, Response, SendError, Session, TRANSMIT_BYTES, Token, ends_login};
 use crate::message::Message;
 use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::command::Command;
 use restante_proto::sharing::Recipients;
 use restante_proto::sharing::SendOptions;
-use restante_proto::{ErrorCode, Name, Offset, ProducerId, RequestId, SendOutcome, Sequence, limits};
+use restante_proto::{ErrorCode, Name, Offset, ProducerId, RequestId, SendOutcome, SendRejection, Sequence, limits};
 
 /// All producers, indexed by the key that their handles hold.
 #[derive(Debug, Default)]
@@ -261,6 +261,9 @@ impl Session {
                 return Err(SendAttempt::InFlightLimit);
             }
             State::Expired => {
+                if let Some(error_code) = producer.reopen_error.take() {
+                    return Err(SendAttempt::Failed(error_code.into()));
+                }
                 producer.has_waiters = true;
                 self.reopen(key);
                 return Err(SendAttempt::InFlightLimit);
@@ -326,12 +329,29 @@ impl Session {
             let end = start + u64::from(run.count);
             // Starting at `base` bounds the work by the sends in flight, whatever count the server claims.
             for sequence in start.max(base)..end {
-                self.settle(key, sequence, result_of(Sequence(sequence), run.nth((sequence - start) as u32)));
+                let result = match run.nth((sequence - start) as u32) {
+                    SendOutcome::Rejected(SendRejection::PermissionDenied) => {
+                        let permission = self.producers.all[key].missing_permission(sequence);
+                        Err(SendError::PermissionDenied { permission })
+                    }
+                    outcome => result_of(Sequence(sequence), outcome),
+                };
+                self.settle(key, sequence, result);
             }
             start = end;
         }
         self.settled(now, key);
         Ok(())
+    }
+
+    /// Records the permission that some sends lack. Their publish acks decide, since an earlier copy may have been stored.
+    pub(super) fn on_send_denied(&mut self, id: ProducerId, first: Sequence, count: u32, permission: String) {
+        let Some(&key) = self.producers.by_id.get(&id) else { return };
+        let producer = &mut self.producers.all[key];
+        let (start, end) = (first.0.max(producer.base), first.0.saturating_add(count.into()).min(producer.high));
+        if start < end {
+            producer.denials.insert(start, (end, permission));
+        }
     }
 
     pub(super) fn settle(&mut self, key: usize, sequence: u64, result: Result<PublishAck, SendError>) {
@@ -369,6 +389,7 @@ impl Session {
     pub(super) fn settled(&mut self, now: Duration, key: usize) {
         let producer = &mut self.producers.all[key];
         producer.release_bytes();
+        producer.release_denials();
         let due = (producer.is_unconfirmed()).then_some(producer.last_send.max(now) + self.settings.confirm_after);
         if producer.has_capacity() && std::mem::take(&mut producer.has_waiters) {
             self.outputs.push_back(Output::Capacity(Some(key)));
@@ -438,7 +459,9 @@ impl Session {
                 let at = producer.retry_later(now, true);
                 self.arm(at);
             }
-            SendFailure::Unavailable(error_code @ (ErrorCode::NoLeader | ErrorCode::Stopping)) => {
+            SendFailure::Unavailable(error_code)
+                if matches!(error_code, ErrorCode::NoLeader | ErrorCode::Stopping) || ends_login(&error_code) =>
+            {
                 self.drop_link(now, error_code.to_string());
             }
             SendFailure::Unavailable(error_code) => {

@@ -74,5 +74,6 @@ fn answers(answer: &Answer, query: &Query) -> bool {
         Query::Cursor { .. } => matches!(answer, Answer::Cursor(_)),
         Query::Scheduled { .. } => matches!(answer, Answer::Scheduled { .. }),
         Query::Totals => matches!(answer, Answer::Totals { .. }),
+        Query::Access(_) => matches!(answer, Answer::Access(_)),
     }
 }

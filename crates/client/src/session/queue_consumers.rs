@@ -171,7 +171,7 @@ impl Session {
             }
             error_code if request.token.is_some() => {
                 self.queue_consumers.remove(key);
-                self.respond(request.token, Err(Error::Rejected(error_code)));
+                self.respond(request.token, Err(request.failure(error_code.into())));
             }
             error_code => self.stop_queue_consumer(key, Some(Error::Rejected(error_code)), None),
         }
@@ -361,7 +361,7 @@ impl Session {
             entries
         });
         for entry in failed {
-            self.respond(entry.token, Err(Error::Rejected(error_code.clone())));
+            self.respond(entry.token, Err(entry.failure(error_code.clone().into())));
         }
     }
 
@@ -436,9 +436,10 @@ impl Session {
         }
         self.queue_consumers.ready.clear();
         for mut leases in std::mem::take(&mut self.queue_consumers.leases).into_values() {
-            for token in leases.take_entries().into_iter().map(|entry| entry.token).chain(leases.closing) {
-                self.respond(token, Err(error.clone()));
+            for entry in leases.take_entries() {
+                self.respond(entry.token, Err(entry.failure(error.clone())));
             }
+            self.respond(leases.closing.flatten(), Err(error.clone()));
         }
     }
 }

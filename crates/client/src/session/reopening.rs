@@ -48,7 +48,8 @@ impl Session {
     }
 
     pub(super) fn reopen(&mut self, key: usize) {
-        self.producers.all[key].state = State::Opening;
+        let producer = &mut self.producers.all[key];
+        (producer.state, producer.reopen_error) = (State::Opening, None);
         self.request_with(RequestKind::OpenProducer { producer: key }, None, None);
     }
 
@@ -62,8 +63,13 @@ impl Session {
 
     /// Marks a producer as unusable and fails its outstanding sends with `result`.
     fn lose_producer(&mut self, now: Duration, key: usize, error: Error, result: &SendError) {
+        self.producers.all[key].state = State::Lost(error);
+        self.fail_sends(now, key, result);
+    }
+
+    /// Fails the outstanding sends of a producer that is not open, and wakes those that are blocked.
+    fn fail_sends(&mut self, now: Duration, key: usize, result: &SendError) {
         let producer = &mut self.producers.all[key];
-        producer.state = State::Lost(error);
         producer.has_waiters = false;
         for sequence in producer.base..producer.next() {
             self.settle(key, sequence, Err(result.clone()));
@@ -146,6 +152,12 @@ impl Session {
             self.producers.remove(key);
             return self.respond(token, Err(Error::Rejected(error_code)));
         }
-        self.lose_producer(now, key, Error::Rejected(error_code), &SendError::Failed(SendFailure::ProducerClosed));
+        if matches!(error_code, ErrorCode::NotRegistered | ErrorCode::RegistrationEnded) {
+            return self.lose_producer(now, key, error_code.into(), &SendError::Failed(SendFailure::ProducerClosed));
+        }
+        // A quota or a permission can change, so a later send tries again.
+        let producer = &mut self.producers.all[key];
+        (producer.state, producer.reopen_error) = (State::Expired, producer.has_waiters.then(|| error_code.clone()));
+        self.fail_sends(now, key, &SendError::NotSent(AbortReason::NotReopened(error_code)));
     }
 }

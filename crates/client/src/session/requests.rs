@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 
-use super::{Error, Hold, RETRY_DELAY, Response, Session, Token, is_transient};
+use super::{Error, Hold, RETRY_DELAY, Response, Session, Token, ends_login, is_transient};
+use restante_proto::auth::Secret;
 use restante_proto::client::{REQUEST_KIND, Request, StatusDetail};
 use restante_proto::command::Command;
 use restante_proto::operation::Operation;
@@ -13,7 +14,7 @@ use restante_proto::queue::Nack;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, WhenFull};
 use restante_proto::{
     ConsumerId, ErrorCode, Id, InboxQuota, Name, Offset, ProducerId, RegistrationId, RequestId, ServerAddress, Tag,
-    frame,
+    Timestamp, frame,
 };
 
 /// The operation that a request performs.
@@ -52,6 +53,7 @@ pub(super) enum RequestKind {
     },
     Status(StatusDetail),
     Admin(AdminRequest),
+    Secret(SecretRequest),
     Topic(TopicRequest),
     Topics {
         after: Option<Name>,
@@ -95,6 +97,13 @@ pub enum AdminRequest {
     Transfer(Name),
     Drain { server: Name, drained: bool },
     SetInboxQuota(InboxQuota),
+}
+
+/// A change that carries a secret, of which the cluster stores only a hash.
+#[derive(Debug, Clone)]
+pub enum SecretRequest {
+    SetPassword { user: Name, password: Option<Secret> },
+    CreateToken { user: Name, token: Secret, description: String, expires_at: Option<Timestamp> },
 }
 
 /// A read-only request.
@@ -165,11 +174,13 @@ impl RequestKind {
             RequestKind::Query(Query::Peek { .. }) => "peeking at an inbox",
             RequestKind::Query(Query::Inbox(_)) => "reading inbox settings",
             RequestKind::Query(Query::Presence { .. }) => "polling presence",
-            RequestKind::Operate(_) => "the operation",
+            RequestKind::Operate(_) => "applying the operation",
             RequestKind::QueryState { .. } => "the query",
             RequestKind::Consume { .. } => "starting a queue consumer",
             RequestKind::CloseConsumer { .. } => "closing a queue consumer",
             RequestKind::Nack { .. } => "nacking",
+            RequestKind::Secret(SecretRequest::SetPassword { .. }) => "setting a password",
+            RequestKind::Secret(SecretRequest::CreateToken { .. }) => "creating a token",
             RequestKind::ReadClock => "reading the cluster's clock",
             RequestKind::Backup => "starting a backup",
             RequestKind::ReadBackup { .. } => "reading a backup",
@@ -180,6 +191,23 @@ impl RequestKind {
             RequestKind::Admin(AdminRequest::Drain { drained: true, .. }) => "draining a server",
             RequestKind::Admin(AdminRequest::Drain { drained: false, .. }) => "undraining a server",
         }
+    }
+
+    /// Whether applying the request changes nothing that the application or another client could notice.
+    fn is_harmless(&self) -> bool {
+        matches!(
+            self,
+            RequestKind::Start
+                | RequestKind::OpenProducer { .. }
+                | RequestKind::ListClients { .. }
+                | RequestKind::Status(_)
+                | RequestKind::Topics { .. }
+                | RequestKind::Query(_)
+                | RequestKind::QueryState { .. }
+                | RequestKind::ReadClock
+                | RequestKind::Backup
+                | RequestKind::ReadBackup { .. }
+        )
     }
 
     /// The consumer whose acks must be transmitted before this request, if any.
@@ -205,6 +233,13 @@ pub(super) struct PendingRequest {
     pub(super) maybe_applied: bool,
     /// When to retry after a transient error.
     retry: Option<Duration>,
+}
+
+impl PendingRequest {
+    /// The error to report if the request fails with `error`.
+    pub(super) fn failure(&self, error: Error) -> Error {
+        error.for_attempt(self.kind.description(), self.maybe_applied && !self.kind.is_harmless())
+    }
 }
 
 /// Outstanding requests in submission order.
@@ -451,6 +486,17 @@ impl Session {
                 let request = Request::ReadBackup { request_id, backup: *backup, offset: *offset };
                 frame::put(control, REQUEST_KIND, &request, &[]);
             }
+            RequestKind::Secret(request) => {
+                let request = match request.clone() {
+                    SecretRequest::SetPassword { user, password } => {
+                        Request::SetPassword { request_id, user, password }
+                    }
+                    SecretRequest::CreateToken { user, token, description, expires_at } => {
+                        Request::CreateToken { request_id, user, token, description, expires_at }
+                    }
+                };
+                frame::put(control, REQUEST_KIND, &request, &[]);
+            }
             RequestKind::Admin(operation) => {
                 let request = match operation.clone() {
                     AdminRequest::Add(server) => Request::AddServer { request_id, server },
@@ -491,6 +537,9 @@ impl Session {
 
     /// Handles a rejected request: fails over, retries or reports the error.
     pub(super) fn on_request_rejected(&mut self, now: Duration, request_id: RequestId, error_code: ErrorCode) {
+        if ends_login(&error_code) {
+            return self.drop_link(now, error_code.to_string());
+        }
         let Some(mut pending) = self.requests.take(request_id) else {
             return self.on_settle_rejected(now, request_id, &error_code);
         };
@@ -500,7 +549,7 @@ impl Session {
             return self.drop_link(now, error_code.to_string());
         }
         let is_retried = match pending.kind {
-            RequestKind::QueryState { .. } => error_code == ErrorCode::Busy,
+            RequestKind::QueryState { .. } | RequestKind::Secret(_) => error_code == ErrorCode::Busy,
             // These and internal requests are retried until they get a definite answer.
             RequestKind::Detach { .. }
             | RequestKind::Barrier { .. }
@@ -528,7 +577,11 @@ impl Session {
             RequestKind::Attach { consumer } => self.on_attach_rejected(pending, consumer, error_code),
             RequestKind::Consume { consumer } => self.on_consume_rejected(pending, consumer, error_code),
             RequestKind::Nack { hold, .. } => self.on_nacked(pending, hold, Err(error_code)),
-            // Any permanent rejection also achieves the goal: the producer is closed, the consumer is detached, or the
+            RequestKind::Detach { consumer } if matches!(error_code, ErrorCode::PermissionDenied { .. }) => {
+                self.on_detached(consumer);
+                self.respond(pending.token, Err(pending.failure(error_code.into())));
+            }
+            // Any other permanent rejection also achieves the goal: the producer is closed, the consumer is detached, or the
             // earlier commands were applied.
             RequestKind::CloseProducer { .. } | RequestKind::Detach { .. } | RequestKind::Barrier { .. } => {
                 self.done(pending)
@@ -540,7 +593,7 @@ impl Session {
                 // An earlier attempt of this request ended the registration.
                 self.done(pending);
             }
-            _ => self.respond(pending.token, Err(Error::Rejected(error_code))),
+            _ => self.respond(pending.token, Err(pending.failure(error_code.into()))),
         }
     }
 

@@ -1,9 +1,11 @@
 //! The server list, failover order and reconnect backoff.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::{Rng, rngs::StdRng};
 
+use crate::error::Error;
 use restante_proto::{Name, ServerAddress};
 
 /// One server that may be tried.
@@ -84,6 +86,17 @@ pub(super) struct Servers {
     outage: Duration,
     backoff_min: Duration,
     backoff_max: Duration,
+    round: Option<Round>,
+}
+
+/// One attempt at every address, which starts when a server fails the client permanently. A welcome ends it.
+#[derive(Debug)]
+struct Round {
+    /// The first permanent error.
+    error: Error,
+    tried: BTreeSet<String>,
+    /// The indexes of the candidates that failed permanently.
+    failed: BTreeSet<usize>,
 }
 
 /// Backoff cap early in an outage, which keeps failovers fast.
@@ -104,24 +117,62 @@ impl Servers {
                 candidates.push(Candidate::new(address, None, true));
             }
         }
-        let outage = Duration::ZERO;
-        Self { candidates, current: 0, answered: false, attempts: 0, lost_at: None, outage, backoff_min, backoff_max }
+        Self {
+            candidates,
+            current: 0,
+            answered: false,
+            attempts: 0,
+            lost_at: None,
+            outage: Duration::ZERO,
+            backoff_min,
+            backoff_max,
+            round: None,
+        }
     }
 
     pub(super) fn address(&self) -> &str {
         self.candidates[self.current].next_address()
     }
 
+    /// The number of known servers, which is at least 1.
+    pub(super) fn count(&self) -> u32 {
+        self.candidates.len() as u32
+    }
+
+    fn addresses(&self) -> impl Iterator<Item = &str> {
+        self.candidates.iter().flat_map(|c| std::iter::once(&c.address).chain(&c.alternates)).map(String::as_str)
+    }
+
     /// All known addresses, for error messages.
     pub(super) fn list(&self) -> String {
-        let all = self.candidates.iter().flat_map(|c| std::iter::once(&c.address).chain(&c.alternates));
-        all.map(String::as_str).collect::<Vec<_>>().join(", ")
+        self.addresses().collect::<Vec<_>>().join(", ")
+    }
+
+    /// Records that the current server failed with an error that retrying will not resolve.
+    pub(super) fn failed_permanently(&mut self, error: Error) {
+        let round = self.round.get_or_insert_with(|| Round { error, tried: BTreeSet::new(), failed: BTreeSet::new() });
+        round.failed.insert(self.current);
+    }
+
+    /// Records that an attempt at the current server has ended. Returns the error to shut down with if every address was
+    /// tried in vain, and most of the cluster's servers failed permanently. Before the first welcome, one is enough.
+    ///
+    /// So a lagging or misconfigured server does not end a client that another one accepts, or will accept after an outage.
+    pub(super) fn conclude_attempt(&mut self) -> Option<Error> {
+        let mut round = self.round.take()?;
+        round.tried.insert(self.address().to_owned());
+        if !self.addresses().all(|address| round.tried.contains(address)) {
+            self.round = Some(round);
+            return None;
+        }
+        let members = self.candidates.iter().filter(|c| c.advertised).count();
+        (2 * round.failed.len() > members).then_some(round.error)
     }
 
     /// Merges the current server's name and server list. Unlisted servers are kept until [`Servers::settled`], because
     /// a lagging or newly started server may send a stale list.
     pub(super) fn learn(&mut self, name: &Name, servers: &[ServerAddress]) {
-        self.answered = true;
+        (self.answered, self.round) = (true, None);
         self.candidates[self.current].name = Some(name.clone());
         self.candidates.iter_mut().for_each(|c| c.advertised = false);
         for server in servers.iter().take(LEARNED_MAX) {

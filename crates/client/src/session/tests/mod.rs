@@ -363,6 +363,8 @@ fn read(frame: &Frame) -> Sent {
                 | Command::DeclareFeatureLevel { .. }
                 | Command::RaiseFeatureLevel { .. }
                 | Command::Tick
+                | Command::ActAs(_)
+                | Command::DenySends { .. }
                 | Command::Receive { .. }
                 | Command::QueueConsumerLost { .. }
                 | Command::ConsumerLost { .. }
@@ -399,6 +401,8 @@ fn read(frame: &Frame) -> Sent {
             Request::Inbox { request_id, .. } => Sent::Other { request_id, what: "Inbox" },
             Request::Presence { request_id, .. } => Sent::Other { request_id, what: "Presence" },
             Request::Query { request_id, wait_ms, .. } => Sent::Query { request_id, wait_ms },
+            Request::SetPassword { request_id, .. } => Sent::Other { request_id, what: "SetPassword" },
+            Request::CreateToken { request_id, .. } => Sent::Other { request_id, what: "CreateToken" },
             Request::Goodbye => Sent::Goodbye,
         },
         kind => panic!("a frame of kind {kind}"),

@@ -1,0 +1,354 @@
+//! Users, roles, tokens and namespaces.
+
+use rand::Rng;
+use restante_proto::access::{
+    AccessAnswer, AccessChange, AccessQuery, Identity, ListChange, NamespaceInfo, NamespaceQuota, RoleInfo, TokenInfo,
+    UserInfo,
+};
+use restante_proto::auth::{Secret, TokenId};
+use restante_proto::operation::Operation;
+use restante_proto::permission::Permission;
+use restante_proto::query::{Answer, Page, Query};
+use restante_proto::{ErrorCode, Name, Timestamp, limits};
+use restante_runtime as runtime;
+
+use super::client::{Client, unexpected};
+use super::manage::{PAGE_SIZE, mismatch};
+use crate::error::Error;
+use crate::session::{Response, SecretRequest};
+
+/// Manages the users, roles and tokens of the client's namespace, and the cluster's namespaces. Created by
+/// [`Client::access`].
+///
+/// Unless a method says otherwise, it needs the permission `admin`. Permissions are written as
+/// [text](restante_proto::permission), such as `send queue:jobs`. Besides the errors that it lists, every method can fail
+/// with [`Error::InvalidName`], with [`Error::Rejected`] and `PermissionDenied`, or with a timeout.
+///
+/// ```no_run
+/// # async fn example(client: restante_client::Client) -> Result<(), restante_client::Error> {
+/// let access = client.access();
+/// access.create_role("worker", &["consume queue:jobs", "send queue:results"]).await?;
+/// access.create_user("resizer", &["worker"]).await?;
+/// let token = access.create_token("resizer", "production", None).await?;
+/// println!("{}", token.secret.expose());
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+pub struct Access {
+    client: Client,
+}
+
+/// An API token that was just created. The cluster stores only its hash, so this is the only copy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NewToken {
+    /// Identifies the token in listings and revocations.
+    pub id: TokenId,
+    /// The token.
+    pub secret: Secret,
+}
+
+impl Client {
+    /// Returns a handle for users, roles, tokens and namespaces that shares this client's connection.
+    pub fn access(&self) -> Access {
+        Access { client: self.clone() }
+    }
+}
+
+fn names(names: &[&str]) -> Result<Vec<Name>, Error> {
+    names.iter().map(|name| Ok(Name::new(name)?)).collect()
+}
+
+fn parse(permissions: &[&str]) -> Result<Vec<Permission>, Error> {
+    permissions.iter().map(|permission| Ok(permission.parse()?)).collect()
+}
+
+/// The contents of an [`AccessAnswer`] of the given variant.
+macro_rules! answer {
+    ($variant:ident) => {
+        |answer| match answer {
+            Answer::Access(AccessAnswer::$variant(contents)) => Ok(contents),
+            other => Err(mismatch(&other)),
+        }
+    };
+}
+
+#[allow(clippy::missing_errors_doc, reason = "the common errors are listed on the type")]
+impl Access {
+    /// Returns who this client is, and what it may do. It needs no permission.
+    pub async fn identity(&self) -> Result<Identity, Error> {
+        self.get(AccessQuery::Identity, answer!(Identity)).await
+    }
+
+    /// Returns whether this client has a permission, without using it. It needs no permission.
+    ///
+    /// # Errors
+    /// [`Error::InvalidPermission`].
+    pub async fn can(&self, permission: &str) -> Result<bool, Error> {
+        self.get(AccessQuery::Check { user: None, permission: permission.parse()? }, answer!(Check)).await
+    }
+
+    /// Returns whether a stored user has a permission.
+    ///
+    /// # Errors
+    /// [`Error::InvalidPermission`], or `NotFound`.
+    pub async fn user_can(&self, user: &str, permission: &str) -> Result<bool, Error> {
+        let query = AccessQuery::Check { user: Some(Name::new(user)?), permission: permission.parse()? };
+        self.get(query, answer!(Check)).await
+    }
+
+    /// Creates a user without a password or a token.
+    ///
+    /// # Errors
+    /// `AlreadyExists`, `NotFound` for a role, or `TooMany`.
+    pub async fn create_user(&self, user: &str, roles: &[&str]) -> Result<(), Error> {
+        self.change(AccessChange::CreateUser { user: Name::new(user)?, roles: names(roles)? }).await
+    }
+
+    /// Gives a user more roles. Idempotent.
+    ///
+    /// # Errors
+    /// `NotFound` for the user or a role.
+    pub async fn add_roles(&self, user: &str, roles: &[&str]) -> Result<(), Error> {
+        self.update_user(user, Some(ListChange::Add(names(roles)?)), None).await
+    }
+
+    /// Takes roles from a user.
+    ///
+    /// # Errors
+    /// `NotFound` for the user, or for a role that the user does not have.
+    pub async fn remove_roles(&self, user: &str, roles: &[&str]) -> Result<(), Error> {
+        self.update_user(user, Some(ListChange::Remove(names(roles)?)), None).await
+    }
+
+    /// Replaces a user's roles. Idempotent.
+    ///
+    /// # Errors
+    /// `NotFound` for the user or a role.
+    pub async fn set_roles(&self, user: &str, roles: &[&str]) -> Result<(), Error> {
+        self.update_user(user, Some(ListChange::Replace(names(roles)?)), None).await
+    }
+
+    /// Locks a user out and closes its connections, or lets it back in. Its credentials are kept. Idempotent.
+    ///
+    /// # Errors
+    /// `NotFound`.
+    pub async fn set_disabled(&self, user: &str, disabled: bool) -> Result<(), Error> {
+        self.update_user(user, None, Some(disabled)).await
+    }
+
+    async fn update_user(
+        &self,
+        user: &str,
+        roles: Option<ListChange<Name>>,
+        disabled: Option<bool>,
+    ) -> Result<(), Error> {
+        self.change(AccessChange::UpdateUser { user: Name::new(user)?, roles, disabled }).await
+    }
+
+    /// Sets or removes a user's password, which closes the connections that used the old one. A client that logged in
+    /// with a password may change it without a permission.
+    ///
+    /// # Errors
+    /// `NotFound`, or `InvalidSetting` unless the password has 8 to 1024 bytes.
+    pub async fn set_password(&self, user: &str, password: Option<&str>) -> Result<(), Error> {
+        let (min, max) = (limits::PASSWORD_BYTES_MIN, limits::PASSWORD_BYTES_MAX);
+        if password.is_some_and(|password| !(min..=max).contains(&password.len())) {
+            return Err(ErrorCode::InvalidSetting(format!("a password has {min} to {max} bytes")).into());
+        }
+        let request = SecretRequest::SetPassword { user: Name::new(user)?, password: password.map(Secret::new) };
+        self.client.request(|session, now, token| session.secret_request(now, request, token)).await.map(drop)
+    }
+
+    /// Deletes a user with its tokens, and closes its connections.
+    ///
+    /// # Errors
+    /// `NotFound`.
+    pub async fn delete_user(&self, user: &str) -> Result<(), Error> {
+        self.change(AccessChange::DeleteUser { user: Name::new(user)? }).await
+    }
+
+    /// Describes a user.
+    ///
+    /// # Errors
+    /// `NotFound`.
+    pub async fn user(&self, user: &str) -> Result<UserInfo, Error> {
+        self.get(AccessQuery::User(Name::new(user)?), answer!(User)).await
+    }
+
+    /// Lists the users, sorted by name.
+    pub async fn users(&self) -> Result<Vec<UserInfo>, Error> {
+        let query = |last: Option<&UserInfo>| AccessQuery::Users {
+            after: last.map(|last| last.name.clone()),
+            limit: PAGE_SIZE,
+        };
+        self.list(query, answer!(Users)).await
+    }
+
+    /// Creates a role.
+    ///
+    /// # Errors
+    /// [`Error::InvalidPermission`], `AlreadyExists` or `TooMany`.
+    pub async fn create_role(&self, role: &str, permissions: &[&str]) -> Result<(), Error> {
+        self.change(AccessChange::CreateRole { role: Name::new(role)?, permissions: parse(permissions)? }).await
+    }
+
+    /// Adds permissions to a role. Idempotent.
+    ///
+    /// # Errors
+    /// [`Error::InvalidPermission`], `NotFound`, `TooMany`, or `InUse` for a built-in role.
+    pub async fn grant(&self, role: &str, permissions: &[&str]) -> Result<(), Error> {
+        self.update_role(role, ListChange::Add(parse(permissions)?)).await
+    }
+
+    /// Removes permissions from a role. The role's users are disconnected, and reconnect with what remains.
+    ///
+    /// # Errors
+    /// The same as [`Access::grant`]. `NotFound` also if the role lacks one of the permissions.
+    pub async fn revoke(&self, role: &str, permissions: &[&str]) -> Result<(), Error> {
+        self.update_role(role, ListChange::Remove(parse(permissions)?)).await
+    }
+
+    /// Replaces a role's permissions. Idempotent.
+    ///
+    /// # Errors
+    /// The same as [`Access::grant`].
+    pub async fn set_permissions(&self, role: &str, permissions: &[&str]) -> Result<(), Error> {
+        self.update_role(role, ListChange::Replace(parse(permissions)?)).await
+    }
+
+    async fn update_role(&self, role: &str, permissions: ListChange<Permission>) -> Result<(), Error> {
+        self.change(AccessChange::UpdateRole { role: Name::new(role)?, permissions }).await
+    }
+
+    /// Deletes a role.
+    ///
+    /// # Errors
+    /// `NotFound`, or `InUse` if it is built in or a user has it.
+    pub async fn delete_role(&self, role: &str) -> Result<(), Error> {
+        self.change(AccessChange::DeleteRole { role: Name::new(role)? }).await
+    }
+
+    /// Describes a role.
+    ///
+    /// # Errors
+    /// `NotFound`.
+    pub async fn role(&self, role: &str) -> Result<RoleInfo, Error> {
+        self.get(AccessQuery::Role(Name::new(role)?), answer!(Role)).await
+    }
+
+    /// Lists the roles, including the built-in ones, sorted by name.
+    pub async fn roles(&self) -> Result<Vec<RoleInfo>, Error> {
+        let query = |last: Option<&RoleInfo>| AccessQuery::Roles {
+            after: last.map(|last| last.name.clone()),
+            limit: PAGE_SIZE,
+        };
+        self.list(query, answer!(Roles)).await
+    }
+
+    /// Creates an API token that has all permissions of `user`. A client that logged in with a password or a certificate
+    /// may create its own without a permission.
+    ///
+    /// The token is generated here, so a failover cannot create a second one.
+    ///
+    /// # Errors
+    /// `NotFound`, `TooMany`, or `InvalidSetting` if the description exceeds 255 bytes.
+    pub async fn create_token(
+        &self,
+        user: &str,
+        description: &str,
+        expires_at: Option<Timestamp>,
+    ) -> Result<NewToken, Error> {
+        let max = limits::DESCRIPTION_BYTES_MAX;
+        if description.len() > max {
+            return Err(ErrorCode::InvalidSetting(format!("a description has at most {max} bytes")).into());
+        }
+        let mut random = [0; 32];
+        runtime::rng().fill_bytes(&mut random);
+        let (user, secret, description) = (Name::new(user)?, Secret::token(random), description.to_owned());
+        let request = SecretRequest::CreateToken { user, token: secret.clone(), description, expires_at };
+        match self.client.request(|session, now, token| session.secret_request(now, request, token)).await? {
+            Response::TokenCreated(id) => Ok(NewToken { id, secret }),
+            other => unexpected(&other),
+        }
+    }
+
+    /// Revokes a token and closes its connections. A user may revoke its own without a permission.
+    ///
+    /// # Errors
+    /// `NotFound`. Revoking this client's own token may fail with [`Error::Unknown`], because it closes the connection.
+    pub async fn revoke_token(&self, token: TokenId) -> Result<(), Error> {
+        self.change(AccessChange::RevokeToken { token }).await
+    }
+
+    /// Lists the API tokens of one user or of all, without their secrets. A user may list its own without a permission.
+    pub async fn tokens(&self, user: Option<&str>) -> Result<Vec<TokenInfo>, Error> {
+        let user = user.map(Name::new).transpose()?;
+        let query = |last: Option<&TokenInfo>| AccessQuery::Tokens {
+            user: user.clone(),
+            after: last.map(|last| (last.user.clone(), last.id)),
+            limit: PAGE_SIZE,
+        };
+        self.list(query, answer!(Tokens)).await
+    }
+
+    /// Creates a namespace. It needs `admin` in the default namespace. To add its first user, connect with
+    /// [`ClientSettings::namespace`](crate::ClientSettings::namespace).
+    ///
+    /// # Errors
+    /// `AlreadyExists`, `TooMany`, or `InvalidSetting` for a quota of 0.
+    pub async fn create_namespace(&self, namespace: &str, quotas: &[NamespaceQuota]) -> Result<(), Error> {
+        self.change(AccessChange::CreateNamespace { namespace: Name::server(namespace)?, quotas: quotas.to_vec() })
+            .await
+    }
+
+    /// Changes some quotas of a namespace. It needs `admin` in the default namespace. Idempotent.
+    ///
+    /// # Errors
+    /// `NotFound`, or `InvalidSetting` for a quota of 0.
+    pub async fn set_quotas(&self, namespace: &str, quotas: &[NamespaceQuota]) -> Result<(), Error> {
+        self.change(AccessChange::UpdateNamespace { namespace: Name::new(namespace)?, quotas: quotas.to_vec() }).await
+    }
+
+    /// Deletes a namespace with its users, roles and tokens. It needs `admin` in the default namespace.
+    ///
+    /// # Errors
+    /// `NotFound`, or `InUse` if it has clients, queues or topics.
+    pub async fn delete_namespace(&self, namespace: &str) -> Result<(), Error> {
+        self.change(AccessChange::DeleteNamespace { namespace: Name::new(namespace)? }).await
+    }
+
+    /// Describes a namespace that [`Access::namespaces`] would list.
+    ///
+    /// # Errors
+    /// `NotFound`.
+    pub async fn namespace(&self, namespace: &str) -> Result<NamespaceInfo, Error> {
+        self.get(AccessQuery::Namespace(Name::new(namespace)?), answer!(Namespace)).await
+    }
+
+    /// Lists the client's own namespace, or all of them if it has `monitor cluster`, sorted by name.
+    pub async fn namespaces(&self) -> Result<Vec<NamespaceInfo>, Error> {
+        let query = |last: Option<&NamespaceInfo>| AccessQuery::Namespaces {
+            after: last.map(|last| last.name.clone()),
+            limit: PAGE_SIZE,
+        };
+        self.list(query, answer!(Namespaces)).await
+    }
+
+    async fn change(&self, change: AccessChange) -> Result<(), Error> {
+        self.client.operate(Operation::Access(change)).await.map(drop)
+    }
+
+    async fn get<T>(&self, query: AccessQuery, contents: fn(Answer) -> Result<T, Error>) -> Result<T, Error> {
+        contents(self.client.query(Query::Access(query)).await?)
+    }
+
+    async fn list<T>(
+        &self,
+        query: impl Fn(Option<&T>) -> AccessQuery,
+        page: fn(Answer) -> Result<Page<T>, Error>,
+    ) -> Result<Vec<T>, Error> {
+        self.client.list(|last| Query::Access(query(last)), page).await
+    }
+}

@@ -1,0 +1,65 @@
+//! The credentials for the next handshake, and the time that a server gets to check them.
+
+use std::time::Duration;
+
+use crate::credentials::Source;
+use crate::settings::ClientSettings;
+use restante_proto::auth::{Credentials, Secret};
+
+/// A fetched token that no server has seen is used for this long, so that an outage does not flood the token source.
+const TOKEN_AGE_MAX: Duration = Duration::from_secs(5);
+/// Checking a password takes a slow hash, which may wait for others.
+const PASSWORD_TIMEOUT_FACTOR: u32 = 4;
+const TIMEOUT_FACTOR_MAX: u32 = 10;
+
+#[derive(Debug)]
+pub(super) struct Login {
+    /// A fetched token is removed once it has been presented.
+    credentials: Option<Credentials>,
+    is_fetched: bool,
+    fetched_at: Duration,
+    /// Handshakes that have timed out since the last welcome.
+    timeouts: u32,
+}
+
+impl Login {
+    pub(super) fn new(settings: &ClientSettings) -> Self {
+        let (credentials, is_fetched) = match settings.credentials.as_ref().map(|credentials| &credentials.0) {
+            Some(Source::Fixed(credentials)) => (Some(credentials.clone()), false),
+            source => (None, source.is_some()),
+        };
+        Self { credentials, is_fetched, fetched_at: Duration::ZERO, timeouts: 0 }
+    }
+
+    /// Whether the token source must be called before connecting.
+    pub(super) fn needs_token(&self, now: Duration) -> bool {
+        self.is_fetched && (self.credentials.is_none() || now > self.fetched_at + TOKEN_AGE_MAX)
+    }
+
+    pub(super) fn supply(&mut self, now: Duration, token: Secret) {
+        (self.credentials, self.fetched_at) = (Some(Credentials::Token(token)), now);
+    }
+
+    /// The credentials for a hello.
+    pub(super) fn present(&mut self) -> Option<Credentials> {
+        if self.is_fetched { self.credentials.take() } else { self.credentials.clone() }
+    }
+
+    /// The handshake's timeout, in connect timeouts. It grows, because abandoning a login only adds to the servers' work.
+    pub(super) fn timeout_factor(&self) -> u32 {
+        let initial = match &self.credentials {
+            Some(Credentials::Password { .. }) => PASSWORD_TIMEOUT_FACTOR,
+            None if !self.is_fetched => return 1,
+            _ => 1,
+        };
+        self.timeouts.saturating_add(initial).min(TIMEOUT_FACTOR_MAX)
+    }
+
+    pub(super) fn on_timeout(&mut self) {
+        self.timeouts = self.timeouts.saturating_add(1);
+    }
+
+    pub(super) fn on_welcome(&mut self) {
+        self.timeouts = 0;
+    }
+}
