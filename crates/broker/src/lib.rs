@@ -19,6 +19,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `api` | [`Broker`], [`Session`], [`Pipeline`] and the gate |
+//! | `auth` | verifies credentials; the audit log |
 //! | `lifecycle` | assembles and runs the parts; restarts them after a quarantine |
 //! | `election` | heartbeats, failure detection and campaigns |
 //! | `maintenance` | checkpoints, scrubbing, health checks and cleanup |
@@ -37,6 +38,7 @@
 //! of a stopped server.
 
 mod api;
+mod auth;
 pub mod backup;
 mod cluster;
 mod config;
@@ -71,6 +73,12 @@ pub use api::send::{Outcomes, Placement, ReceiptEntry, Sent};
 pub use api::session::Session;
 pub use api::streams::OnlineGuard;
 pub use api::supervisor::Supervisor;
+pub use auth::audit::AUDIT_TARGET;
+pub use auth::jwt::jwks::JwksUrl;
+pub use auth::jwt::keys::{JwtKeyError, JwtKeySet};
+pub use auth::jwt::{JwtClaims, JwtKeys, JwtSettings};
+pub use auth::settings::{AuthSettings, PasswordCost};
+pub use auth::{Presented, hash_token};
 pub use backup::export::BackupReader;
 pub use cluster::admin::AdminRequest;
 pub use config::batch_limits::{BatchLimits, PoolSizes};
@@ -82,3 +90,5 @@ pub use pool::{Holder, PoolPermit};
 pub use recovery::RecoveredState;
 pub use registry::outbox::{Permit, SessionEvent};
 pub use registry::presence::PresenceChanges;
+pub use restante_state::TokenUse;
+pub use restante_storage::ADMIN_TOKEN_FILE;

@@ -8,6 +8,7 @@ use restante_proto::{Name, ServerAddress, limits};
 use restante_runtime as runtime;
 use restante_runtime::{Instant, WatchReceiver};
 
+use crate::auth::Authenticator;
 use crate::config::settings::Settings;
 use crate::lifecycle::process::Process;
 use crate::metrics::Metrics;
@@ -33,6 +34,7 @@ pub struct Broker(pub(super) Arc<Shared>, pub(super) Holder);
 /// What all of a server's connections share.
 pub(crate) struct Shared {
     pub process: Process,
+    pub authenticator: Authenticator,
     pub started: Instant,
     pub started_unix_ms: u64,
     /// Counter for generating HTTP request ids.
@@ -68,6 +70,7 @@ impl Broker {
     pub(crate) fn new(process: Process, stopping: WatchReceiver<bool>) -> Self {
         let (connections, pools) = (process.settings.connections, process.settings.batch_limits.pools);
         let shared = Shared {
+            authenticator: Authenticator::new(&process.settings, process.metrics.clone()),
             process,
             started: runtime::now(),
             started_unix_ms: runtime::unix_millis(),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use restante_proto::{BadName, Name, NameKind, Quotas, ServerAddress, limits};
 use restante_storage::CheckpointSettings;
 
+use crate::auth::settings::AuthSettings;
 use crate::config::batch_limits::BatchLimits;
 
 /// Lower bound on the timeout for a peer connection and handshake.
@@ -27,6 +28,8 @@ pub struct Settings {
     pub listen: String,
     /// The cluster's servers, including this one.
     pub cluster: Vec<ServerAddress>,
+    /// How clients are authenticated. With `None`, every client may do everything.
+    pub auth: Option<AuthSettings>,
     /// The leader's heartbeat interval.
     pub heartbeat: Duration,
     /// Minimum and maximum election timeout. A follower campaigns when the leader has been silent for the minimum. A
@@ -140,6 +143,7 @@ impl Settings {
             name,
             listen: listen.into(),
             cluster,
+            auth: None,
             // The timeouts tolerate distant and overloaded servers. They do not delay failover after a crash, which
             // followers detect by a refused connection.
             heartbeat: Duration::from_millis(100),

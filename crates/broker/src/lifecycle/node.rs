@@ -25,6 +25,7 @@ use crate::delivery::fetch::run_fetches;
 use crate::delivery::pull::Fetch;
 use crate::election::run_elections;
 use crate::error::{ExitReason, ServerError, StartError};
+use crate::maintenance::admin_token::install_admin_tokens;
 use crate::maintenance::checkpoints::run_compaction;
 use crate::maintenance::reply_inboxes::reap_reply_inboxes;
 use crate::maintenance::scrub::{quarantine_when_safe, run_scrub};
@@ -194,6 +195,7 @@ impl Node {
             exit.spawn_critical(reassign_clients(replica(), registry())),
             exit.spawn_critical(reap_reply_inboxes(replica(), registry())),
             exit.spawn_critical(run_maintenance(replica(), registry(), self.backups.clone())),
+            exit.spawn_critical(install_admin_tokens(replica(), registry())),
             exit.spawn_critical(run_compaction(replica())),
             exit.spawn_critical(run_scrub(replica(), exit.clone())),
         ];

@@ -1,5 +1,6 @@
 //! Background maintenance: periodic checks, checkpoints, scrubbing and cleanup.
 
+pub(crate) mod admin_token;
 pub(crate) mod checkpoints;
 pub(crate) mod contact;
 pub(crate) mod events;

@@ -7,6 +7,7 @@
 pub mod counters;
 pub mod event_log;
 pub mod limits;
+pub mod logins;
 pub mod page;
 pub mod sampler;
 pub mod traffic;
@@ -21,6 +22,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
 use self::event_log::EventLog;
 use self::limits::{Limit, Limits};
+use self::logins::Logins;
 use self::sampler::Sampler;
 use self::traffic::Traffic;
 use restante_proto::Timestamp;
@@ -54,6 +56,8 @@ pub struct Metrics {
     pub elections_won: Counter,
     /// Hits per resource limit.
     pub limits: Limits,
+    /// Logins and denials.
+    pub logins: Logins,
     /// Bytes sent and received.
     pub traffic: Arc<Traffic>,
     /// Recent notable events.
@@ -80,6 +84,7 @@ impl Default for Metrics {
             elections: Counter::default(),
             elections_won: Counter::default(),
             limits: Limits::default(),
+            logins: Logins::default(),
             traffic: Arc::default(),
             events: EventLog::default(),
             sampler: Sampler::default(),

@@ -130,6 +130,12 @@ fn put_network(page: &mut MetricsPage, metrics: &Metrics, status: &Status, usage
     let requests =
         (1..=5).zip(&metrics.requests).map(|(digit, counter)| (vec![("status", format!("{digit}xx"))], counter.get()));
     page.counters("http_requests", "HTTP responses by status class.", None, requests);
+    let logins = (metrics.logins.counts())
+        .map(|(method, outcome, count)| (vec![("method", method.to_owned()), ("outcome", outcome.to_owned())], count));
+    page.counters("logins", "Authentications of native connections and HTTP requests.", None, logins);
+    page.counter("permission_denials", "Operations rejected for lack of a permission.", metrics.logins.denials.get());
+    let help = "Audit events that were not written, because one address or user caused too many.";
+    page.counter("audit_events_dropped", help, metrics.logins.audit_events_dropped.get());
     let mut bytes = Vec::new();
     let mut put = |connections: &str, counted: &crate::metrics::traffic::ByteCounts| {
         for (direction, count) in [("received", counted.received()), ("sent", counted.sent())] {

@@ -4,6 +4,7 @@ mod majority;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft::ServerState;
 use openraft_rt::watch::WatchReceiver as _;
@@ -24,11 +25,27 @@ pub(crate) struct ClusterClock {
     pub local: Arc<LocalClock>,
     /// The term in which this server last led, and that term's clock.
     leading: Mutex<Option<(u64, MajorityClock)>>,
+    /// Whether a stamp that was made after this server started has been applied.
+    is_synchronized: AtomicBool,
 }
 
 impl ClusterClock {
     pub fn new(local: Arc<LocalClock>) -> Self {
-        Self { local, leading: Mutex::new(None) }
+        Self { local, leading: Mutex::new(None), is_synchronized: AtomicBool::new(false) }
+    }
+
+    /// The UTC by which credentials expire. Until [`Self::set_synchronized`], the last stamp may be arbitrarily old, so
+    /// the local wall clock counts too.
+    pub fn utc(&self) -> Timestamp {
+        match self.is_synchronized.load(Ordering::Acquire) {
+            true => self.recent_utc(),
+            false => self.recent_utc().max(Timestamp(runtime::unix_millis())),
+        }
+    }
+
+    /// Records that a command which this server proposed since it started has been applied.
+    pub fn set_synchronized(&self) {
+        self.is_synchronized.store(true, Ordering::Release);
     }
 
     /// UTC by the last applied stamp and the monotonic time since. For latency metrics: it ignores the local wall

@@ -57,6 +57,11 @@ impl StateMachine {
         self.access.namespaces.get(&id).map(|namespace| (&namespace.record.name, namespace.record.quotas))
     }
 
+    /// Whether a namespace has a built-in or stored role called `name`.
+    pub fn has_role(&self, namespace: NamespaceId, name: &str) -> bool {
+        self.access.namespaces.get(&namespace).is_some_and(|namespace| namespace.role(name).is_some())
+    }
+
     /// Whether `InstallAdminToken` has been applied for this hash.
     pub fn is_admin_token_installed(&self, hash: TokenHash) -> bool {
         self.access.summary.installed.contains(&hash.id())
@@ -113,7 +118,10 @@ impl StateMachine {
     }
 
     /// Checks that a login is valid at the instant `now`.
-    pub(super) fn check_login(&self, login: &Login, now: Timestamp) -> Result<(), AuthFailure> {
+    ///
+    /// # Errors
+    /// [`AuthFailure`] if it has expired or was revoked, or its user is disabled.
+    pub fn check_login(&self, login: &Login, now: Timestamp) -> Result<(), AuthFailure> {
         check_expiry(login.expires_at, now)?;
         let namespace = self.access.namespaces.get(&login.subject.namespace).ok_or(AuthFailure::Revoked)?;
         let user = namespace.users.get(&login.subject.name);

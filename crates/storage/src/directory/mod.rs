@@ -5,6 +5,7 @@
 //! manifest        magic number, format, disk id and creation time
 //! identity        cluster, server name and replica id; absent until the server joins
 //! restored        present if the state came from a backup
+//! admin-token     the hash of an admin token, from `restante auth recover` until it is installed
 //! log/            the write-ahead log
 //! checkpoint/     the state: the index `state.redb` and the message segments `<number>.msg`
 //! quarantine/     damaged data, kept for inspection
@@ -30,12 +31,16 @@ use restante_proto::{ClusterId, Name, ReplicaId, frame};
 use restante_runtime as runtime;
 use restante_runtime::Disk;
 
+/// The file in a data directory that holds, in hexadecimal, the hash of an admin token for the server to install. The
+/// server removes it afterwards.
+pub const ADMIN_TOKEN_FILE: &str = "admin-token";
 const MANIFEST: &str = "manifest";
 const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 4 };
 const IDENTITY: &str = "identity";
 const IDENTITY_KIND: FileKind = FileKind { magic: *b"RSTIDEN\n", format: 1 };
 /// The top-level entries of a data directory. Any other entry means that the directory is not one.
-const KNOWN_ENTRIES: [&str; 10] = [
+const KNOWN_ENTRIES: [&str; 11] = [
+    ADMIN_TOKEN_FILE,
     "lock",
     MANIFEST,
     IDENTITY,

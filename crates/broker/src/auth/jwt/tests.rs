@@ -1,0 +1,1 @@
+//! Tests of keys, claims and the key set cache.

@@ -1,0 +1,78 @@
+//! Installs the first admin token, and those that an operator leaves in the data directory to regain access.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use restante_proto::access::AccessChange;
+use restante_proto::auth::TokenHash;
+use restante_proto::command::Command;
+use restante_proto::operation::Operation;
+use restante_runtime as runtime;
+use restante_runtime::{Disk, OpenMode};
+use restante_storage::ADMIN_TOKEN_FILE;
+
+use crate::auth::audit::{AUDIT_TARGET, describe};
+use crate::random::new_request_id;
+use crate::registry::SessionRegistry;
+use crate::replica::Replica;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// More than a hash and a line break, in bytes.
+const FILE_BYTES_MAX: u64 = 128;
+
+/// Runs while authentication is on.
+pub(crate) async fn install_admin_tokens(replica: Arc<Replica>, registry: Arc<SessionRegistry>) {
+    let Some(auth) = &replica.settings.auth else { return };
+    // Credentials expire by the cluster's clock, which an idle cluster would not tell a restarted server.
+    propose(&registry, &Command::Tick).await;
+    replica.clock.set_synchronized();
+    if let Some(hash) = auth.admin_token_hash {
+        install_admin_token(&replica, &registry, hash).await;
+    }
+    let mut has_warned = false;
+    loop {
+        let result = install_from_file(&replica, &registry).await;
+        if let (Err(error), false) = (&result, has_warned) {
+            tracing::warn!(file = ADMIN_TOKEN_FILE, %error, "cannot install the admin token from the data directory");
+        }
+        has_warned = result.is_err();
+        runtime::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn install_from_file(replica: &Replica, registry: &SessionRegistry) -> io::Result<()> {
+    let disk = replica.disk.files.clone();
+    let Some(hash) = runtime::blocking(move || read_hash(&*disk)).await? else { return Ok(()) };
+    install_admin_token(replica, registry, hash).await;
+    let disk = replica.disk.files.clone();
+    // The file may have been replaced while the cluster had no leader.
+    runtime::blocking(move || if read_hash(&*disk)? == Some(hash) { disk.remove(ADMIN_TOKEN_FILE) } else { Ok(()) })
+        .await
+}
+
+fn read_hash(disk: &dyn Disk) -> io::Result<Option<TokenHash>> {
+    let file = match disk.open(ADMIN_TOKEN_FILE, OpenMode::Existing) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened?,
+    };
+    let mut text = vec![0; file.len()?.min(FILE_BYTES_MAX) as usize];
+    file.read_at(0, &mut text)?;
+    String::from_utf8_lossy(&text).trim().parse().map(Some).map_err(io::Error::other)
+}
+
+/// Proposes the token unless the cluster has seen it, and waits until that is applied here.
+pub(crate) async fn install_admin_token(replica: &Replica, registry: &SessionRegistry, hash: TokenHash) {
+    if replica.store.state_machine.lock().is_admin_token_installed(hash) {
+        return;
+    }
+    let change = AccessChange::InstallAdminToken { hash };
+    tracing::info!(target: AUDIT_TARGET, event = "admin", action = describe(&change), outcome = "proposed", "administration");
+    propose(registry, &Command::Operate { request_id: new_request_id(), operation: Operation::Access(change) }).await;
+}
+
+async fn propose(registry: &SessionRegistry, command: &Command<'_>) {
+    let mut batch = 0;
+    registry.propose_unless_pending(&mut batch, command);
+    registry.batch_applied(batch).await;
+}
