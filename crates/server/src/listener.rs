@@ -72,7 +72,7 @@ async fn serve(broker: &Broker, connection: Connection, permit: &mut ConnectionP
             let error_code = ErrorCode::TooManyConnections { limit: broker.max_connections() as u64 };
             writer.put(REPLY_KIND, &Reply::Rejected { request_id: None, error_code }).await
         }
-        proto::CLIENT_MAGIC => serve_client(broker, reader, writer).await,
+        proto::CLIENT_MAGIC => serve_client(broker, reader, writer, connection.peer, connection.tls).await,
         // Peers are admitted beyond the connection limit, so that client load cannot break the quorum.
         proto::PEER_MAGIC => {
             permit.mark_peer();

@@ -1,47 +1,86 @@
-//! Reads a client's hello and decides how to serve it.
+//! Reads a client's hello, authenticates it and decides how to serve it.
 
 use std::io;
 use std::time::Duration;
 
-use restante_broker::Broker;
 use restante_broker::raft::link::{FrameReader, FrameWriter, decode_payload};
+use restante_broker::{Broker, Caller, NamespacePermit, Presented, RequestError, TokenUse};
 use restante_proto as proto;
+use restante_proto::auth::Credentials;
 use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
-use restante_proto::{ErrorCode, limits};
+use restante_proto::{ErrorCode, Name, limits};
 use restante_runtime as runtime;
+use restante_runtime::TlsInfo;
 
 use crate::native::reader::read_frames;
+use crate::native::rejection::{error_code, rejection};
 use crate::native::timeouts::{IDLE_TIMEOUT, WRITE_TIMEOUT};
 use crate::native::writer::write_events;
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the credentials in a hello may wait to be verified.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a connection stays open after its login has ended, if the client does not read.
+const REVOKED_LINGER: Duration = Duration::from_millis(500);
 /// The index of [`Request::Hello`] on the wire.
 const HELLO_VARIANT: u32 = 0;
 
-/// Serves one client until it disconnects or is redirected.
-pub(crate) async fn serve_client(broker: &Broker, mut reader: FrameReader, mut writer: FrameWriter) -> io::Result<()> {
-    let cluster = match hello(&mut reader).await? {
+/// Serves one client until it disconnects, is redirected or its login ends. The welcome, which describes the cluster,
+/// is sent only after authentication.
+pub(crate) async fn serve_client(
+    broker: &Broker,
+    mut reader: FrameReader,
+    mut writer: FrameWriter,
+    remote: String,
+    tls: Option<TlsInfo>,
+) -> io::Result<()> {
+    let Hello { cluster, agent, credentials, namespace } = match read_hello(&mut reader).await? {
         None => return Ok(()),
-        Some(Hello::Invalid(error_code)) => return reject(&mut writer, error_code).await,
-        Some(Hello::Client { cluster, agent }) => {
-            tracing::debug!(agent, "client connected");
-            cluster
-        }
+        Some(Err(error_code)) => return reject(&mut writer, error_code).await,
+        Some(Ok(hello)) => hello,
     };
-    let pipeline = match broker.open_pipeline(cluster) {
+    let certificate = tls.and_then(|tls| tls.certificate);
+    let presented = Presented { credentials, token_use: TokenUse::Api, certificate, namespace, remote };
+    // Boxed, so that idle connections do not pay for the size of this future.
+    let admitted = runtime::timeout(LOGIN_TIMEOUT, Box::pin(admit(broker, presented))).await;
+    let (caller, _permit) = match admitted.unwrap_or(Err(RequestError::Busy)) {
+        Ok(admitted) => admitted,
+        Err(RequestError::Rejected(error_code)) => return reject(&mut writer, error_code).await,
+        Err(error) => return writer.put(REPLY_KIND, &Reply::Redirect { reason: error_code(error) }).await,
+    };
+    tracing::debug!(agent, "client connected");
+    let pipeline = match caller.open_pipeline(cluster) {
         Ok(pipeline) => pipeline,
-        Err(error_code @ ErrorCode::WrongCluster { .. }) => return reject(&mut writer, error_code).await,
-        Err(reason) => return serve_status_only(broker, reader, writer, reason).await,
+        Err(
+            error_code @ (ErrorCode::WrongCluster { .. }
+            | ErrorCode::Unauthenticated(_)
+            | ErrorCode::PermissionsChanged),
+        ) => return reject(&mut writer, error_code).await,
+        Err(reason) => return Box::pin(serve_status_only(&caller, reader, writer, reason)).await,
     };
     let ended = tokio::select! {
         biased;
         ended = write_events(&pipeline, writer) => ended,
-        ended = read_frames(broker, &pipeline, reader) => ended.inspect(|()| pipeline.closed_by_client()),
+        ended = read_frames(&caller, &pipeline, reader) => ended.inspect(|()| pipeline.closed_by_client()),
+        // A revoked pipeline closes itself, but the writer would wait for a client that does not read.
+        () = overdue(&caller) => Ok(()),
     };
     if ended.as_ref().is_err_and(is_closed_by_peer) {
         pipeline.closed_by_client();
     }
     ended
+}
+
+/// Authenticates a client, and counts its connection against the quota of its namespace.
+async fn admit(broker: &Broker, presented: Presented) -> Result<(Caller, NamespacePermit), RequestError> {
+    let caller = broker.authenticate(presented).await?;
+    caller.count_connection().map(|permit| (caller, permit))
+}
+
+/// Resolves when a revoked client has had time to read the reason.
+async fn overdue(caller: &Caller) {
+    caller.revoked().await;
+    runtime::sleep(REVOKED_LINGER).await;
 }
 
 fn is_closed_by_peer(error: &io::Error) -> bool {
@@ -55,20 +94,26 @@ async fn reject(writer: &mut FrameWriter, error_code: ErrorCode) -> io::Result<(
 /// Answers status requests and pings, and redirects on anything else. The status explains why the server is
 /// unavailable.
 async fn serve_status_only(
-    broker: &Broker,
+    caller: &Caller,
     mut reader: FrameReader,
     mut writer: FrameWriter,
     reason: ErrorCode,
 ) -> io::Result<()> {
-    writer.put(REPLY_KIND, &broker.welcome()).await?;
+    writer.put(REPLY_KIND, &caller.broker().welcome()).await?;
     loop {
-        let Ok(frame) = runtime::timeout(IDLE_TIMEOUT, reader.next()).await else { return Ok(()) };
+        let frame = tokio::select! {
+            biased;
+            error_code = caller.revoked() => return runtime::timeout(REVOKED_LINGER, reject(&mut writer, error_code)).await?,
+            frame = runtime::timeout(IDLE_TIMEOUT, reader.next()) => frame,
+        };
+        let Ok(frame) = frame else { return Ok(()) };
         let Some(frame) = frame? else { return Ok(()) };
         let request = (frame.kind == REQUEST_KIND).then(|| decode_payload::<Request>(&frame.payload)).transpose()?;
         let reply = match request {
-            Some(Request::Status { request_id, detail }) => {
-                Reply::Status { request_id, status: Box::new(broker.status_with(detail).await) }
-            }
+            Some(Request::Status { request_id, detail }) => match caller.status_with(detail).await {
+                Ok(status) => Reply::Status { request_id, status: Box::new(status) },
+                Err(error) => rejection(request_id, error),
+            },
             Some(Request::Ping(sequence)) => Reply::Pong(sequence),
             Some(Request::Flush) => continue,
             Some(Request::Goodbye) => return Ok(()),
@@ -79,26 +124,36 @@ async fn serve_status_only(
     }
 }
 
-enum Hello {
-    Client { cluster: Option<proto::ClusterId>, agent: String },
-    Invalid(ErrorCode),
+struct Hello {
+    cluster: Option<proto::ClusterId>,
+    agent: String,
+    credentials: Option<Credentials>,
+    namespace: Option<Name>,
 }
 
-async fn hello(reader: &mut FrameReader) -> io::Result<Option<Hello>> {
-    // Allow only a small frame before the client has identified itself.
-    reader.set_max(limits::COMMAND_HEADER_BYTES_MAX);
-    let Ok(first) = runtime::timeout(HELLO_TIMEOUT, reader.next()).await else { return Ok(None) };
-    let Some(frame) = first? else { return Ok(None) };
+/// Returns `None` if the client disconnects or is too slow.
+async fn read_hello(reader: &mut FrameReader) -> io::Result<Option<Result<Hello, ErrorCode>>> {
+    reader.set_max(limits::HELLO_BYTES_MAX);
+    let frame = match runtime::timeout(HELLO_TIMEOUT, reader.next()).await {
+        Ok(Ok(Some(frame))) => frame,
+        Ok(Ok(None)) | Err(_) => return Ok(None),
+        Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
+            return Ok(Some(Err(ErrorCode::Malformed(format!("invalid hello: {error}")))));
+        }
+        Ok(Err(error)) => return Err(error),
+    };
     reader.set_max(limits::CLIENT_FRAME_BYTES_MAX);
     // Check the versions first, because the rest may have a layout that this build does not know.
     let supported = proto::CLIENT_VERSIONS;
     if let (REQUEST_KIND, Ok((HELLO_VARIANT, requested))) = (frame.kind, decode_payload(&frame.payload))
         && supported.negotiate(requested).is_none()
     {
-        return Ok(Some(Hello::Invalid(ErrorCode::Version { supported, requested })));
+        return Ok(Some(Err(ErrorCode::Version { supported, requested })));
     }
     Ok(Some(match (frame.kind, decode_payload::<Request>(&frame.payload)) {
-        (REQUEST_KIND, Ok(Request::Hello { cluster, agent, .. })) => Hello::Client { cluster, agent },
-        _ => Hello::Invalid(ErrorCode::Malformed("the first frame must be a hello".to_owned())),
+        (REQUEST_KIND, Ok(Request::Hello { cluster, agent, credentials, namespace, .. })) => {
+            Ok(Hello { cluster, agent, credentials, namespace })
+        }
+        _ => Err(ErrorCode::Malformed("the first frame must be a hello".to_owned())),
     }))
 }

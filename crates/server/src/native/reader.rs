@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use restante_broker::metrics::limits::Limit;
 use restante_broker::raft::link::{FrameReader, decode_payload};
-use restante_broker::{Broker, Pipeline, PoolPermit, Replier, SubmitError};
+use restante_broker::{Broker, Caller, Pipeline, PoolPermit, Replier, SubmitError};
 use restante_proto::client::{REQUEST_KIND, Reply, Request};
 use restante_proto::frame::Frame;
 use restante_proto::{ErrorCode, command, limits};
@@ -58,10 +58,10 @@ fn malformed(reason: impl ToString) -> Stop {
 
 /// Reads until the client disconnects. If the server ends the session instead, this never returns: the writer closes
 /// the connection after it has sent the reason.
-pub(crate) async fn read_frames(broker: &Broker, pipeline: &Pipeline, frames: FrameReader) -> io::Result<()> {
-    let mut frames = Input::new(frames);
+pub(crate) async fn read_frames(caller: &Caller, pipeline: &Pipeline, frames: FrameReader) -> io::Result<()> {
+    let (broker, mut frames) = (caller.broker(), Input::new(frames));
     let reader = Reader { broker, pipeline, replier: pipeline.replier() };
-    let mut requests = RequestHandler::new(broker, pipeline);
+    let mut requests = RequestHandler::new(caller, pipeline);
     let stop = loop {
         if let Err(stop) = reader.read_available(&mut frames, &mut requests).await {
             break stop;

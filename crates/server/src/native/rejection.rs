@@ -6,7 +6,11 @@ use restante_proto::{ErrorCode, RequestId};
 
 /// Builds the reply to a failed request.
 pub(crate) fn rejection(request_id: RequestId, error: RequestError) -> Reply {
-    let error_code = match error {
+    Reply::Rejected { request_id: Some(request_id), error_code: error_code(error) }
+}
+
+pub(crate) fn error_code(error: RequestError) -> ErrorCode {
+    match error {
         RequestError::Rejected(code) | RequestError::Unavailable(code) => code,
         RequestError::Busy => ErrorCode::Busy,
         // The client retries after `NoLeader` with the same request id, which is safe whatever the outcome was.
@@ -16,6 +20,5 @@ pub(crate) fn rejection(request_id: RequestId, error: RequestError) -> Reply {
         | RequestError::Producer(_)
         | RequestError::TargetDown(_)
         | RequestError::AckBeyondEnd(_) => ErrorCode::Malformed(format!("unexpected error: {error:?}")),
-    };
-    Reply::Rejected { request_id: Some(request_id), error_code }
+    }
 }

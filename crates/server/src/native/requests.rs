@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use restante_broker::metrics::limits::Limit;
 use restante_broker::{
-    AdminRequest, Broker, PeekOptions, Pipeline, PresenceChanges, QueryResult, Replier, RequestError, Session,
+    AdminRequest, Caller, PeekOptions, Pipeline, PresenceChanges, QueryResult, Replier, RequestError, Session,
 };
 use restante_proto::RequestId;
 use restante_proto::client::{Reply, Request};
@@ -29,7 +29,7 @@ const READS_PER_SESSION: usize = 1024;
 
 /// Handles the requests of one connection.
 pub(crate) struct RequestHandler<'a> {
-    broker: &'a Broker,
+    caller: &'a Caller,
     pipeline: &'a Pipeline,
     replier: Replier,
     /// One permit per presence poll.
@@ -41,9 +41,9 @@ pub(crate) struct RequestHandler<'a> {
 }
 
 impl<'a> RequestHandler<'a> {
-    pub fn new(broker: &'a Broker, pipeline: &'a Pipeline) -> Self {
+    pub fn new(caller: &'a Caller, pipeline: &'a Pipeline) -> Self {
         Self {
-            broker,
+            caller,
             pipeline,
             replier: pipeline.replier(),
             poll_slots: Arc::new(Semaphore::new(POLLS_PER_SESSION)),
@@ -55,14 +55,24 @@ impl<'a> RequestHandler<'a> {
     /// Answers a request. Presence polls, reads of retained topics and backups continue in the background, so that they
     /// do not block the client's other requests.
     pub async fn handle(&mut self, request: Request) {
-        let max_rows = self.broker.settings().batch_limits.response_rows;
+        let max_rows = self.caller.broker().settings().batch_limits.response_rows;
         let rows = |limit: u32| max_rows.min(limit as usize);
         match request {
             Request::Status { request_id, detail } => {
-                let mut status = Box::new(self.broker.status_with(detail).await);
-                // Exclude the requesting session.
-                status.sessions = status.sessions.saturating_sub(1);
-                self.replier.send(Reply::Status { request_id, status });
+                let reply = self.caller.status_with(detail).await.map(|mut status| {
+                    // Exclude the requesting session.
+                    status.sessions = status.sessions.saturating_sub(1);
+                    Reply::Status { request_id, status: Box::new(status) }
+                });
+                self.answer(request_id, reply);
+            }
+            Request::SetPassword { request_id, user, password } => {
+                let set = self.pipeline.session().set_password(request_id, &user, password).await;
+                self.answer(request_id, set.map(|()| Reply::Done { request_id }));
+            }
+            Request::CreateToken { request_id, user, token, description, expires_at } => {
+                let id = self.pipeline.session().create_token(request_id, &user, &token, description, expires_at).await;
+                self.answer(request_id, id.map(|id| Reply::TokenCreated { request_id, id }));
             }
             Request::ListClients { request_id, after, limit } => {
                 let query = |session: Session| async move {
@@ -149,6 +159,10 @@ impl<'a> RequestHandler<'a> {
         }
     }
 
+    fn answer(&self, request_id: RequestId, reply: Result<Reply, RequestError>) {
+        self.replier.send(reply.unwrap_or_else(|error| rejection(request_id, error)));
+    }
+
     /// Runs a query whose reply may be large, after reserving memory for it.
     async fn answer_large<F>(&self, request_id: RequestId, query: impl FnOnce(Session) -> F)
     where
@@ -164,10 +178,8 @@ impl<'a> RequestHandler<'a> {
     }
 
     async fn administer(&self, request_id: RequestId, request: AdminRequest) {
-        self.replier.send(match self.pipeline.session().administer(request_id, request).await {
-            Ok(()) => Reply::Done { request_id },
-            Err(error) => rejection(request_id, error),
-        });
+        let done = self.pipeline.session().administer(request_id, request).await;
+        self.answer(request_id, done.map(|()| Reply::Done { request_id }));
     }
 
     fn poll_presence(&self, request_id: RequestId, since: Option<u64>, wait: Duration) {
@@ -185,10 +197,10 @@ impl<'a> RequestHandler<'a> {
     fn start_read(&mut self, request_id: RequestId, query: Query, wait: Duration) {
         self.reads.retain(|read| !read.0.is_finished());
         if self.reads.len() >= READS_PER_SESSION {
-            self.broker.metrics().hit(Limit::TopicReads);
+            self.caller.broker().metrics().hit(Limit::TopicReads);
             return self.replier.send(rejection(request_id, RequestError::Busy));
         }
-        let Some(slot) = self.broker.try_start_read() else {
+        let Some(slot) = self.caller.broker().try_start_read() else {
             return self.replier.send(rejection(request_id, RequestError::Busy));
         };
         let (session, replier) = (self.pipeline.session(), self.replier.clone());
@@ -200,7 +212,7 @@ impl<'a> RequestHandler<'a> {
     }
 
     fn submit_backup(&mut self, request_id: RequestId, request: BackupRequest) {
-        let idle_timeout = self.broker.settings().backup_idle_timeout;
+        let idle_timeout = self.caller.broker().settings().backup_idle_timeout;
         let worker = self.backups.get_or_insert_with(|| BackupWorker::spawn(self.replier.clone(), idle_timeout));
         worker.submit(request_id, request);
     }
