@@ -24,6 +24,7 @@ mod verify;
 pub use self::{
     client::{ClientTls, TlsNetwork},
     server::{Expiry, IdentityFiles, PeerFiles, ServerFiles, ServerTls, Trust},
+    verify::describe as describe_certificate,
 };
 pub use error::{CertificateProblem, TlsError};
 

@@ -74,8 +74,9 @@ impl ClientCertVerifier for PeerVerifier {
     }
 }
 
-/// Describes a certificate that a handshake has verified.
-pub(super) fn describe(certificate: &CertificateDer<'_>, is_server: bool) -> VerifiedCertificate {
+/// Describes a DER certificate that a handshake has verified. It verifies nothing itself.
+pub fn describe(der: &[u8], is_server: bool) -> VerifiedCertificate {
+    let certificate = &CertificateDer::from(der);
     let common_name = parse(certificate).and_then(|parsed| {
         let mut names = parsed.subject().iter_common_name();
         let only = names.next().filter(|_| names.next().is_none())?;
