@@ -7,6 +7,7 @@ use futures::future::try_join_all;
 use futures::stream::{self, StreamExt as _};
 use restante_client::{self as client, Client};
 use restante_proto::Name;
+use restante_proto::query::Query;
 use restante_runtime as runtime;
 use serde_json::{Value, json};
 
@@ -18,6 +19,8 @@ use super::{BULK_PREFETCH, Counts, IDLE_TIMEOUT, extend, merge_gaps, millisecond
 
 /// Idle time between the end of the fill and measuring memory and disk.
 const REST_TIME: Duration = Duration::from_secs(2);
+/// How long the servers may take to restart.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Number of inboxes that are drained at the same time.
 const DRAINS: usize = 256;
 /// Maximum number of connections that the drains share.
@@ -53,6 +56,7 @@ impl<C: Cluster> Bench<'_, C> {
         self.cluster.restart_killed()?;
         let draining = Meter::begin(&self.cluster.pids());
         let clients = try_join_all((0..to.len().min(DRAIN_CONNECTIONS)).map(|turn| self.connect(turn))).await?;
+        wait_until_serving(&clients).await?;
 
         self.progress.phase("w8 deep backlog: draining");
         let counts = self.drain_all(&clients, &to, &sent).await;
@@ -100,6 +104,21 @@ impl<C: Cluster> Bench<'_, C> {
         }
         counts
     }
+}
+
+/// Waits until the restarted cluster answers. A server reads its whole index first, which can take longer than a
+/// request's timeout, and a drain that timed out would count every message as lost.
+async fn wait_until_serving(clients: &[Client]) -> Result<(), client::Error> {
+    let deadline = runtime::now() + RESTART_TIMEOUT;
+    for client in clients {
+        while let Err(error) = client.query(Query::Queues { after: None, limit: 1 }).await {
+            let is_starting = matches!(error, client::Error::TimedOut { .. } | client::Error::Unreachable { .. });
+            if !is_starting || runtime::now() >= deadline {
+                return Err(error);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// What was received from one inbox.
