@@ -62,7 +62,7 @@ mod trace;
 
 pub use api::broker::Broker;
 pub use api::clients::{MoveOutcome, ServerSelector};
-pub use api::connections::{ConnectionPermit, PushPermit};
+pub use api::connections::{ConnectionPermit, Port, PushPermit};
 pub use api::error::RequestError;
 pub use api::inbox::{Attachment, InboxPage, PeekOptions};
 pub use api::pipeline::{EventBatch, Overtake, Pipeline, Replier, SubmitError};
@@ -82,6 +82,7 @@ pub use auth::{Presented, hash_token};
 pub use backup::export::BackupReader;
 pub use cluster::admin::AdminRequest;
 pub use config::batch_limits::{BatchLimits, PoolSizes};
+pub use config::security::PeerPort;
 pub use config::settings::{Settings, SettingsError};
 pub use error::{ServerError, StartError};
 pub use message::{OutgoingMessage, anonymous};

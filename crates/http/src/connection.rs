@@ -121,7 +121,8 @@ async fn handle(context: Context, mut request: Request<Incoming>) -> Result<Resp
     if let Ok(id) = HeaderValue::from_str(&id) {
         response.headers_mut().insert(request_id::HEADER, id);
     }
-    if over_limit {
+    // An unauthenticated connection is closed soon, which would interrupt a later request.
+    if over_limit || broker.is_unauthenticated() {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     Ok(response)

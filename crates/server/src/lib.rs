@@ -1,11 +1,14 @@
-//! A complete Restante server: one listening port, with every protocol attached to a broker.
+//! A complete Restante server: a listening port, with every protocol attached to a broker.
 //!
-//! The `listener` module detects each connection's protocol from its first bytes. `native` adapts the client protocol
-//! to the broker's API, `restante_http` does the same for HTTP, and peer connections go to the broker itself.
+//! The `listener` module starts TLS and detects each connection's protocol from its first bytes. `native` adapts the
+//! client protocol to the broker's API, `restante_http` does the same for HTTP, and peer connections go to the broker
+//! itself.
 
+mod budget;
 mod eviction;
 mod listener;
 mod native;
+mod refusal;
 mod task;
 
 use std::future::Future;
@@ -45,9 +48,11 @@ fn run_boxed(
 ) -> BoxFuture<'static, Result<(), ServerError>> {
     Box::pin(async move {
         let (broker, supervisor) = Broker::open(settings, host).await?;
-        let port = broker.listen().await?;
+        let ports = broker.listen().await?;
         let (close, closed) = watch(false);
-        let accepting = AbortOnDrop(runtime::spawn(accept(broker.clone(), port, closed)));
+        let start = |(port, listener)| runtime::spawn(accept(broker.clone(), port, listener, closed.clone()));
+        let accepting: Vec<_> = ports.into_iter().map(start).map(AbortOnDrop).collect();
+        let _reloading = broker.settings().tls.clone().map(|tls| AbortOnDrop(runtime::spawn(tls.watch_files())));
         let stopped = supervisor.run(shutdown, drain_http(&broker)).await;
         drop(accepting);
         let _ = close.send(true);

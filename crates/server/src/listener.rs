@@ -1,29 +1,58 @@
-//! Accepts connections and detects their protocol from the first bytes.
+//! Accepts connections, starts TLS, and detects the protocol from the first bytes.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use restante_broker::metrics::limits::Limit;
 use restante_broker::raft::link::{FrameReader, FrameWriter};
-use restante_broker::{Broker, ConnectionPermit};
+use restante_broker::{Broker, ConnectionPermit, Port, Settings};
 use restante_proto as proto;
 use restante_proto::client::{REPLY_KIND, Reply};
 use restante_proto::{ErrorCode, limits};
 use restante_runtime as runtime;
-use restante_runtime::{Connection, Event, Listener, WatchReceiver};
+use restante_runtime::tls::{self, ServerTls, TlsError};
+use restante_runtime::{Connection, Event, Listener, TlsInfo, WatchReceiver};
 
+use crate::budget;
 use crate::eviction::evictable;
 use crate::native::handshake::serve_client;
+use crate::refusal::{Refusal, RefusalLog};
 
 /// How long a connection may take to send its first four bytes.
 const DETECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the rest of a TLS handshake may take.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay after a failed `accept`, for example when file descriptors run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
+/// What a connection speaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Client,
+    Peer,
+    Http,
+    Tls,
+}
+
+impl Protocol {
+    fn detect(first: [u8; 4]) -> Option<Self> {
+        // An HTTP request starts with a method, or with the empty lines allowed before one.
+        let is_http = first.iter().all(|byte| byte.is_ascii_graphic() || matches!(byte, b' ' | b'\r' | b'\n'));
+        match first {
+            proto::CLIENT_MAGIC => Some(Self::Client),
+            proto::PEER_MAGIC => Some(Self::Peer),
+            _ if tls::is_handshake(&first) => Some(Self::Tls),
+            _ => is_http.then_some(Self::Http),
+        }
+    }
+}
+
 /// Accepts connections until the task is aborted. They are all closed when `closed` changes.
-pub(crate) async fn accept(broker: Broker, mut port: Box<dyn Listener>, closed: WatchReceiver<bool>) {
+pub(crate) async fn accept(broker: Broker, port: Port, mut listener: Box<dyn Listener>, closed: WatchReceiver<bool>) {
+    let refusals = Arc::new(RefusalLog::default());
     loop {
-        let connection = match port.accept().await {
+        let connection = match listener.accept().await {
             Ok(connection) => connection,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -31,72 +60,142 @@ pub(crate) async fn accept(broker: Broker, mut port: Box<dyn Listener>, closed: 
                 continue;
             }
         };
-        let Some(mut permit) = broker.admit_connection(&connection.peer) else { continue };
-        let (broker, mut closed) = (permit.broker().clone(), closed.clone());
-        let connection = evictable(connection, broker.holder());
-        runtime::spawn(async move {
-            let peer = connection.peer.clone();
-            tokio::select! {
-                biased;
-                _ = closed.changed() => {}
-                ended = serve(&broker, connection, &mut permit) => if let Err(error) = ended {
-                    tracing::debug!(%peer, %error, "connection closed with an error");
-                }
+        let Some(permit) = broker.admit_connection(&connection.peer, port) else { continue };
+        let is_unauthenticated = permit.broker().is_unauthenticated();
+        runtime::spawn(Accepted { permit, port, refusals: refusals.clone() }.run(connection, closed.clone()));
+        if is_unauthenticated {
+            // Let handshakes advance and evicted connections close, or a burst would displace its own beginning.
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+/// One accepted connection.
+struct Accepted {
+    permit: ConnectionPermit,
+    port: Port,
+    refusals: Arc<RefusalLog>,
+}
+
+impl Accepted {
+    async fn run(mut self, connection: Connection, mut closed: WatchReceiver<bool>) {
+        let (broker, peer) = (self.permit.broker().clone(), connection.peer.clone());
+        let connection = evictable(budget::limit_input(connection, &broker), broker.holder());
+        tokio::select! {
+            biased;
+            _ = closed.changed() => {}
+            ended = self.serve(&broker, connection) => if let Err(error) = ended {
+                tracing::debug!(%peer, %error, "connection closed with an error");
+            },
+            () = budget::expired(&broker) => {
+                broker.metrics().hit(Limit::Unauthenticated);
+                tracing::debug!(%peer, "closed a connection that did not authenticate in time");
             }
-            drop(permit);
-            runtime::observe(|| {
-                let usage = broker.usage();
-                Event::ConnectionClosed {
-                    connections: usage.connections,
-                    http: usage.http_connections,
-                    push: usage.push_connections,
-                    body_bytes: usage.http_body_bytes,
-                }
-            });
+        }
+        drop(self);
+        runtime::observe(|| {
+            let usage = broker.usage();
+            Event::ConnectionClosed {
+                connections: usage.connections,
+                http: usage.http_connections,
+                push: usage.push_connections,
+                body_bytes: usage.http_body_bytes,
+            }
         });
     }
+
+    async fn serve(&mut self, broker: &Broker, connection: Connection) -> io::Result<()> {
+        let Connection { reader, writer, peer, tls } = connection;
+        let mut reader = FrameReader::new(reader, limits::CLIENT_FRAME_BYTES_MAX);
+        let mut writer = FrameWriter(writer);
+        let over_limit = self.permit.is_over_limit();
+        let timeout = if over_limit && tls.is_none() { DETECT_TIMEOUT / 10 } else { DETECT_TIMEOUT };
+        let Ok(first) = runtime::timeout(timeout, reader.magic::<4>()).await else { return Ok(()) };
+        let first = first?;
+        let Some(protocol) = Protocol::detect(first) else {
+            tracing::debug!(peer, "unknown protocol: the connection started with {first:02x?}");
+            return Ok(());
+        };
+        if let Err(refusal) = check(broker.settings(), self.port, protocol, tls.as_ref()) {
+            self.refusals.record(&peer, refusal.text());
+            return Box::pin(refusal.send(protocol, reader, writer)).await;
+        }
+        if over_limit && matches!(protocol, Protocol::Client | Protocol::Http) {
+            broker.metrics().hit(Limit::Connections);
+        }
+        match protocol {
+            Protocol::Client if over_limit => {
+                let error_code = ErrorCode::TooManyConnections { limit: broker.max_connections() as u64 };
+                writer.put(REPLY_KIND, &Reply::Rejected { request_id: None, error_code }).await
+            }
+            Protocol::Client => serve_client(broker, reader, writer, peer, tls).await,
+            // Peers are admitted beyond the connection limit, so that client load cannot break the quorum.
+            Protocol::Peer if self.permit.admit_peer() => broker.serve_peer(reader, writer).await,
+            Protocol::Peer => Ok(()),
+            Protocol::Http | Protocol::Tls => {
+                // The bytes already read are the start of the request or handshake.
+                let (reader, rest) = reader.into_parts();
+                let prefix = [&first[..], &rest].concat();
+                drop(rest);
+                let connection = Connection { reader, writer: writer.0, peer, tls };
+                if let (Protocol::Tls, Some(tls)) = (protocol, &broker.settings().tls) {
+                    return self.serve_tls(broker, tls, prefix, connection).await;
+                }
+                self.permit.mark_http();
+                // Boxed, so that native connections do not pay for the size of this future.
+                Box::pin(restante_http::serve(broker.clone(), prefix.into(), connection, over_limit, broker.stopping()))
+                    .await
+            }
+        }
+    }
+
+    /// Performs the TLS handshake and serves the protocol inside.
+    fn serve_tls<'a>(
+        &'a mut self,
+        broker: &'a Broker,
+        tls: &'a ServerTls,
+        prefix: Vec<u8>,
+        connection: Connection,
+    ) -> runtime::BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            let peer = connection.peer.clone();
+            let accepted = runtime::timeout(HANDSHAKE_TIMEOUT, Box::pin(tls.accept(&prefix, connection))).await?;
+            let (connection, trust) = accepted.inspect_err(|error| {
+                if let Some(error) = TlsError::of(error) {
+                    self.refusals.record(&peer, &error.to_string());
+                }
+            })?;
+            // The protocol sees a withdrawn CA as an eviction, so that it cleans up as for any broken connection.
+            let withdrawn = async {
+                trust.withdrawn().await;
+                tracing::info!(from = peer, "closing a connection whose certificate's CA is no longer trusted");
+                broker.holder().evict();
+                std::future::pending().await
+            };
+            tokio::select! {
+                biased;
+                ended = self.serve(broker, connection) => ended,
+                never = withdrawn => never,
+            }
+        })
+    }
 }
 
-async fn serve(broker: &Broker, connection: Connection, permit: &mut ConnectionPermit) -> io::Result<()> {
-    let over_limit = permit.is_over_limit();
-    let mut reader = FrameReader::new(connection.reader, limits::CLIENT_FRAME_BYTES_MAX);
-    let mut writer = FrameWriter(connection.writer);
-    let timeout = if over_limit { DETECT_TIMEOUT / 10 } else { DETECT_TIMEOUT };
-    let Ok(magic) = runtime::timeout(timeout, reader.magic::<4>()).await else { return Ok(()) };
-    let magic = magic?;
-    if over_limit && magic != proto::PEER_MAGIC {
-        broker.metrics().hit(Limit::Connections);
+/// Decides whether `port` serves `protocol`. `tls` is `None` if it arrived in plain text.
+fn check(settings: &Settings, port: Port, protocol: Protocol, tls: Option<&TlsInfo>) -> Result<(), Refusal> {
+    let is_server = tls.and_then(|tls| tls.certificate.as_ref()).is_some_and(|certificate| certificate.is_server);
+    let serves_clients = port == Port::Clients;
+    let serves_peers = port == Port::Peers || settings.peer_port.is_none();
+    let (client_tls, peer_tls) = (settings.client_tls().is_some(), settings.peer_tls().is_some());
+    match protocol {
+        Protocol::Tls if tls.is_none() && ((serves_clients && client_tls) || (serves_peers && peer_tls)) => Ok(()),
+        Protocol::Tls => Err(Refusal::TlsNotConfigured),
+        Protocol::Peer if !serves_peers => Err(Refusal::PeerOnClientPort),
+        Protocol::Peer if peer_tls && !is_server => Err(Refusal::PeerCertificateRequired),
+        Protocol::Peer if !peer_tls && !settings.accepts_plain_peers => Err(Refusal::PeersDisabled),
+        Protocol::Peer => Ok(()),
+        Protocol::Client | Protocol::Http if !serves_clients || is_server => Err(Refusal::ClientOnPeerPort),
+        Protocol::Client | Protocol::Http if client_tls && tls.is_none() => Err(Refusal::TlsRequired),
+        Protocol::Client | Protocol::Http => Ok(()),
     }
-    match magic {
-        proto::CLIENT_MAGIC if over_limit => {
-            let error_code = ErrorCode::TooManyConnections { limit: broker.max_connections() as u64 };
-            writer.put(REPLY_KIND, &Reply::Rejected { request_id: None, error_code }).await
-        }
-        proto::CLIENT_MAGIC => serve_client(broker, reader, writer, connection.peer, connection.tls).await,
-        // Peers are admitted beyond the connection limit, so that client load cannot break the quorum.
-        proto::PEER_MAGIC => {
-            permit.mark_peer();
-            broker.serve_peer(reader, writer).await
-        }
-        first if is_http(&first) => {
-            // The bytes already read are the start of the HTTP request.
-            let (reader, rest) = reader.into_parts();
-            let prefix = [&first[..], &rest].concat();
-            let connection = Connection { reader, writer: writer.0, peer: connection.peer, tls: connection.tls };
-            permit.mark_http();
-            // Boxed, so that native connections do not pay for the size of this future.
-            Box::pin(restante_http::serve(broker.clone(), prefix.into(), connection, over_limit, broker.stopping()))
-                .await
-        }
-        other => {
-            tracing::debug!(peer = connection.peer, "unknown protocol: the connection started with {other:02x?}");
-            Ok(())
-        }
-    }
-}
-
-/// Returns whether a connection that starts with these bytes may be HTTP: a method, or the empty lines allowed before
-/// one.
-fn is_http(first: &[u8]) -> bool {
-    first.iter().all(|byte| byte.is_ascii_graphic() || matches!(byte, b' ' | b'\r' | b'\n'))
 }

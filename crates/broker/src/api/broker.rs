@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use restante_proto::client::{Status, StatusDetail};
 use restante_proto::{Name, ServerAddress, limits};
 use restante_runtime as runtime;
+use restante_runtime::tls::ServerTls;
 use restante_runtime::{Instant, WatchReceiver};
 
+use crate::api::admission::Admission;
 use crate::auth::Authenticator;
 use crate::config::settings::Settings;
 use crate::lifecycle::process::Process;
@@ -22,6 +24,9 @@ use crate::pool::{FairPool, Holder};
 /// immediately.
 const EXTRA_CONNECTIONS: usize = 2 * limits::SERVERS_MAX;
 
+/// Maximum number of connections to the peer port that have not authenticated.
+const UNAUTHENTICATED_PEERS_MAX: usize = 64;
+
 /// Maximum number of native reads of retained topics in progress. One that waits for a message takes about 2 KiB.
 const READS_MAX: usize = 32_768;
 
@@ -29,7 +34,7 @@ const READS_MAX: usize = 32_768;
 ///
 /// Each connection has [its own](crate::ConnectionPermit::broker), so that the shared pools know whom they serve.
 #[derive(Clone)]
-pub struct Broker(pub(super) Arc<Shared>, pub(super) Holder);
+pub struct Broker(pub(super) Arc<Shared>, pub(super) Holder, pub(super) Option<Arc<Admission>>);
 
 /// What all of a server's connections share.
 pub(crate) struct Shared {
@@ -45,6 +50,10 @@ pub(crate) struct Shared {
     pub connection_slots: FairPool,
     /// One slot per connection beyond the limit.
     pub extra_slots: FairPool,
+    /// One slot per connection to the client port that has not authenticated.
+    pub unauthenticated_slots: FairPool,
+    /// The same for the peer port, so that a flood of the client port does not affect it.
+    pub unauthenticated_peer_slots: FairPool,
     /// How many connections use HTTP.
     pub http_connections: AtomicUsize,
     /// One slot per SSE or WebSocket connection.
@@ -62,7 +71,12 @@ pub(crate) struct Shared {
 impl Shared {
     /// The number of open inbound connections.
     pub fn connections(&self) -> usize {
-        self.connection_slots.used() + self.extra_slots.used()
+        self.connection_slots.used() + self.extra_slots.used() + self.unauthenticated_connections()
+    }
+
+    /// The number of inbound connections that have not authenticated.
+    pub fn unauthenticated_connections(&self) -> usize {
+        self.unauthenticated_slots.used() + self.unauthenticated_peer_slots.used()
     }
 }
 
@@ -70,6 +84,8 @@ impl Broker {
     pub(crate) fn new(process: Process, stopping: WatchReceiver<bool>) -> Self {
         let (connections, pools) = (process.settings.connections, process.settings.batch_limits.pools);
         let shared = Shared {
+            unauthenticated_slots: FairPool::new(process.settings.unauthenticated_connections()),
+            unauthenticated_peer_slots: FairPool::new(UNAUTHENTICATED_PEERS_MAX),
             authenticator: Authenticator::new(&process.settings, process.metrics.clone()),
             process,
             started: runtime::now(),
@@ -85,7 +101,7 @@ impl Broker {
             response_pool: FairPool::new(pools.response_bytes),
             frame_pool: FairPool::new(pools.frame_bytes),
         };
-        Self(Arc::new(shared), Holder::default())
+        Self(Arc::new(shared), Holder::default(), None)
     }
 
     /// The settings that the server was started with.
@@ -115,6 +131,8 @@ impl Broker {
         let mut usage = Usage {
             uptime: runtime::now().saturating_duration_since(server.started),
             connections: server.connections(),
+            unauthenticated_connections: server.unauthenticated_connections(),
+            certificates: self.settings().tls.as_ref().map(ServerTls::expiries).unwrap_or_default(),
             http_connections: server.http_connections.load(Ordering::Relaxed),
             push_connections: server.push_slots.used(),
             http_body_bytes: server.request_pool.used() + server.response_pool.used(),
@@ -153,10 +171,12 @@ impl Broker {
         self.has_server_address(same)
     }
 
-    /// Whether `host` is the host name of one of the cluster's servers.
+    /// Whether `host` is the host name of one of the cluster's servers, or a name in this server's certificate.
     pub fn is_cluster_host(&self, host: &str) -> bool {
         let is = |address: &str| address.rsplit_once(':').is_some_and(|(known, _)| known.eq_ignore_ascii_case(host));
-        is(&self.settings().listen) || self.has_server_address(is)
+        is(&self.settings().listen)
+            || self.has_server_address(is)
+            || self.settings().client_tls().is_some_and(|tls| tls.is_valid_for(host))
     }
 
     /// Whether the address of any known server satisfies the predicate.

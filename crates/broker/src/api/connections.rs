@@ -1,12 +1,14 @@
 //! Limits on the connections of all protocols.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use restante_proto::limits;
 use restante_runtime as runtime;
 use restante_runtime::{Event, Listener};
 
+use crate::api::admission::Admission;
 use crate::api::broker::Broker;
 use crate::lifecycle::peers::serve_peer;
 use crate::lifecycle::process::Process;
@@ -17,11 +19,19 @@ use crate::raft::link::{FrameReader, FrameWriter};
 /// Permission to keep one SSE or WebSocket connection open.
 pub type PushPermit = PoolPermit;
 
+/// One of a server's listening ports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Port {
+    /// The port for clients. It also serves other servers, unless they have their own.
+    Clients,
+    /// The port for other servers.
+    Peers,
+}
+
 /// Counts one inbound connection until it is dropped.
 pub struct ConnectionPermit {
     broker: Broker,
-    slot: PoolPermit,
-    over_limit: bool,
+    admission: Arc<Admission>,
     is_http: bool,
 }
 
@@ -31,14 +41,22 @@ impl ConnectionPermit {
         &self.broker
     }
 
-    /// Marks the connection as coming from another server, which is never evicted.
-    pub fn mark_peer(&self) {
-        self.slot.pin();
+    /// Admits the connection as another server's, which is never evicted. Returns `false` if there is no slot for it.
+    #[must_use]
+    pub fn admit_peer(&self) -> bool {
+        let Broker(shared, holder, _) = &self.broker;
+        let acquire =
+            || shared.connection_slots.try_acquire_slot(holder).or_else(|| shared.extra_slots.try_acquire_slot(holder));
+        let is_admitted = self.admission.admit(acquire);
+        if is_admitted {
+            self.admission.pin();
+        }
+        is_admitted
     }
 
     /// Whether the connection limit had been reached. Such a connection is served only if it is a peer or a monitor.
     pub fn is_over_limit(&self) -> bool {
-        self.over_limit
+        self.admission.over_limit
     }
 
     /// Also counts the connection as an HTTP connection.
@@ -53,19 +71,27 @@ impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.broker.0.http_connections.fetch_sub(usize::from(self.is_http), Ordering::Relaxed);
         if self.broker.holder().is_evicted() {
-            self.broker.metrics().hit(Limit::FairShare);
+            let limit = if self.admission.is_admitted() { Limit::FairShare } else { Limit::Unauthenticated };
+            self.broker.metrics().hit(limit);
         }
+        self.admission.release();
     }
 }
 
 impl Broker {
-    /// Binds the listen address. The traffic of its connections is counted in the metrics.
+    /// Binds the listen address, and the peer port if there is one. The traffic of their connections is counted in the metrics.
     ///
     /// # Errors
     /// The address cannot be bound.
-    pub async fn listen(&self) -> io::Result<Box<dyn Listener>> {
+    pub async fn listen(&self) -> io::Result<Vec<(Port, Box<dyn Listener>)>> {
         let Process { settings, host, disk, .. } = &self.0.process;
         let port = host.network.listen(&settings.listen).await?;
+        let mut ports = Vec::new();
+        if let Some(peer_port) = &settings.peer_port {
+            let listener = host.network.listen(&peer_port.listen).await?;
+            tracing::info!(address = listener.address(), "accepting other servers on the peer port");
+            ports.push((Port::Peers, listener));
+        }
         tracing::info!(name = %settings.name, address = port.address(), data = disk.describe(), "listening");
         if settings.resolves_to_loopback(&port.address()) {
             tracing::warn!(
@@ -75,21 +101,34 @@ impl Broker {
                  pass --listen an IP address, or 0.0.0.0 for all interfaces"
             );
         }
-        Ok(port)
+        ports.push((Port::Clients, port));
+        Ok(ports)
     }
 
     /// Counts a new connection from `peer` (`host:port`). Returns `None` if it must be dropped without even an error
     /// reply, to keep file descriptors free for the WAL.
-    pub fn admit_connection(&self, peer: &str) -> Option<ConnectionPermit> {
-        let holder = Holder::new(peer);
-        let slot = self.0.connection_slots.try_acquire_slot(&holder);
-        let over_limit = slot.is_none();
-        let Some(slot) = slot.or_else(|| self.0.extra_slots.try_acquire_slot(&holder)) else {
+    pub fn admit_connection(&self, peer: &str, port: Port) -> Option<ConnectionPermit> {
+        let (shared, holder) = (&self.0, Holder::new(peer));
+        let admission = if self.settings().auth.is_some() {
+            let pool = match port {
+                Port::Clients => &shared.unauthenticated_slots,
+                Port::Peers => &shared.unauthenticated_peer_slots,
+            };
+            let over_limit = port == Port::Clients && !shared.connection_slots.has_slot_for(&holder);
+            pool.displace_oldest(&holder).map(|slot| Admission::new(slot, over_limit, false))
+        } else {
+            let slot = shared.connection_slots.try_acquire_slot(&holder);
+            let over_limit = slot.is_none();
+            let slot = slot.or_else(|| shared.extra_slots.try_acquire_slot(&holder));
+            slot.map(|slot| Admission::new(slot, over_limit, true))
+        };
+        let Some(admission) = admission.map(Arc::new) else {
             self.metrics().hit(Limit::Connections);
             return None;
         };
-        runtime::observe(|| Event::ConnectionAccepted { counted: self.0.connections() });
-        Some(ConnectionPermit { broker: Self(self.0.clone(), holder), slot, over_limit, is_http: false })
+        runtime::observe(|| Event::ConnectionAccepted { counted: shared.connections() });
+        let broker = Self(shared.clone(), holder, Some(admission.clone()));
+        Some(ConnectionPermit { broker, admission, is_http: false })
     }
 
     /// Serves a connection from another server, whose protocol magic has been read.

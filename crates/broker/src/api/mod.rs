@@ -5,6 +5,7 @@
 
 pub(crate) mod access;
 pub(crate) mod admin;
+pub(crate) mod admission;
 pub(crate) mod broker;
 pub(crate) mod clients;
 pub(crate) mod connections;

@@ -1,4 +1,5 @@
 //! Server configuration.
 
 pub(crate) mod batch_limits;
+pub(crate) mod security;
 pub(crate) mod settings;

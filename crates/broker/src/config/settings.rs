@@ -4,10 +4,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use restante_proto::{BadName, Name, NameKind, Quotas, ServerAddress, limits};
+use restante_runtime::tls::ServerTls;
 use restante_storage::CheckpointSettings;
 
 use crate::auth::settings::AuthSettings;
 use crate::config::batch_limits::BatchLimits;
+use crate::config::security::PeerPort;
 
 /// Lower bound on the timeout for a peer connection and handshake.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
@@ -28,6 +30,14 @@ pub struct Settings {
     pub listen: String,
     /// The cluster's servers, including this one.
     pub cluster: Vec<ServerAddress>,
+    /// The server's certificates, for clients, other servers or both. `None` if all connections are in plain text.
+    pub tls: Option<ServerTls>,
+    /// Whether clients reach the server through a proxy that terminates TLS.
+    pub tls_by_proxy: bool,
+    /// A separate port for other servers. The listen address then refuses them.
+    pub peer_port: Option<PeerPort>,
+    /// Whether anybody may use the peer protocol if `tls` has no certificate for it. Otherwise nobody may.
+    pub accepts_plain_peers: bool,
     /// How clients are authenticated. With `None`, every client may do everything.
     pub auth: Option<AuthSettings>,
     /// The leader's heartbeat interval.
@@ -102,6 +112,14 @@ pub enum SettingsError {
         /// The duplicated name or address.
         what: String,
     },
+    /// A server's address has no peer port.
+    #[error("the port of {address} plus --peer-port-offset {offset} exceeds 65535")]
+    PeerPort {
+        /// The server's address.
+        address: String,
+        /// The distance to its peer port.
+        offset: u16,
+    },
     /// The heartbeat and election timeouts are inconsistent.
     #[error(
         "the heartbeat ({heartbeat:?}) must be at most half the minimum election timeout ({min:?}), \
@@ -143,6 +161,10 @@ impl Settings {
             name,
             listen: listen.into(),
             cluster,
+            tls: None,
+            tls_by_proxy: false,
+            peer_port: None,
+            accepts_plain_peers: true,
             auth: None,
             // The timeouts tolerate distant and overloaded servers. They do not delay failover after a crash, which
             // followers detect by a refused connection.
@@ -213,6 +235,12 @@ impl Settings {
         }
         for (index, server) in self.cluster.iter().enumerate() {
             NameKind::Server.check(&server.name)?;
+            if let Some(port) = &self.peer_port {
+                let address = PeerPort::address(&server.address, port.offset)?;
+                if self.cluster.iter().any(|other| other.address == address) {
+                    return Err(SettingsError::Duplicate { what: format!("{address} (once as a peer port)") });
+                }
+            }
             for other in &self.cluster[..index] {
                 if other.name == server.name {
                     return Err(SettingsError::Duplicate { what: server.name.to_string() });

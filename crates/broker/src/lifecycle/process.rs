@@ -8,11 +8,13 @@ use restante_runtime::{Disk, Host, Instant};
 use crate::cluster::bootstrap::Bootstrapper;
 use crate::config::settings::Settings;
 use crate::lifecycle::node::Node;
+use crate::lifecycle::peer_network::PeerNetwork;
 use crate::metrics::Metrics;
 
 /// The parts of a server that outlive a quarantine.
 pub(crate) struct Process {
     pub settings: Settings,
+    /// The host. Its network connects only to other servers.
     pub host: Host,
     pub disk: Arc<dyn Disk>,
     pub metrics: Arc<Metrics>,
@@ -24,6 +26,7 @@ pub(crate) struct Process {
 
 impl Process {
     pub fn new(settings: Settings, host: Host, disk: Arc<dyn Disk>, metrics: Arc<Metrics>) -> Self {
+        let host = Host { network: Arc::new(PeerNetwork::new(host.network, &settings)), ..host };
         let bootstrapper = Bootstrapper::new(settings.clone(), host.clone());
         Self {
             settings,

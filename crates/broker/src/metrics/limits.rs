@@ -7,6 +7,8 @@ use prometheus_client::metrics::counter::Counter;
 pub enum Limit {
     /// Open connections. A hit rejects a connection.
     Connections,
+    /// The slots and time for connections that have not authenticated. A hit closes such a connection.
+    Unauthenticated,
     /// Bytes of uncommitted commands. A hit pauses reading from a client.
     Pending,
     /// Bytes queued for one client or for all. A hit pauses deliveries.
@@ -67,8 +69,9 @@ pub enum Limit {
 
 impl Limit {
     /// Every limit, in declaration order.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 30] = [
         Self::Connections,
+        Self::Unauthenticated,
         Self::Pending,
         Self::Outbox,
         Self::Inbox,
@@ -103,6 +106,7 @@ impl Limit {
     pub fn name(self) -> &'static str {
         match self {
             Self::Connections => "connections",
+            Self::Unauthenticated => "unauthenticated",
             Self::Pending => "pending_bytes",
             Self::Outbox => "outbox_bytes",
             Self::Inbox => "inbox",

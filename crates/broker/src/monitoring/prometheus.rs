@@ -117,10 +117,19 @@ fn oldest_unacked_ms(replica: &Replica, registry: &SessionRegistry) -> u64 {
 }
 
 fn put_network(page: &mut MetricsPage, metrics: &Metrics, status: &Status, usage: &Usage) {
-    let kinds =
-        [("session", status.sessions), ("http", usage.http_connections as u64), ("all", usage.connections as u64)];
+    let kinds = [
+        ("session", status.sessions),
+        ("http", usage.http_connections as u64),
+        ("unauthenticated", usage.unauthenticated_connections as u64),
+        ("all", usage.connections as u64),
+    ];
     let help = "Open inbound connections. The kind all includes peers.";
     page.gauges("connections", help, None, kinds.map(|(kind, count)| (vec![("kind", kind.to_owned())], count)));
+    if !usage.certificates.is_empty() {
+        let help = "When the first certificate in each of the server's TLS files expires, as Unix time.";
+        let expiries = usage.certificates.iter().map(|file| (vec![("role", file.role.to_owned())], file.unix_seconds));
+        page.gauges("tls_certificate_expiry_timestamp", help, Some(Unit::Seconds), expiries);
+    }
     page.gauge(
         "push_connections",
         "Open server-sent event and WebSocket connections.",

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use restante_runtime::tls::Expiry;
 use restante_state::Totals;
 
 /// A snapshot of a server's resource usage.
@@ -11,6 +12,8 @@ pub struct Usage {
     pub uptime: Duration,
     /// Open inbound connections of any protocol, including peers.
     pub connections: usize,
+    /// How many of `connections` have not authenticated yet.
+    pub unauthenticated_connections: usize,
     /// How many of `connections` use HTTP.
     pub http_connections: usize,
     /// Open request sessions.
@@ -23,4 +26,6 @@ pub struct Usage {
     pub pending_bytes: usize,
     /// Bytes of HTTP request and response bodies in memory.
     pub http_body_bytes: usize,
+    /// When the certificates in use expire.
+    pub certificates: Vec<Expiry>,
 }

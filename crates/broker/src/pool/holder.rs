@@ -28,7 +28,8 @@ impl Holder {
         &self.0.address
     }
 
-    pub(super) fn evict(&self) {
+    /// Makes the connection close.
+    pub fn evict(&self) {
         self.0.is_evicted.store(true, Ordering::Release);
         self.0.waker.wake();
     }

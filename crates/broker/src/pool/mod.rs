@@ -128,15 +128,28 @@ impl FairPool {
     pub fn try_acquire_slot(&self, holder: &Holder) -> Option<PoolPermit> {
         let mut state = self.0.lock();
         if state.free() == 0 {
-            let threshold = 2 * (state.held_by(holder) + 1);
-            let is_unfair = state.addresses.values().any(|held| *held >= threshold);
-            if !is_unfair || state.used - state.capacity >= SLOTS_CLOSING_MAX {
+            state.slot_victim(holder)?.evict();
+        }
+        Some(self.take(&mut state, holder, 1))
+    }
+
+    /// Whether [`Self::try_acquire_slot`] would succeed now.
+    pub fn has_slot_for(&self, holder: &Holder) -> bool {
+        let state = self.0.lock();
+        state.free() > 0 || state.slot_victim(holder).is_some()
+    }
+
+    /// Takes one unit of a pool whose slots are needed only briefly. If none is free, it evicts the oldest holder of the
+    /// address that holds most. Fails only while too many evicted connections are still closing.
+    pub fn displace_oldest(&self, holder: &Holder) -> Option<PoolPermit> {
+        let mut state = self.0.lock();
+        if state.free() == 0 {
+            if state.used - state.capacity >= SLOTS_CLOSING_MAX {
                 return None;
             }
-            let candidates = state.held.values().filter(|held| held.since.is_some() && !held.holder.is_evicted());
-            // Of equal elements `max_by_key` returns the last, which is the newest.
-            let victim = candidates.max_by_key(|held| state.held_by(&held.holder));
-            victim.filter(|victim| state.held_by(&victim.holder) >= threshold)?.holder.evict();
+            let most = state.addresses.values().copied().max()?;
+            let staying = || state.held.values().map(|held| &held.holder).filter(|holder| !holder.is_evicted());
+            staying().find(|holder| state.held_by(holder) == most).or_else(|| staying().next())?.evict();
         }
         Some(self.take(&mut state, holder, 1))
     }
@@ -157,6 +170,19 @@ impl State {
     /// default sizes every request is far smaller.
     fn clamp(&self, units: usize) -> usize {
         units.min(self.capacity / 2)
+    }
+
+    /// The connection that would give up its slot in a full pool to `holder`.
+    fn slot_victim(&self, holder: &Holder) -> Option<&Holder> {
+        let threshold = 2 * (self.held_by(holder) + 1);
+        let is_unfair = self.addresses.values().any(|held| *held >= threshold);
+        if !is_unfair || self.used - self.capacity >= SLOTS_CLOSING_MAX {
+            return None;
+        }
+        let candidates = self.held.values().filter(|held| held.since.is_some() && !held.holder.is_evicted());
+        // Of equal elements `max_by_key` returns the last, which is the newest.
+        let victim = candidates.map(|held| &held.holder).max_by_key(|holder| self.held_by(holder));
+        victim.filter(|victim| self.held_by(victim) >= threshold)
     }
 
     fn new_id(&mut self) -> u64 {

@@ -145,3 +145,11 @@ proptest! {
         });
     }
 }
+
+#[tokio::test]
+async fn newcomer_displaces_the_oldest_connection_of_the_busiest_address() {
+    let pool = FairPool::new(3);
+    let holders = ["quiet:1", "flood:1", "flood:2", "flood:3"].map(Holder::new);
+    let _slots = holders.each_ref().map(|holder| pool.displace_oldest(holder).expect("a newcomer gets a slot"));
+    assert_eq!(holders.each_ref().map(Holder::is_evicted), [false, true, false, false]);
+}

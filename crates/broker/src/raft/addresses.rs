@@ -15,10 +15,12 @@ use super::types::Member;
 use restante_proto::peer::Hello;
 use restante_proto::{Name, ServerAddress};
 use restante_runtime as runtime;
-use restante_runtime::Network;
+use restante_runtime::{Instant, Network};
 
 /// The round trip to a peer is the shortest of this many measurements, because load only ever lengthens one.
 const ROUND_TRIP_SAMPLES: usize = 3;
+/// Minimum time between log lines about one misconfigured peer, which is dialed many times per second.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The candidate addresses of every peer, and the round trip to it.
 #[derive(Debug, Default)]
@@ -33,6 +35,8 @@ struct Candidates {
     attempt: usize,
     /// The round trips measured by the latest connections, newest last.
     round_trips: VecDeque<Duration>,
+    /// When a misconfiguration was last logged.
+    warned_at: Option<Instant>,
 }
 
 impl Candidates {
@@ -114,6 +118,15 @@ impl AddressBook {
         }
     }
 
+    fn warn(&self, member: &Member, address: &str, error: &LinkError) {
+        let (mut known, now) = (self.0.lock(), runtime::now());
+        let warned_at = &mut known.entry(member.name.clone()).or_default().warned_at;
+        if warned_at.is_none_or(|at| now >= at + WARNING_INTERVAL) {
+            *warned_at = Some(now);
+            tracing::warn!(server = %member.name, address, %error, "cannot connect to another server");
+        }
+    }
+
     /// Connects to `member` at its next candidate address.
     ///
     /// # Errors
@@ -141,6 +154,11 @@ impl AddressBook {
         match opened {
             Ok(_) => self.record_round_trip(member, opened_in / 2),
             Err(_) => self.record_failure(member, &address),
+        }
+        if let Err(error) = &opened
+            && error.is_misconfiguration()
+        {
+            self.warn(member, &address, error);
         }
         opened.map(|link| Link { connect_time: opened_in, ..link })
     }

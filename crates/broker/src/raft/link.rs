@@ -250,6 +250,15 @@ pub enum LinkError {
 }
 
 impl LinkError {
+    /// Whether retrying cannot help until a setting or certificate changes.
+    pub fn is_misconfiguration(&self) -> bool {
+        match self {
+            Self::Io(error) => runtime::tls::TlsError::of(error).is_some(),
+            Self::Rejected { .. } => false,
+            Self::Protocol(_) => true,
+        }
+    }
+
     /// Whether the address answered that the expected replica is not running there.
     pub fn is_connection_refused(&self) -> bool {
         match self {
@@ -287,6 +296,10 @@ impl Link {
                 peer::HelloReply::Welcome { .. } => Ok(link),
                 peer::HelloReply::Rejected(reason) => Err(LinkError::Rejected { server: server.clone(), reason }),
             },
+            Some(Frame { kind: peer::UNAVAILABLE, payload }) => {
+                let reason: String = decode_payload(&payload)?;
+                Err(LinkError::Protocol(format!("{server} refused the connection: {}", reason.escape_debug())))
+            }
             Some(other) => Err(LinkError::Protocol(format!(
                 "{server} answered the handshake with unexpected frame kind {}",
                 other.kind

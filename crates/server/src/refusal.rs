@@ -1,0 +1,110 @@
+//! Tells both sides why a connection is refused.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use restante_broker::raft::link::{FrameReader, FrameWriter};
+use restante_proto::client::{REPLY_KIND, Reply};
+use restante_proto::{ErrorCode, frame, peer};
+use restante_runtime as runtime;
+use restante_runtime::Instant;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use crate::listener::Protocol;
+
+/// Limits on sending a refusal and waiting for the other side to close.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+const LINGER_BYTES: u64 = 1 << 20;
+/// At most [`LOG_LINES_MAX`] distinct refusals are logged per interval.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+const LOG_LINES_MAX: usize = 20;
+
+/// Why a port does not serve a connection. The texts suit the logs of both sides.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    TlsRequired,
+    TlsNotConfigured,
+    PeerCertificateRequired,
+    PeersDisabled,
+    PeerOnClientPort,
+    ClientOnPeerPort,
+}
+
+impl Refusal {
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::TlsRequired => "plain text on a TLS port; connect with TLS, or use https://",
+            Self::TlsNotConfigured => "TLS on a plain-text port; connect without TLS, or give the server a certificate",
+            Self::PeerCertificateRequired => {
+                "the peer protocol requires mutual TLS with a server certificate; set --peer-ca on every server"
+            }
+            Self::PeersDisabled => "the peer protocol is closed, because the accepting server has no --peer-ca",
+            Self::PeerOnClientPort => {
+                "the peer protocol is served only on the peer port; give every server the same --peer-port-offset"
+            }
+            Self::ClientOnPeerPort => "this connection is for other servers only; clients must use the client port",
+        }
+    }
+
+    /// Encodes the refusal for a connection that speaks `protocol`.
+    fn encode(self, protocol: Protocol) -> BytesMut {
+        let mut buffer = BytesMut::new();
+        match protocol {
+            Protocol::Client => {
+                let error_code = match self {
+                    Self::TlsRequired => ErrorCode::TlsRequired,
+                    other => ErrorCode::Malformed(other.text().to_owned()),
+                };
+                frame::put(&mut buffer, REPLY_KIND, &Reply::Rejected { request_id: None, error_code }, &[]);
+            }
+            Protocol::Peer => frame::put(&mut buffer, peer::UNAVAILABLE, &self.text(), &[]),
+            // A TLS client recognizes any plain-text answer as a server without TLS.
+            Protocol::Http | Protocol::Tls => {
+                let (text, length) = (self.text(), self.text().len() + 1);
+                let head = "HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; charset=utf-8\r\nconnection: close";
+                buffer.extend_from_slice(format!("{head}\r\ncontent-length: {length}\r\n\r\n{text}\n").as_bytes());
+            }
+        }
+        buffer
+    }
+
+    /// Sends the refusal and discards the input, because closing with unread input would reset the connection.
+    pub async fn send(self, protocol: Protocol, reader: FrameReader, mut writer: FrameWriter) -> io::Result<()> {
+        let sent = async {
+            writer.send(&mut self.encode(protocol)).await?;
+            writer.0.shutdown().await?;
+            tokio::io::copy(&mut reader.into_parts().0.take(LINGER_BYTES), &mut tokio::io::sink()).await
+        };
+        runtime::timeout(LINGER_TIMEOUT, sent).await?.map(drop)
+    }
+}
+
+/// Logs refused connections at a bounded rate, because anybody can cause them.
+#[derive(Default)]
+pub(crate) struct RefusalLog(Mutex<Interval>);
+
+#[derive(Default)]
+struct Interval {
+    started: Option<Instant>,
+    /// The hosts and reasons that have been logged.
+    logged: BTreeSet<(String, String)>,
+}
+
+impl RefusalLog {
+    /// Logs that the connection from `peer` (`host:port`) was refused.
+    pub fn record(&self, peer: &str, reason: &str) {
+        let (mut interval, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), runtime::now());
+        if interval.started.is_none_or(|started| now >= started + LOG_INTERVAL) {
+            *interval = Interval { started: Some(now), logged: BTreeSet::new() };
+        }
+        let host = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
+        if interval.logged.len() < LOG_LINES_MAX && interval.logged.insert((host.to_owned(), reason.to_owned())) {
+            tracing::warn!(from = peer, reason, "refused a connection");
+        } else {
+            tracing::debug!(from = peer, reason, "refused a connection");
+        }
+    }
+}
