@@ -1,9 +1,9 @@
 //! The broker core of Restante: a replicated message store behind one API for every protocol.
 //!
-//! [`Broker::open`] returns a [`Broker`] handle and the [`Supervisor`] that drives it. A protocol adapter opens a
-//! [`Session`] per request, or a [`Pipeline`] per long-lived connection. Every operation of either passes one private
-//! gate, which authorizes it, validates it and applies backpressure. Adapters cannot reach a running server's state or
-//! locks.
+//! [`Broker::open`] returns a [`Broker`] handle and the [`Supervisor`] that drives it. A protocol adapter turns what a
+//! client presents into a [`Caller`], and with that opens a [`Session`] per request, or a [`Pipeline`] per long-lived
+//! connection. Every operation of either passes one private gate, which validates it, authorizes it and applies
+//! backpressure. Adapters cannot reach a running server's state or locks.
 //!
 //! # The path of a message
 //!
@@ -18,7 +18,7 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `api` | [`Broker`], [`Session`], [`Pipeline`] and the gate |
+//! | `api` | [`Broker`], [`Caller`], [`Session`], [`Pipeline`] and the gate |
 //! | `auth` | verifies credentials; the audit log |
 //! | `lifecycle` | assembles and runs the parts; restarts them after a quarantine |
 //! | `election` | heartbeats, failure detection and campaigns |
@@ -61,6 +61,7 @@ mod task;
 mod trace;
 
 pub use api::broker::Broker;
+pub use api::caller::Caller;
 pub use api::clients::{MoveOutcome, ServerSelector};
 pub use api::connections::{ConnectionPermit, Port, PushPermit};
 pub use api::error::RequestError;
@@ -68,6 +69,7 @@ pub use api::inbox::{Attachment, InboxPage, PeekOptions};
 pub use api::pipeline::{EventBatch, Overtake, Pipeline, Replier, SubmitError};
 pub use api::query::QueryResult;
 pub use api::queues::{ReceiveOptions, Received, Settled};
+pub use api::quotas::NamespacePermit;
 pub use api::request_reply::{ReplyInbox, RequestOutcome, request_headers};
 pub use api::send::{Outcomes, Placement, ReceiptEntry, Sent};
 pub use api::session::Session;

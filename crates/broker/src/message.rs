@@ -83,11 +83,12 @@ pub(crate) fn leading_run(
     })
 }
 
-/// The producer and the first sequence of a command that sends messages.
+/// The producer and the first sequence of a command that sends messages, or stands for denied ones.
 pub(crate) fn first_send(command: &Command<'_>) -> Option<(ProducerId, Sequence)> {
     match *command {
         Command::Send { producer, sequence, .. }
         | Command::SendBatch { producer, sequence, .. }
+        | Command::DenySends { producer, sequence, .. }
         | Command::SendWithOptions { producer, sequence, .. } => Some((producer, sequence)),
         _ => None,
     }

@@ -1,112 +1,174 @@
-//! Maps every operation to the action that it performs and the resource that it touches.
+//! What every operation needs. `docs/reference/permissions.md` has the same rules as a table.
 //!
-//! The matches are exhaustive on purpose: a new command or request does not compile until it has a rule here.
+//! The matches are exhaustive on purpose: a new command, operation or query does not compile until it has a rule here.
+//! A [`Checker`] decides whether a caller has what a rule names.
 
+use restante_proto::access::{AccessChange, AccessQuery};
+use restante_proto::auth::TokenId;
 use restante_proto::command::Command;
-use restante_proto::operation;
+use restante_proto::operation::Operation;
+use restante_proto::permission::{Action, Kind};
 use restante_proto::query::Query;
-use restante_proto::sharing::{AckAndSend, Address, Target};
-use restante_proto::{ConsumerId, ProducerId, RegistrationId};
+use restante_proto::queue::{QueueSetting, RetrySetting};
+use restante_proto::sharing::{Address, ClientUpdate, Delivered, Target};
+use restante_proto::{ConsumerId, ErrorCode, Name, ProducerId, RegistrationId};
 
+use crate::api::checker::Checker;
 use crate::cluster::admin::AdminRequest;
+use crate::message::OutgoingMessage;
 
 /// Something that a client asks the broker to do.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Operation<'a> {
-    /// A write through the log, with the message content if it is a send.
+pub(crate) enum Request<'a> {
+    /// A write through the log, with the message contents if it is a send.
     Command(&'a Command<'a>, &'a [u8]),
-    /// A read of the replicated state.
-    Query(Resource<'a>),
+    /// Sends on a producer that the server opens for the sender with this name.
+    SendAs(&'a str, &'a [OutgoingMessage]),
+    Query(&'a Query),
+    /// Lists or watches clients, or lists topics. The result has only what the caller may monitor.
+    List,
+    /// Reads a client's registration, subscriptions or inbox settings.
+    DescribeClient(&'a str),
+    /// Registers, deregisters or reassigns a client.
+    ManageClient(&'a str),
+    /// Reads or acks the pending or retained messages of an inbox.
+    ConsumeInbox(&'a str),
+    /// Waits for a queue's messages.
+    ConsumeQueue(&'a str),
+    /// Lists the subscribers of a topic.
+    DescribeTopic(&'a str),
+    /// Reads the progress or the delivery receipts of one's own producer.
+    ReadProducer,
+    /// Reads a server's status, metrics or events.
+    Monitor,
     Admin(&'a AdminRequest),
     Backup,
+    /// Sets or removes the password of this user.
+    SetPassword(&'a Name),
+    /// Creates an API token for this user.
+    CreateToken(&'a Name),
+    /// Starts or ends a console session, or creates a ticket. Neither allows more than the caller's own login.
+    DeriveLogin,
 }
 
-/// What an operation does to its resource.
+/// One thing that a caller must have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Action {
-    Send,
-    Consume,
-    Read,
-    /// Create, change or delete a client, queue, topic or cursor, or remove its messages.
-    Configure,
-    Administer,
-    /// Proposed by servers only, never on behalf of a client.
-    Internal,
-}
-
-/// What an operation touches.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Resource<'a> {
-    Client(&'a str),
-    Clients(&'a [&'a str]),
-    AllClients,
-    Registration(RegistrationId),
+pub(crate) enum Need<'a> {
+    /// A permission on a name or a topic filter. A reply inbox has rules of its own.
+    On(Action, Kind, &'a str),
+    /// A permission on all clients.
+    OnAllClients(Action),
+    /// The right to send under this name.
+    Sender(&'a str),
+    /// [`Self::Sender`] for the name of this producer, if it is the caller's.
     Producer(ProducerId),
-    Topic(&'a str),
-    AllTopics,
-    Queue(&'a str),
-    AllQueues,
+    /// `consume` on this inbox, if it is in the caller's namespace.
+    Inbox(RegistrationId),
+    /// `consume` on the queue of this consumer, if it is the caller's.
     Consumer(ConsumerId),
-    /// A dead-letter queue, and the queue that its messages move to. `None` stands for the origin of each.
-    Redrive(&'a str, Option<&'a str>),
-    /// A queue, and the topic or filter that feeds it.
-    Subscription(&'a str, &'a str),
-    /// A delivery, and the destinations of its results.
-    AckAndSend(&'a AckAndSend),
-    Cluster,
+    /// `manage` on the topic, or else `subscribe` if no other user owns the cursor.
+    Cursor {
+        topic: &'a str,
+        name: &'a str,
+    },
+    /// To be this user, or an administrator.
+    User(&'a Name),
+    /// Like [`Self::User`], for the user of this token.
+    TokenUser(TokenId),
+    /// Like [`Self::User`], but the user must have logged in with a password.
+    PasswordLogin(&'a Name),
+    /// Like [`Self::PasswordLogin`], or with a certificate.
+    PrimaryLogin(&'a Name),
+    Admin,
+    ClusterAdmin,
+    MonitorCluster,
 }
 
-impl<'a> Operation<'a> {
-    pub fn access(self) -> (Action, Resource<'a>) {
-        match self {
-            Self::Command(command, _) => command_access(command),
-            Self::Query(resource) => (Action::Read, resource),
-            Self::Admin(
-                AdminRequest::AddServer { .. }
-                | AdminRequest::RemoveServer { .. }
-                | AdminRequest::SetDrained { .. }
-                | AdminRequest::SetInboxQuota { .. }
-                | AdminRequest::TransferLeadership { .. },
-            )
-            | Self::Backup => (Action::Administer, Resource::Cluster),
+/// Checks everything that `request` needs.
+///
+/// # Errors
+/// [`ErrorCode::PermissionDenied`] for the first permission that is missing, or [`not_for_clients`].
+pub(crate) fn check_request(checker: &mut Checker<'_>, request: Request<'_>) -> Result<(), ErrorCode> {
+    match request {
+        Request::Command(command, content) => check_command(checker, command, content),
+        Request::SendAs(sender, messages) => {
+            checker.require(Need::Sender(sender))?;
+            messages.iter().try_for_each(|message| check_send(checker, &message.to.target(), &message.content))
         }
+        Request::Query(query) => check_query(checker, query),
+        Request::List | Request::ReadProducer | Request::DeriveLogin => Ok(()),
+        Request::DescribeClient(name) => checker.require(Need::On(Action::Monitor, Kind::Client, name)),
+        Request::ManageClient(name) => checker.require(Need::On(Action::Manage, Kind::Client, name)),
+        Request::ConsumeInbox(name) => checker.require(Need::On(Action::Consume, Kind::Client, name)),
+        Request::ConsumeQueue(name) => checker.require(Need::On(Action::Consume, Kind::Queue, name)),
+        Request::DescribeTopic(name) => checker.require(Need::On(Action::Monitor, Kind::Topic, name)),
+        Request::Monitor => checker.require(Need::MonitorCluster),
+        Request::Admin(
+            AdminRequest::AddServer { .. }
+            | AdminRequest::RemoveServer { .. }
+            | AdminRequest::SetDrained { .. }
+            | AdminRequest::SetInboxQuota { .. }
+            | AdminRequest::TransferLeadership { .. },
+        )
+        | Request::Backup => checker.require(Need::ClusterAdmin),
+        Request::SetPassword(user) => checker.require(Need::PasswordLogin(user)),
+        Request::CreateToken(user) => checker.require(Need::PrimaryLogin(user)),
     }
 }
 
-fn command_access<'a>(command: &'a Command<'a>) -> (Action, Resource<'a>) {
+/// The error for a command that only servers may propose, whatever the caller's permissions.
+pub(crate) fn not_for_clients() -> ErrorCode {
+    ErrorCode::Malformed("clients may not send this command".to_owned())
+}
+
+fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8]) -> Result<(), ErrorCode> {
     match command {
-        Command::Send { to, .. } => (Action::Send, Resource::Client(to)),
-        Command::SendBatch { to, .. } | Command::SendWithOptions { to, .. } => match to {
-            Target::Client(name) => (Action::Send, Resource::Client(name)),
-            Target::Clients(names) => (Action::Send, Resource::Clients(names)),
-            Target::Topic(topic) => (Action::Send, Resource::Topic(topic)),
-            Target::Broadcast => (Action::Send, Resource::AllClients),
-            Target::Queue(queue) => (Action::Send, Resource::Queue(queue)),
-            Target::AckAndSend(operation) => (Action::Send, Resource::AckAndSend(operation)),
-        },
-        Command::Consume { queue, .. } | Command::Receive { queue, .. } => (Action::Consume, Resource::Queue(queue)),
-        Command::Settle { consumer, .. } | Command::CloseConsumer { consumer, .. } => {
-            (Action::Consume, Resource::Consumer(*consumer))
+        Command::Send { producer, to, .. } => {
+            checker.require(Need::Producer(*producer))?;
+            check_send(checker, &Target::Client(to), content)
         }
-        Command::Operate { operation, .. } => operation_access(operation),
-        Command::Confirm { producer, .. }
-        | Command::CloseProducer { producer, .. }
-        | Command::CollectReceipts { producer, .. } => (Action::Send, Resource::Producer(*producer)),
+        Command::SendWithOptions { producer, to, .. } => {
+            checker.require(Need::Producer(*producer))?;
+            check_send(checker, to, content)
+        }
+        Command::SendBatch { producer, to, sizes, .. } => {
+            checker.require(Need::Producer(*producer))?;
+            check_send(checker, to, &[])?;
+            checker.check_reply_addresses(sizes.iter().copied(), content)
+        }
+        Command::OpenProducer { name, .. } => checker.require(Need::Sender(name)),
+        Command::Consume { queue, .. } | Command::Receive { queue, .. } => {
+            checker.require(Need::On(Action::Consume, Kind::Queue, queue))
+        }
+        Command::Settle { consumer, .. } => checker.require(Need::Consumer(*consumer)),
         Command::Attach { name, .. }
         | Command::AttachSessionless { name, .. }
-        | Command::AckSessionless { name, .. } => (Action::Consume, Resource::Client(name)),
-        Command::Ack { registration, .. } | Command::Detach { registration, .. } => {
-            (Action::Consume, Resource::Registration(*registration))
+        | Command::AckSessionless { name, .. } => checker.require(Need::On(Action::Consume, Kind::Client, name)),
+        Command::Ack { registration, .. } => checker.require(Need::Inbox(*registration)),
+        // The state machine lets only their owner use these, and nobody is kept from freeing what they hold.
+        Command::Confirm { .. }
+        | Command::CollectReceipts { .. }
+        | Command::CloseProducer { .. }
+        | Command::CloseConsumer { .. }
+        | Command::Detach { .. } => Ok(()),
+        Command::Deregister { name, .. } if restante_proto::internal::is_reply_name(name) => Ok(()),
+        Command::Register { name, .. } | Command::Deregister { name, .. } | Command::AssignServer { name, .. } => {
+            checker.require(Need::On(Action::Manage, Kind::Client, name))
         }
-        Command::Register { name, .. }
-        | Command::Deregister { name, .. }
-        | Command::OpenProducer { name, .. }
-        | Command::AssignServer { name, .. }
-        | Command::UpdateClient { name, .. } => (Action::Configure, Resource::Client(name)),
+        Command::UpdateClient { name, change, .. } => {
+            checker.require(Need::On(Action::Manage, Kind::Client, name))?;
+            match change {
+                ClientUpdate::Subscribe(filter, _) | ClientUpdate::SubscribeFilter(filter, _) => {
+                    checker.require(Need::On(Action::Subscribe, Kind::Topic, filter))
+                }
+                ClientUpdate::Unsubscribe(_) | ClientUpdate::UnsubscribeFilter(_) | ClientUpdate::SetInbox(_) => Ok(()),
+            }
+        }
         Command::CreateTopic { topic, .. } | Command::DeleteTopic { topic, .. } => {
-            (Action::Configure, Resource::Topic(topic))
+            checker.require(Need::On(Action::Manage, Kind::Topic, topic))
         }
-        Command::ReadClock { .. } => (Action::Read, Resource::Cluster),
+        Command::Operate { operation, .. } => check_operation(checker, operation),
+        Command::ReadClock { .. } => Ok(()),
         // Clients change the server list through `AdminRequest`, which checks the quorum before it proposes.
         Command::AddServer { .. }
         | Command::RemoveServer { .. }
@@ -120,54 +182,155 @@ fn command_access<'a>(command: &'a Command<'a>) -> (Action, Resource<'a>) {
         | Command::StreamOpened { .. }
         | Command::DeclareFeatureLevel { .. }
         | Command::RaiseFeatureLevel { .. }
-        | Command::ReassignClients { .. } => (Action::Internal, Resource::Cluster),
+        | Command::ReassignClients { .. }
+        | Command::ActAs(_)
+        | Command::DenySends { .. } => Err(not_for_clients()),
     }
 }
 
-fn operation_access(operation: &operation::Operation) -> (Action, Resource<'_>) {
-    use operation::Operation::*;
+/// Checks the destinations and the `reply-to` headers of one send.
+fn check_send(checker: &mut Checker<'_>, to: &Target<'_>, content: &[u8]) -> Result<(), ErrorCode> {
+    match to {
+        Target::Client(name) => checker.require(Need::On(Action::Send, Kind::Client, name))?,
+        Target::Clients(names) => {
+            names.iter().try_for_each(|name| checker.require(Need::On(Action::Send, Kind::Client, name)))?
+        }
+        Target::Broadcast => checker.require(Need::OnAllClients(Action::Send))?,
+        Target::Queue(queue) => checker.require(Need::On(Action::Send, Kind::Queue, queue))?,
+        Target::Topic(topic) => checker.require(Need::On(Action::Publish, Kind::Topic, topic))?,
+        Target::AckAndSend(operation) => {
+            checker.require(match &operation.ack {
+                Delivered::Lease { consumer, .. } => Need::Consumer(*consumer),
+                Delivered::Inbox { client, .. } => Need::On(Action::Consume, Kind::Client, client),
+                Delivered::Cursor { cursor, .. } => Need::On(Action::Subscribe, Kind::Topic, &cursor.topic),
+            })?;
+            operation.results.iter().try_for_each(|result| check_send(checker, &result.to.target(), &[]))?;
+            return checker.check_reply_addresses(operation.results.iter().map(|result| result.content_bytes), content);
+        }
+    }
+    checker.check_reply_addresses([content.len() as u32].into_iter(), content)
+}
+
+fn check_operation(checker: &mut Checker<'_>, operation: &Operation) -> Result<(), ErrorCode> {
+    let manage_queue = |queue| Need::On(Action::Manage, Kind::Queue, queue);
     match operation {
-        CreateQueue { queue, .. } | UpdateQueue { queue, .. } | DeleteQueue { queue } | DeleteMessage { queue, .. } => {
-            (Action::Configure, Resource::Queue(queue))
+        Operation::CreateQueue { queue, settings } | Operation::UpdateQueue { queue, settings } => {
+            checker.require(manage_queue(queue))?;
+            settings.iter().try_for_each(|setting| match setting {
+                QueueSetting::Retry(setting) => check_retry_setting(checker, (Kind::Queue, queue), setting),
+                QueueSetting::LeaseMs(_)
+                | QueueSetting::GraceMs(_)
+                | QueueSetting::TtlMs(_)
+                | QueueSetting::MaxMessages(_)
+                | QueueSetting::MaxBytes(_)
+                | QueueSetting::Overflow(_)
+                | QueueSetting::Paused(_) => Ok(()),
+            })
         }
-        Redrive { queue, to, .. } => (Action::Configure, Resource::Redrive(queue, to.as_deref())),
-        SubscribeQueue { queue, filter, .. } | UnsubscribeQueue { queue, filter } => {
-            (Action::Configure, Resource::Subscription(queue, filter))
+        Operation::UpdateInboxRetry { client, settings } => {
+            checker.require(Need::On(Action::Manage, Kind::Client, client))?;
+            settings.iter().try_for_each(|setting| check_retry_setting(checker, (Kind::Client, client), setting))
         }
-        Purge(address) | CancelScheduled { to: address, .. } => (Action::Configure, address_resource(address)),
-        UpdateInboxRetry { client, .. } => (Action::Configure, Resource::Client(client)),
-        NackInbox { client, .. } => (Action::Consume, Resource::Client(client)),
-        SetRetention { topic, .. } | MoveCursor { topic, .. } | DeleteCursor { topic, .. } => {
-            (Action::Configure, Resource::Topic(topic))
+        Operation::DeleteQueue { queue }
+        | Operation::DeleteMessage { queue, .. }
+        | Operation::UnsubscribeQueue { queue, .. } => checker.require(manage_queue(queue)),
+        Operation::Redrive { queue, to, .. } => {
+            checker.require(manage_queue(queue))?;
+            to.iter().try_for_each(|to| check_move(checker, (Kind::Queue, queue), to))
         }
-        OpenCursor { topic, .. } => (Action::Consume, Resource::Topic(topic)),
-        CommitCursor { cursor, .. } => (Action::Consume, Resource::Topic(&cursor.topic)),
-        SetIdempotencyWindow { .. } => (Action::Administer, Resource::Cluster),
+        Operation::SubscribeQueue { queue, filter, .. } => {
+            checker.require(manage_queue(queue))?;
+            checker.require(Need::On(Action::Subscribe, Kind::Topic, filter))
+        }
+        Operation::Purge(address) | Operation::CancelScheduled { to: address, .. } => {
+            checker.require(on_address(address, Action::Manage, Action::Manage))
+        }
+        Operation::NackInbox { client, .. } => checker.require(Need::On(Action::Consume, Kind::Client, client)),
+        Operation::SetRetention { topic, .. } => checker.require(Need::On(Action::Manage, Kind::Topic, topic)),
+        Operation::OpenCursor { topic, .. } => checker.require(Need::On(Action::Subscribe, Kind::Topic, topic)),
+        Operation::CommitCursor { cursor, .. } => {
+            checker.require(Need::On(Action::Subscribe, Kind::Topic, &cursor.topic))
+        }
+        Operation::MoveCursor { topic, name, .. } | Operation::DeleteCursor { topic, name } => {
+            checker.require(Need::Cursor { topic, name })
+        }
+        Operation::SetIdempotencyWindow { .. } => checker.require(Need::ClusterAdmin),
+        Operation::Access(change) => check_access_change(checker, change),
     }
 }
 
-/// What a query reads.
-pub(crate) fn query_resource(query: &Query) -> Resource<'_> {
-    match query {
-        Query::Queues { .. } => Resource::AllQueues,
-        Query::Queue(queue) | Query::Consumers { queue, .. } | Query::Peek { queue, .. } => Resource::Queue(queue),
-        Query::Inbox(client) => Resource::Client(client),
-        Query::Topic(topic)
-        | Query::Read { topic, .. }
-        | Query::Cursors { topic, .. }
-        | Query::Cursor { topic, .. } => Resource::Topic(topic),
-        Query::Subscriptions { of: address, .. } | Query::Scheduled { to: Some(address), .. } => {
-            address_resource(address)
-        }
-        Query::Scheduled { to: None, .. } | Query::Totals => Resource::Cluster,
+fn check_retry_setting(checker: &mut Checker<'_>, of: (Kind, &str), setting: &RetrySetting) -> Result<(), ErrorCode> {
+    match setting {
+        RetrySetting::DeadLetterQueue(Some(to)) => check_move(checker, of, to),
+        RetrySetting::DeadLetterQueue(None)
+        | RetrySetting::MaxAttempts(_)
+        | RetrySetting::BackoffMs(_)
+        | RetrySetting::MaxBackoffMs(_) => Ok(()),
     }
 }
 
-fn address_resource(address: &Address) -> Resource<'_> {
+/// Whoever has the server move messages to the queue `to` must be able to receive and resend them.
+fn check_move(checker: &mut Checker<'_>, (kind, from): (Kind, &str), to: &str) -> Result<(), ErrorCode> {
+    checker.require(Need::On(Action::Consume, kind, from))?;
+    checker.require(Need::On(Action::Send, Kind::Queue, to))
+}
+
+fn check_access_change(checker: &mut Checker<'_>, change: &AccessChange) -> Result<(), ErrorCode> {
+    match change {
+        AccessChange::CreateUser { .. }
+        | AccessChange::UpdateUser { .. }
+        | AccessChange::DeleteUser { .. }
+        | AccessChange::CreateRole { .. }
+        | AccessChange::UpdateRole { .. }
+        | AccessChange::DeleteRole { .. } => checker.require(Need::Admin),
+        AccessChange::RevokeToken { token } => checker.require(Need::TokenUser(*token)),
+        AccessChange::CreateNamespace { .. }
+        | AccessChange::UpdateNamespace { .. }
+        | AccessChange::DeleteNamespace { .. } => checker.require(Need::ClusterAdmin),
+        // A hash or a login that a client chose could stand for anybody.
+        AccessChange::SetPasswordHash { .. }
+        | AccessChange::AddToken { .. }
+        | AccessChange::InstallAdminToken { .. } => Err(not_for_clients()),
+    }
+}
+
+fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode> {
+    let need = match query {
+        // The state machine leaves out what the caller may not see.
+        Query::Queues { .. } | Query::Scheduled { to: None, .. } => return Ok(()),
+        Query::Queue(queue) | Query::Consumers { queue, .. } => Need::On(Action::Monitor, Kind::Queue, queue),
+        Query::Peek { queue, .. } => Need::On(Action::Consume, Kind::Queue, queue),
+        Query::Inbox(client) => Need::On(Action::Monitor, Kind::Client, client),
+        Query::Topic(topic) | Query::Cursors { topic, .. } | Query::Cursor { topic, .. } => {
+            Need::On(Action::Monitor, Kind::Topic, topic)
+        }
+        Query::Read { topic, .. } => Need::On(Action::Subscribe, Kind::Topic, topic),
+        Query::Subscriptions { of, .. } => on_address(of, Action::Monitor, Action::Monitor),
+        Query::Scheduled { to: Some(to), .. } => on_address(to, Action::Consume, Action::Subscribe),
+        Query::Totals => Need::MonitorCluster,
+        Query::Access(query) => match query {
+            AccessQuery::Users { .. }
+            | AccessQuery::Roles { .. }
+            | AccessQuery::Role(_)
+            | AccessQuery::Tokens { user: None, .. } => Need::Admin,
+            AccessQuery::User(user)
+            | AccessQuery::Tokens { user: Some(user), .. }
+            | AccessQuery::Check { user: Some(user), .. } => Need::User(user),
+            AccessQuery::Namespaces { .. }
+            | AccessQuery::Namespace(_)
+            | AccessQuery::Identity
+            | AccessQuery::Check { user: None, .. } => return Ok(()),
+        },
+    };
+    checker.require(need)
+}
+
+/// `action` on an inbox, a queue or all inboxes, or `on_topic` on a topic.
+fn on_address(address: &Address, action: Action, on_topic: Action) -> Need<'_> {
     match address {
-        Address::Inbox(client) => Resource::Client(client),
-        Address::Queue(queue) => Resource::Queue(queue),
-        Address::Topic(topic) => Resource::Topic(topic),
-        Address::Broadcast => Resource::AllClients,
+        Address::Inbox(client) => Need::On(action, Kind::Client, client),
+        Address::Queue(queue) => Need::On(action, Kind::Queue, queue),
+        Address::Topic(topic) => Need::On(on_topic, Kind::Topic, topic),
+        Address::Broadcast => Need::OnAllClients(action),
     }
 }

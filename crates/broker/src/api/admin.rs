@@ -1,11 +1,13 @@
-//! Cluster administration and backups.
+//! Cluster administration and backups, and how the audit log describes administration.
 
+use restante_proto::command::Command;
+use restante_proto::operation::Operation;
 use restante_proto::{ErrorCode, RequestId};
 
-use crate::api::access::{Operation, Resource};
+use crate::api::access::Request;
 use crate::api::error::RequestError;
-use crate::api::gate::check;
 use crate::api::session::Session;
+use crate::auth::audit;
 use crate::backup::export::BackupReader;
 use crate::cluster::admin::{AdminRequest, execute_admin};
 use crate::metrics::limits::Limit;
@@ -18,11 +20,16 @@ impl Session {
     /// [`RequestError::Rejected`] if the change is invalid or unsafe, or [`RequestError::Unknown`] if no leader
     /// confirmed it in time.
     pub async fn administer(&self, request_id: RequestId, request: AdminRequest) -> Result<(), RequestError> {
-        check(Operation::Admin(&request)).map_err(RequestError::Rejected)?;
-        execute_admin(&self.node.replica, &self.node.registry, request_id, request).await.map_err(|code| match code {
-            ErrorCode::NoLeader => RequestError::Unknown,
-            code => RequestError::Rejected(code),
-        })
+        self.authorize(Request::Admin(&request)).await?;
+        let record = self.caller.begin_administration(describe_admin(&request));
+        let result = execute_admin(&self.node.replica, &self.node.registry, request_id, request).await.map_err(
+            |code| match code {
+                ErrorCode::NoLeader => RequestError::Unknown,
+                code => RequestError::Rejected(code),
+            },
+        );
+        record.finish_with(&result);
+        result
     }
 
     /// Starts a backup that contains every operation acked before now. The reader may outlive the session; drop it if
@@ -31,13 +38,37 @@ impl Session {
     /// # Errors
     /// Too many backups are in progress, or the server is unavailable.
     pub async fn start_backup(&self) -> Result<BackupReader, RequestError> {
-        check(Operation::Backup).map_err(RequestError::Rejected)?;
+        self.authorize(Request::Backup).await?;
         let limit = self.node.replica.settings.backups;
-        let Some(slot) = self.node.backups.try_acquire_slot(self.broker.holder()) else {
+        let Some(slot) = self.node.backups.try_acquire_slot(self.broker().holder()) else {
             self.metrics().hit(Limit::Backups);
             return Err(RequestError::Rejected(ErrorCode::TooManyBackups { limit: limit as u64 }));
         };
-        self.read_barrier(Resource::Cluster).await?;
+        self.read_barrier(Request::Backup).await?;
+        self.caller.begin_administration("download a backup".to_owned()).finish("started");
         Ok(BackupReader::new(self.node.replica.clone(), slot))
+    }
+}
+
+fn describe_admin(request: &AdminRequest) -> String {
+    match request {
+        AdminRequest::AddServer { server } => format!("add server {} at {}", server.name, server.address),
+        AdminRequest::RemoveServer { server, force: false } => format!("remove server {server}"),
+        AdminRequest::RemoveServer { server, force: true } => format!("remove server {server} by force"),
+        AdminRequest::SetDrained { server, drained: true } => format!("drain server {server}"),
+        AdminRequest::SetDrained { server, drained: false } => format!("undrain server {server}"),
+        AdminRequest::TransferLeadership { server } => format!("transfer leadership to {server}"),
+        AdminRequest::SetInboxQuota { quota } => format!("set the inbox quota to {quota:?}"),
+    }
+}
+
+/// Describes a command if it is administration. The description has neither secrets nor their hashes.
+pub(super) fn describe_administration(command: &Command<'_>) -> Option<String> {
+    match command {
+        Command::Operate { operation: Operation::Access(change), .. } => Some(audit::describe(change)),
+        Command::Operate { operation: Operation::SetIdempotencyWindow { window_ms }, .. } => {
+            Some(format!("set the idempotency window to {window_ms} ms"))
+        }
+        _ => None,
     }
 }

@@ -3,20 +3,18 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use restante_proto::client::{Status, StatusDetail};
-use restante_proto::{Name, ServerAddress, limits};
+use restante_proto::{ServerAddress, limits};
 use restante_runtime as runtime;
 use restante_runtime::tls::ServerTls;
 use restante_runtime::{Instant, WatchReceiver};
 
 use crate::api::admission::Admission;
+use crate::api::quotas::NamespaceUsage;
 use crate::auth::Authenticator;
 use crate::config::settings::Settings;
 use crate::lifecycle::process::Process;
 use crate::metrics::Metrics;
-use crate::metrics::sampler::{Sample, Sender};
-use crate::monitoring::prometheus::render_page;
-use crate::monitoring::status::{member_status, readiness, startup_status};
+use crate::monitoring::status::readiness;
 use crate::monitoring::usage::Usage;
 use crate::pool::{FairPool, Holder};
 
@@ -66,6 +64,8 @@ pub(crate) struct Shared {
     pub response_pool: FairPool,
     /// Memory for large incoming native frames, in bytes.
     pub frame_pool: FairPool,
+    /// The connections and the message rate of each namespace.
+    pub namespaces: Arc<NamespaceUsage>,
 }
 
 impl Shared {
@@ -100,6 +100,7 @@ impl Broker {
             request_pool: FairPool::new(pools.request_bytes),
             response_pool: FairPool::new(pools.response_bytes),
             frame_pool: FairPool::new(pools.frame_bytes),
+            namespaces: Arc::default(),
         };
         Self(Arc::new(shared), Holder::default(), None)
     }
@@ -147,17 +148,6 @@ impl Broker {
         usage
     }
 
-    /// Resolves a sampled message to its sender and its recipient's assigned server, from the local state.
-    pub fn trace(&self, sample: &Sample) -> Option<(Name, Name)> {
-        let node = self.0.process.node()?;
-        let state = node.replica.store.state_machine.lock();
-        let from = match &sample.from {
-            Sender::Client(name) => name.clone(),
-            Sender::Producer(producer) => state.producer(*producer)?.name,
-        };
-        Some((from, state.registration(&sample.to)?.server))
-    }
-
     /// Whether `authority` (`host:port`) is the address of one of the cluster's servers. All loopback names are
     /// equivalent.
     pub fn is_cluster_authority(&self, authority: &str) -> bool {
@@ -186,20 +176,6 @@ impl Broker {
             || self.settings().cluster.iter().any(selects)
     }
 
-    /// This server's view of the cluster. With `disk`, it also probes the disk.
-    pub async fn status(&self, disk: bool) -> Status {
-        self.status_with(StatusDetail { disk, digest: false }).await
-    }
-
-    /// This server's view of the cluster, with the optional parts that `detail` selects. Needs no leader.
-    pub async fn status_with(&self, detail: StatusDetail) -> Status {
-        let process = &self.0.process;
-        match process.node() {
-            Some(node) => member_status(&node.replica, &node.registry, &node.status_probe, detail).await,
-            None => startup_status(&process.settings, process.disk.clone(), process.bootstrapper.state(), detail).await,
-        }
-    }
-
     /// Whether the server is serving clients and can get their commands committed.
     ///
     /// # Errors
@@ -211,13 +187,6 @@ impl Broker {
             None if process.bootstrapper.state().is_some() => Err("the server belongs to no cluster yet".to_owned()),
             None => Err("the server is starting".to_owned()),
         }
-    }
-
-    /// Renders the metrics in the OpenMetrics text format.
-    pub async fn render_metrics(&self) -> String {
-        let status = self.status(true).await;
-        let node = self.0.process.node();
-        render_page(self.metrics(), node.as_ref().map(|node| (&*node.replica, &*node.registry)), &status, &self.usage())
     }
 }
 

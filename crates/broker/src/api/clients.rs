@@ -7,9 +7,8 @@ use restante_proto::peer::LeaderRequest;
 use restante_proto::{ErrorCode, Name, RegistrationId, ServerAddress};
 use restante_state::RegistrationView;
 
-use crate::api::access::{Operation, Resource};
+use crate::api::access::Request;
 use crate::api::error::RequestError;
-use crate::api::gate::check;
 use crate::api::session::Session;
 use crate::cluster::leader::ask_leader;
 use crate::random::new_request_id;
@@ -44,6 +43,7 @@ impl Session {
         assigned_server: Option<&Name>,
     ) -> Result<(ClientInfo, bool), RequestError> {
         check_not_reserved(name)?;
+        self.authorize(Request::ManageClient(name)).await?;
         let at = match assigned_server {
             Some(assigned_server) => self.resolve_server(&ServerSelector::Server(assigned_server.clone())).await?.name,
             None => self.node.replica.me.name.clone(),
@@ -64,7 +64,7 @@ impl Session {
     /// Deregisters a client, closing its producers and dropping its backlog.
     pub async fn deregister(&self, name: &Name, registration: Option<RegistrationId>) -> Result<(), RequestError> {
         // Always name the registration: a delayed command with only the name could remove a newer registration.
-        let current = self.registration(name).await?.registration;
+        let current = self.registration(Request::ManageClient(name), name).await?.registration;
         if registration.is_some_and(|expected| expected != current) {
             return Err(RequestError::Rejected(ErrorCode::RegistrationEnded));
         }
@@ -74,12 +74,12 @@ impl Session {
 
     /// Looks up a client.
     pub async fn client(&self, name: &Name) -> Result<ClientInfo, RequestError> {
-        self.read_barrier(Resource::Client(name)).await?;
-        self.state().client(name).ok_or(RequestError::Rejected(ErrorCode::NotRegistered))
+        self.read_barrier(Request::DescribeClient(name)).await?;
+        self.state().client(self.namespace(), name).ok_or(RequestError::Rejected(ErrorCode::NotRegistered))
     }
 
-    /// Lists up to `limit` clients after the name `after`, and whether more follow. With `local` the read barrier is
-    /// skipped, so the result may be slightly stale.
+    /// Lists up to `limit` of the clients that the caller may monitor after the name `after`, and whether more follow.
+    /// With `local` the read barrier is skipped, so the result may be slightly stale.
     pub async fn clients(
         &self,
         after: Option<&Name>,
@@ -87,16 +87,18 @@ impl Session {
         local: bool,
     ) -> Result<(Vec<ClientInfo>, bool), RequestError> {
         if local {
-            check(Operation::Query(Resource::AllClients)).map_err(RequestError::Rejected)?;
+            self.authorize(Request::List).await?;
         } else {
-            self.read_barrier(Resource::AllClients).await?;
+            self.read_barrier(Request::List).await?;
         }
-        Ok(self.state().list_clients(after, limit))
+        let grants = self.grants()?;
+        Ok(self.state().list_clients(&grants, after, limit))
     }
 
     /// Registers `name` on the selected server, or reassigns it there if it is already registered.
     pub async fn register(&self, name: &Name, assigned: &ServerSelector) -> Result<ServerAddress, RequestError> {
         check_not_reserved(name)?;
+        self.authorize(Request::ManageClient(name)).await?;
         let assigned = self.resolve_server(assigned).await?;
         for _ in 0..MAX_ATTEMPTS {
             let request_id = new_request_id();
@@ -118,7 +120,7 @@ impl Session {
     /// Reassigns a client to `to` if its assigned server is down.
     pub async fn check_and_move(&self, name: &Name, to: &ServerSelector) -> Result<MoveOutcome, RequestError> {
         for _ in 0..MAX_ATTEMPTS {
-            let assigned = self.registration(name).await?.server;
+            let assigned = self.registration(Request::ManageClient(name), name).await?.server;
             if !self.is_down(&assigned).await? {
                 return Ok(MoveOutcome::ServerUp);
             }
@@ -163,7 +165,7 @@ impl Session {
             return Ok(server);
         }
         // The server may have been added by an entry that is not applied here yet.
-        self.read_barrier(Resource::Cluster).await?;
+        self.catch_up().await?;
         self.find_server(selector).ok_or(RequestError::Rejected(ErrorCode::NoSuchServer))
     }
 
@@ -185,10 +187,14 @@ impl Session {
         Some(selected.find(|server| server.name == self.node.replica.me.name).unwrap_or(first).clone())
     }
 
-    /// Looks up the current registration of `name`.
-    pub(crate) async fn registration(&self, name: &Name) -> Result<RegistrationView, RequestError> {
-        self.read_barrier(Resource::Client(name)).await?;
-        self.state().registration(name).ok_or(RequestError::Rejected(ErrorCode::NotRegistered))
+    /// Looks up the current registration of `name`, as a step of `request`.
+    pub(crate) async fn registration(
+        &self,
+        request: Request<'_>,
+        name: &Name,
+    ) -> Result<RegistrationView, RequestError> {
+        self.read_barrier(request).await?;
+        self.state().registration(self.namespace(), name).ok_or(RequestError::Rejected(ErrorCode::NotRegistered))
     }
 }
 

@@ -1,8 +1,14 @@
 //! The one gate between clients and the broker.
 //!
-//! An operation from any protocol is first checked by [`check`], which authorizes and validates it, and then admitted:
-//! sends are rejected on a full disk, and commands wait while too many bytes are pending. Commands that release
-//! resources have a reserve of their own. Commands that were admitted are not checked again when they are applied.
+//! An operation from any protocol is validated, then authorized by the rules in [`access`](super::access), and then
+//! admitted: sends are rejected on a full disk and held to their namespace's rate, and commands wait while too many bytes
+//! are pending. Commands that release resources have a reserve of their own.
+//!
+//! Permissions are checked against the local state. Before it denies an operation, the gate waits for a read barrier and
+//! checks again, so a permission can be used through any server as soon as it was granted. A command that was admitted
+//! is applied even if its permission is revoked meanwhile.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use restante_proto::client::{Reply, SendFailure};
@@ -10,43 +16,37 @@ use restante_proto::command::Command;
 use restante_proto::internal::is_internal_request_id;
 use restante_proto::operation;
 use restante_proto::sharing::Target;
-use restante_proto::{ErrorCode, Id, ProducerId, RequestId, Sequence, frame};
+use restante_proto::{ErrorCode, ExceededQuota, Id, ProducerId, RequestId, Sequence, frame};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_state::Response;
 
-use crate::api::access::{Action, Operation, Resource};
+use crate::api::access::{Request, check_request, not_for_clients};
+use crate::api::admin::describe_administration;
+use crate::api::checker::Checker;
 use crate::api::error::RequestError;
 use crate::api::pipeline::{Overtake, SubmitError};
 use crate::api::session::Session;
-use crate::api::validate::{decode_command, validate_arguments, validate_resource};
+use crate::api::validate::{decode_command, validate_command};
 use crate::message::{OutgoingMessage, describe, first_send};
 use crate::metrics::limits::Limit;
 use crate::metrics::sampler::Sender;
 use crate::registry::SessionId;
+use crate::registry::author::Author;
 use crate::registry::batcher::is_replay_unsafe;
 use crate::registry::cancel::CancelOnDrop;
 use crate::registry::commands::EncodedCommand;
 use crate::registry::reserve::may_overtake;
 use crate::trace;
 
-/// Authorizes and validates an operation.
-pub(crate) fn check(operation: Operation<'_>) -> Result<(), ErrorCode> {
-    let (action, resource) = operation.access();
-    if action == Action::Internal {
-        return Err(not_for_clients());
-    }
-    validate_resource(resource)?;
-    match operation {
-        Operation::Command(command, content) => validate_arguments(command, content),
-        Operation::Query(_) | Operation::Admin(_) | Operation::Backup => Ok(()),
-    }
-}
+/// How often a pipeline that waits for its namespace's rate looks whether the quota has changed.
+const RATE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Decodes and checks a command submitted to a pipeline on the server named `this_server`.
-fn check_encoded<'a>(encoded: &'a [u8], this_server: &str) -> Result<Command<'a>, ErrorCode> {
+/// Decodes and validates a command submitted to a pipeline on the server named `this_server`. Returns it with its
+/// content.
+fn validate_encoded<'a>(encoded: &'a [u8], this_server: &str) -> Result<(Command<'a>, &'a [u8]), ErrorCode> {
     let (command, content) = decode_command(encoded)?;
-    check(Operation::Command(&command, content))?;
+    validate_command(&command, content)?;
     match command {
         // Reject an attach that names another server: our disconnect notice would not match it, so the consumer would
         // stay online.
@@ -61,12 +61,32 @@ fn check_encoded<'a>(encoded: &'a [u8], this_server: &str) -> Result<Command<'a>
         | Command::AckSessionless { .. }
         | Command::Receive { .. } => Err(not_for_clients()),
         Command::OpenProducer { request_id, .. } if is_internal_request_id(request_id) => Err(not_for_clients()),
-        command => Ok(command),
+        command => Ok((command, content)),
     }
 }
 
-fn not_for_clients() -> ErrorCode {
-    ErrorCode::Malformed("clients may not send this command".to_owned())
+/// How many messages a command counts against the rate quota. An ack-and-send without results is only an ack.
+fn message_count(command: &Command<'_>) -> u64 {
+    match command {
+        Command::SendWithOptions { to: Target::AckAndSend(operation), .. } => operation.results.len() as u64,
+        _ => first_send(command).map_or(0, |_| command.id_count().into()),
+    }
+}
+
+/// Encodes each message of a run as a run of its own. Returns `None` for any other command, and for a single message.
+fn split_run(command: &Command<'_>, mut contents: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let &Command::SendBatch { producer, sequence, confirmed, ref to, ref sizes } = command else { return None };
+    let singles = (0..).zip(sizes).map(|(index, size)| {
+        let sequence = Sequence(sequence.0.saturating_add(index));
+        let single = Command::SendBatch { producer, sequence, confirmed, to: to.clone(), sizes: vec![*size] };
+        Some([&frame::encode(&single)[..], contents.split_off(..*size as usize)?].concat())
+    });
+    if sizes.len() > 1 { singles.collect() } else { None }
+}
+
+/// The command for a message before its producer and sequence number are assigned. Admission does not use them.
+fn unnumbered(message: &OutgoingMessage) -> Command<'_> {
+    message.command(Id(0), Sequence(0), Sequence(0))
 }
 
 /// Extracts the producer and the first or only destination of a send, for the flow sampler.
@@ -98,9 +118,9 @@ fn is_first_result(command: &Command<'_>, code: &ErrorCode) -> bool {
 }
 
 impl Session {
-    /// Runs [`check`], and rejects a command above the cluster's feature level, which would halt the state machine.
-    fn check_command(&self, command: &Command<'_>, content: &[u8]) -> Result<(), ErrorCode> {
-        check(Operation::Command(command, content))?;
+    /// Validates a command, and rejects one above the cluster's feature level, which would halt the state machine.
+    fn validate(&self, command: &Command<'_>, content: &[u8]) -> Result<(), ErrorCode> {
+        validate_command(command, content)?;
         // The state machine would skip a malformed command without an answer. A plain send has nothing more to check.
         if !matches!(command, Command::Send { .. }) {
             decode_command(&[&frame::encode(command)[..], content].concat())?;
@@ -108,16 +128,38 @@ impl Session {
         self.node.replica.check_feature_level(command.feature_level())
     }
 
-    /// Like [`Self::check_command`], for a command submitted to a pipeline.
-    fn check_encoded<'a>(&self, encoded: &'a [u8]) -> Result<Command<'a>, ErrorCode> {
-        let command = check_encoded(encoded, &self.node.replica.me.name)?;
-        self.node.replica.check_feature_level(command.feature_level()).map(|()| command)
+    /// Decodes, validates and authorizes a command submitted to a pipeline.
+    #[inline]
+    fn check_encoded<'a>(&self, checker: &mut Checker<'_>, encoded: &'a [u8]) -> Result<Command<'a>, ErrorCode> {
+        let (command, content) = validate_encoded(encoded, &self.node.replica.me.name)?;
+        self.node.replica.check_feature_level(command.feature_level())?;
+        check_request(checker, Request::Command(&command, content)).map(|()| command)
     }
 
-    /// Admits a read of `resource`, and waits until this server has applied every operation acked before the request,
-    /// and the earlier commands of the same pipeline. A read adds no pending bytes, so backpressure does not delay it.
-    pub(crate) async fn read_barrier(&self, resource: Resource<'_>) -> Result<(), RequestError> {
-        check(Operation::Query(resource)).map_err(RequestError::Rejected)?;
+    fn checker(&self, is_current: bool) -> Result<Checker<'_>, ErrorCode> {
+        let grants = self.caller.standing(Some(&self.node))?.grants;
+        Ok(Checker::new(&self.caller, grants, Some(&self.node), is_current))
+    }
+
+    /// Checks that the caller has the permissions for a valid request.
+    pub(crate) async fn authorize(&self, request: Request<'_>) -> Result<(), RequestError> {
+        let mut checked = self.caller.check(Some(&self.node), request, false);
+        if matches!(checked, Err(ErrorCode::PermissionDenied { .. })) {
+            self.catch_up().await?;
+            checked = self.caller.check(Some(&self.node), request, true);
+        }
+        checked.map_err(|code| self.caller.refuse(code))
+    }
+
+    /// Authorizes a read, and waits until this server has applied every operation acked before the request, and the
+    /// earlier commands of the same pipeline. A read adds no pending bytes, so backpressure does not delay it.
+    pub(crate) async fn read_barrier(&self, request: Request<'_>) -> Result<(), RequestError> {
+        self.catch_up().await?;
+        self.caller.check(Some(&self.node), request, true).map_err(|code| self.caller.refuse(code))
+    }
+
+    /// The wait of [`Self::read_barrier`].
+    pub(crate) async fn catch_up(&self) -> Result<(), RequestError> {
         let (registry, read_index) = (&self.node.registry, &self.node.read_index);
         let current = async {
             // Requests that were received together share one round, although a pipeline executes them in turn.
@@ -139,17 +181,31 @@ impl Session {
 
     /// Proposes a command and waits for its answer. Retries are deduplicated by request id.
     pub(crate) async fn propose(&self, request_id: RequestId, command: &Command<'_>) -> Result<Response, RequestError> {
-        self.check_command(command, &[]).map_err(RequestError::Rejected)?;
+        self.validate(command, &[]).map_err(RequestError::Rejected)?;
+        self.authorize(Request::Command(command, &[])).await?;
+        let record = describe_administration(command).map(|action| self.caller.begin_administration(action));
+        let result = self.propose_authorized(self.author(), request_id, command).await;
+        record.into_iter().for_each(|record| record.finish_with(&result));
+        result
+    }
+
+    /// Like [`Self::propose`], for a valid command that the server has made for a request that is already authorized.
+    pub(crate) async fn propose_authorized(
+        &self,
+        author: &Author,
+        request_id: RequestId,
+        command: &Command<'_>,
+    ) -> Result<Response, RequestError> {
         if !self.node.registry.lock().fits_reserve(command) {
             self.wait_for_capacity().await?;
         }
-        let mut cancel =
-            CancelOnDrop { registry: &self.node.registry, request_id: is_replay_unsafe(command).then_some(request_id) };
+        let request = is_replay_unsafe(command).then_some((author.principal(), request_id));
+        let mut cancel = CancelOnDrop { registry: &self.node.registry, request };
         let mut retried = false;
         loop {
-            let answered = self.with_deadline(self.node.registry.propose(request_id, command)).await;
+            let answered = self.with_deadline(self.node.registry.propose_as(author, request_id, command)).await;
             if matches!(answered, Ok(Ok(_))) {
-                cancel.request_id = None;
+                cancel.request = None;
             }
             match answered {
                 // The first attempt may have succeeded, with the rejection caused by later changes.
@@ -166,24 +222,58 @@ impl Session {
         }
     }
 
-    /// Proposes a small command that frees resources. It skips backpressure, and its outcome is not reported.
+    /// Proposes a small command that frees something of the caller's, even if the caller has been revoked. It skips
+    /// backpressure, and its outcome is not reported.
     pub(crate) fn propose_and_forget(&self, command: &Command<'_>) {
-        if self.check_command(command, &[]).is_ok() {
-            self.node.registry.propose_and_forget(command);
+        let mut checker = Checker::new(&self.caller, self.caller.grants(), Some(&self.node), false);
+        if self
+            .validate(command, &[])
+            .and_then(|()| check_request(&mut checker, Request::Command(command, &[])))
+            .is_ok()
+        {
+            self.node.registry.propose_and_forget(self.author(), command);
         }
     }
 
-    /// Checks and admits the messages of one command. Only sends are rejected on a full disk, because consuming and
+    /// Validates the messages of `request` and authorizes it.
+    pub(crate) async fn check_sends(
+        &self,
+        request: Request<'_>,
+        messages: &[OutgoingMessage],
+    ) -> Result<(), RequestError> {
+        for message in messages {
+            self.validate(&unnumbered(message), &message.content).map_err(RequestError::Rejected)?;
+        }
+        self.authorize(request).await
+    }
+
+    /// Counts checked messages against the rate quota of their namespace.
+    pub(crate) fn charge_rate(&self, messages: &[OutgoingMessage]) -> Result<(), RequestError> {
+        let Some(rate) = self.rate_quota() else { return Ok(()) };
+        let count = messages.iter().map(|message| message_count(&unnumbered(message))).sum();
+        self.try_send(rate, count).map_err(|_| {
+            self.metrics().hit(Limit::NamespaceRate);
+            RequestError::Rejected(ErrorCode::QuotaExceeded(ExceededQuota::MessagesPerSecond(rate)))
+        })
+    }
+
+    /// The namespace's quota of messages per second, if it has one.
+    pub(crate) fn rate_quota(&self) -> Option<u64> {
+        self.caller.standing(Some(&self.node)).ok()?.quotas.messages_per_second
+    }
+
+    fn try_send(&self, rate: u64, messages: u64) -> Result<(), Duration> {
+        match messages {
+            0 => Ok(()),
+            _ => self.broker().0.namespaces.try_send(self.namespace(), rate, messages, runtime::now()),
+        }
+    }
+
+    /// Admits the checked messages of one command. Only sends are rejected on a full disk, because consuming and
     /// acking free space.
     pub(crate) async fn admit_sends(&self, messages: &[OutgoingMessage]) -> Result<(), RequestError> {
-        let is_disk_full = self.node.replica.is_disk_full();
-        let mut is_rejected = false;
-        for message in messages {
-            // The producer and sequence number are assigned after admission, and the check does not use them.
-            let command = message.command(Id(0), Sequence(0), Sequence(0));
-            self.check_command(&command, &message.content).map_err(RequestError::Rejected)?;
-            is_rejected |= is_disk_full && !self.is_admitted_on_full_disk(&command);
-        }
+        let is_rejected = self.node.replica.is_disk_full()
+            && !messages.iter().all(|message| self.is_admitted_on_full_disk(&unnumbered(message)));
         if is_rejected {
             runtime::probe(Probe::DiskFullRejectedHttpSend);
             self.metrics().hit(Limit::Disk);
@@ -204,15 +294,110 @@ impl Session {
 
     /// Checks a run of encoded commands from the pipeline `id`, and batches them in order as capacity allows.
     pub(crate) async fn admit_run(&self, id: SessionId, run: &[Bytes]) -> Result<(), SubmitError> {
+        let (mut rest, mut is_current) = (run, false);
+        while let Some(denial) = self.admit_allowed(id, &mut rest, is_current).await? {
+            if !std::mem::replace(&mut is_current, true) {
+                // Without a leader the pipeline is about to be closed, and its client will retry elsewhere.
+                if Session::pipelined(self.caller.clone(), self.node.clone()).catch_up().await.is_err() {
+                    self.node.registry.end_session(id, Reply::Redirect { reason: ErrorCode::NoLeader });
+                    return Err(SubmitError::Closed);
+                }
+            } else if let Some(denied) = rest.split_off_first() {
+                // Boxed, so that connections do not pay for the size of this future.
+                Box::pin(self.deny(id, denied, denial)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Admits the commands at the front of `run` and removes them from it. Stops at one that the caller lacks a
+    /// permission for, and returns that denial.
+    async fn admit_allowed(
+        &self,
+        id: SessionId,
+        run: &mut &[impl AsRef<[u8]>],
+        is_current: bool,
+    ) -> Result<Option<ErrorCode>, SubmitError> {
         self.wait_for_reader(id).await;
+        let mut checker = self.checker(is_current).map_err(|reason| self.close_revoked(id, reason))?;
         // Decode outside the registry's lock. The commands before an invalid one are still submitted.
-        let mut commands = Vec::with_capacity(run.len());
-        let checked = run.iter().try_for_each(|encoded| {
-            commands.push((self.check_encoded(encoded)?, &encoded[..]));
+        let (mut commands, all) = (Vec::with_capacity(run.len()), *run);
+        let checked = all.iter().try_for_each(|encoded| {
+            let command = self.check_encoded(&mut checker, encoded.as_ref())?;
+            if let Some(action) = describe_administration(&command)
+                && let Some(request_id) = command.request_id()
+            {
+                self.caller.unanswered().insert(request_id, self.caller.begin_administration(action));
+            }
+            commands.push((command, encoded.as_ref()));
             Ok(())
         });
+        *run = &all[commands.len()..];
         commands.retain(|(command, _)| !self.skip_empty_poll(id, command));
-        let mut rest = &commands[..];
+        self.admit_checked(id, &commands).await?;
+        match checked {
+            Ok(()) => Ok(None),
+            Err(denial @ ErrorCode::PermissionDenied { .. }) => Ok(Some(denial)),
+            Err(code) => Err(SubmitError::Rejected(code)),
+        }
+    }
+
+    /// Answers a command that the caller lacks a permission for. The pipeline stays open.
+    async fn deny(&self, id: SessionId, encoded: &[u8], denial: ErrorCode) -> Result<(), SubmitError> {
+        let (command, contents) = decode_command(encoded).map_err(SubmitError::Rejected)?;
+        // A client groups messages into runs at will, so the headers of one must not affect the others.
+        let is_allowed_without_headers =
+            self.caller.check(Some(&self.node), Request::Command(&command, &[]), true).is_ok();
+        let Some(singles) = is_allowed_without_headers.then(|| split_run(&command, contents)).flatten() else {
+            return self.deny_whole(id, &command, denial).await;
+        };
+        let mut rest = &singles[..];
+        while let Some(denial) = self.admit_allowed(id, &mut rest, true).await?
+            && let Some(single) = rest.split_off_first()
+        {
+            self.deny_whole(id, &decode_command(single).map_err(SubmitError::Rejected)?.0, denial).await?;
+        }
+        Ok(())
+    }
+
+    async fn deny_whole(&self, id: SessionId, command: &Command<'_>, denial: ErrorCode) -> Result<(), SubmitError> {
+        self.caller.record_denial(&denial);
+        let reply = |reply| {
+            let mut registry = self.node.registry.lock();
+            registry.reply(id, reply);
+            registry.wake();
+        };
+        match (command, denial) {
+            (
+                &(Command::Send { producer, sequence, confirmed, .. }
+                | Command::SendWithOptions { producer, sequence, confirmed, .. }
+                | Command::SendBatch { producer, sequence, confirmed, .. }),
+                ErrorCode::PermissionDenied { user, permission },
+            ) => {
+                let count = if let Command::SendBatch { sizes, .. } = command { sizes.len() as u32 } else { 1 };
+                reply(Reply::SendDenied { producer, first: sequence, count, user, permission });
+                let replacement = Command::DenySends { producer, sequence, confirmed, count };
+                let encoded = frame::encode(&replacement);
+                self.admit_checked(id, &[(replacement, &encoded[..])]).await?;
+            }
+            // An ack has no reply. It is dropped, like one from a fenced consumer.
+            (_, error_code) => {
+                if let request_id @ Some(_) = command.request_id() {
+                    reply(Reply::Rejected { request_id, error_code });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Closes the pipeline `id` because its caller was revoked.
+    fn close_revoked(&self, id: SessionId, error_code: ErrorCode) -> SubmitError {
+        self.node.registry.end_session(id, Reply::Rejected { request_id: None, error_code });
+        SubmitError::Closed
+    }
+
+    /// Batches checked commands in order, as the namespace's rate, the session's window and capacity allow.
+    async fn admit_checked(&self, id: SessionId, mut rest: &[EncodedCommand<'_>]) -> Result<(), SubmitError> {
         while !rest.is_empty() {
             let count = self.node.registry.count_within_window(id, rest);
             if count == 0 {
@@ -220,13 +405,29 @@ impl Session {
                 self.node.registry.wait_for_window(id).await;
                 continue;
             }
+            let count = self.wait_for_rate(id, &rest[..count]).await?;
             self.admit_commands(id, &rest[..count]).await?;
             rest = &rest[count..];
             if !rest.is_empty() {
                 self.wait_for_reader(id).await;
             }
         }
-        checked.map_err(SubmitError::Rejected)
+        Ok(())
+    }
+
+    /// Waits until the namespace's rate allows the first of `commands`. Returns how many it allows, which are counted.
+    async fn wait_for_rate(&self, id: SessionId, commands: &[EncodedCommand<'_>]) -> Result<usize, SubmitError> {
+        let mut has_waited = false;
+        loop {
+            let standing = self.caller.standing(Some(&self.node)).map_err(|reason| self.close_revoked(id, reason))?;
+            let Some(rate) = standing.quotas.messages_per_second else { return Ok(commands.len()) };
+            let mut results = commands.iter().map(|(command, _)| self.try_send(rate, message_count(command)));
+            let Some(Err(wait)) = results.next() else { return Ok(1 + results.take_while(Result::is_ok).count()) };
+            if !std::mem::replace(&mut has_waited, true) {
+                self.metrics().hit(Limit::NamespaceRate);
+            }
+            runtime::sleep(wait.min(RATE_POLL_INTERVAL)).await;
+        }
     }
 
     /// Waits until the client of the pipeline `id` has read enough of its events for more input to be accepted.
@@ -249,7 +450,7 @@ impl Session {
     async fn admit_commands(&self, id: SessionId, mut rest: &[EncodedCommand<'_>]) -> Result<(), SubmitError> {
         while !rest.is_empty() {
             if !self.node.registry.has_capacity() {
-                if self.node.registry.submit_to_reserve(id, &rest[0]) {
+                if self.node.registry.submit_to_reserve(id, self.author(), &rest[0]) {
                     rest = &rest[1..];
                     continue;
                 }
@@ -264,9 +465,13 @@ impl Session {
     /// Offers a command of the pipeline `id` the chance to overtake earlier ones that wait under backpressure.
     pub(crate) fn admit_early(&self, id: SessionId, encoded: &[u8]) -> Overtake {
         let registry = &self.node.registry;
-        match self.check_encoded(encoded) {
+        match validate_encoded(encoded, &self.node.replica.me.name).map(|(command, _)| command) {
             Ok(command) if may_overtake(&command) => {
-                let submitted = registry.is_keeping_up(id) && registry.submit_to_reserve(id, &(command, encoded));
+                let is_allowed =
+                    self.checker(false).and_then(|mut checker| self.check_encoded(&mut checker, encoded)).is_ok();
+                let submitted = is_allowed
+                    && registry.is_keeping_up(id)
+                    && registry.submit_to_reserve(id, self.author(), &(command, encoded));
                 if submitted { Overtake::Submitted } else { Overtake::Blocks }
             }
             // These change which inbox or queue a later command refers to.
@@ -285,14 +490,14 @@ impl Session {
     fn skip_empty_poll(&self, id: SessionId, command: &Command<'_>) -> bool {
         let Command::CollectReceipts { producer, up_to } = *command else { return false };
         // Route first, so that a receipt is either pushed to the pipeline or found in the state.
-        self.node.registry.lock().route_producer(producer, id);
+        self.node.registry.lock().route_producer((self.author().principal(), producer), id);
         self.is_empty_poll(producer, up_to)
     }
 
     /// Batches commands under one lock, so that they are forwarded together, until the pending bytes exceed their
     /// limit. Returns how many it took, which is at least one.
     fn batch_commands(&self, id: SessionId, commands: &[EncodedCommand<'_>]) -> Result<usize, SubmitError> {
-        let (replica, metrics) = (&self.node.replica, self.metrics());
+        let (replica, metrics, author) = (&self.node.replica, self.metrics(), self.author());
         // Decided before the registry is locked. Empty unless the disk is full.
         let on_full_disk = if replica.is_disk_full() { commands } else { &[] };
         let is_admitted: Vec<_> =
@@ -321,9 +526,10 @@ impl Session {
                 && metrics.sampler.is_watched()
                 && let Some((producer, to)) = flow_sample(command)
             {
-                metrics.sampler.record(Sender::Producer(producer), &to, encoded.len() / command.id_count() as usize);
+                let from = Sender::Producer(author.principal(), producer);
+                metrics.sampler.record(author.namespace(), from, &to, encoded.len() / command.id_count() as usize);
             }
-            registry.submit(id, entry, &mut routed);
+            registry.submit(id, author, entry, &mut routed);
             replies += command.id_count() as usize;
             if registry.batcher.bytes() > replica.settings.max_pending_bytes {
                 break;
@@ -357,7 +563,7 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use restante_proto::{Epoch, FeatureLevel, command, limits};
+    use restante_proto::{Epoch, command, limits};
 
     use super::*;
 
@@ -371,7 +577,7 @@ mod tests {
         let send = Command::Send { producer: Id(1), sequence: Sequence(1), confirmed: Sequence(0), to: "bob" };
         send.put(&mut frame, content);
         let payload = frame.freeze().slice(frame::HEADER_BYTES..);
-        check_encoded(&payload, "a").err().map(|code| code.to_string())
+        validate_encoded(&payload, "a").err().map(|code| code.to_string())
     }
 
     #[test]
@@ -394,7 +600,7 @@ mod tests {
             let (producer, sequence, confirmed) = (Id(1), Sequence(1), Sequence(0));
             let header =
                 frame::encode(&Command::SendBatch { producer, sequence, confirmed, to: Target::Client("bob"), sizes });
-            check_encoded(&[&header[..], &contents.concat()].concat(), "a").is_ok()
+            validate_encoded(&[&header[..], &contents.concat()].concat(), "a").is_ok()
         };
         let with_headers = command::encode_content(&vec![("a".to_owned(), "b".to_owned())], b"x");
         assert!(is_valid(&[b"\0a", &with_headers, b"\0"]));
@@ -404,12 +610,12 @@ mod tests {
 
     #[test]
     fn unknown_command_does_not_reach_the_log() {
-        assert!(matches!(check_encoded(&frame::encode(&1000u32), "a"), Err(ErrorCode::Malformed(_))));
+        assert!(matches!(validate_encoded(&frame::encode(&1000u32), "a"), Err(ErrorCode::Malformed(_))));
     }
 
     #[test]
-    fn pipelines_cannot_submit_server_commands() {
-        let error_for = |command: Command<'_>| check_encoded(&frame::encode(&command), "a").err();
+    fn pipelines_cannot_submit_the_commands_of_sessions() {
+        let error_for = |command: Command<'_>| validate_encoded(&frame::encode(&command), "a").err();
         let attach = |server| Command::Attach {
             request_id: 1,
             name: "bob",
@@ -421,13 +627,8 @@ mod tests {
         assert_eq!(error_for(attach("a")), None);
         assert!(error_for(attach("b")).is_some());
         for command in [
-            Command::Tick,
             Command::Receive { request_id: 1, queue: "jobs", max_messages: 1, max_bytes: 1, lease_ms: None },
-            Command::QueueConsumerLost { consumer: Id(1), connection: 1, closed_by_client: true },
-            Command::DeclareFeatureLevel { supported: FeatureLevel(2) },
-            Command::RaiseFeatureLevel { level: FeatureLevel(2) },
             Command::OpenProducer { request_id: RequestId::MAX, name: "bob" },
-            Command::RemoveServer { request_id: 1, server: "b" },
             Command::AssignServer { request_id: 1, name: "bob", server: "b", instead_of: None },
         ] {
             assert_eq!(error_for(command), Some(not_for_clients()));

@@ -10,9 +10,9 @@ use restante_proto::internal::is_reply_name;
 use restante_proto::sharing::InboxSettings;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, RequestId, limits};
 use restante_runtime as runtime;
-use restante_state::{ConsumerKind, PendingRun, Response, StateMachine};
+use restante_state::{ConsumerKind, ConsumerView, PendingRun, Response, StateMachine};
 
-use crate::api::access::Resource;
+use crate::api::access::Request;
 use crate::api::error::RequestError;
 use crate::api::session::Session;
 use crate::api::watch::Watch;
@@ -86,8 +86,9 @@ impl Session {
     /// Like [`Self::peek`], but also reads reply inboxes.
     pub(crate) async fn peek_any(&self, name: &Name, options: PeekOptions) -> Result<InboxPage, RequestError> {
         let deadline = runtime::now() + options.wait.min(limits::HTTP_WAIT_MAX);
-        self.read_barrier(Resource::Client(name)).await?;
-        let known = self.state().inbox_of(name);
+        self.read_barrier(Request::ConsumeInbox(name)).await?;
+        let known = self.state().inbox_of(self.namespace(), name);
+        let known = known.filter(|registration| self.own_inbox(name, *registration).is_some());
         let registration = match (known, options.registration) {
             (Some(known), None) => known,
             (Some(known), Some(page)) if known == page => known,
@@ -158,6 +159,8 @@ impl Session {
             Ok(Err(missing)) => ReadFailure::check_removed(store, &self.state(), list, missing).map(|()| None),
             Err(error) => Err(ReadFailure::record(store, &error)),
         };
+        // A long poll must not return a message that arrived after its caller was revoked.
+        self.grants()?;
         Ok(self.pause_after_failure(loaded).await?.flatten())
     }
 
@@ -176,7 +179,7 @@ impl Session {
     /// Shortens a page to this connection's share of the response pool, keeping at least one message, and reserves
     /// memory for it before its payloads are loaded.
     async fn reserve_response(&self, pending: &mut Vec<PendingRun>) -> Result<Permit, RequestError> {
-        let pool = &self.broker.0.response_pool;
+        let pool = &self.broker().0.response_pool;
         // A pipeline's page must fit one frame, metadata included.
         let max = if self.is_pipelined { limits::CONTENT_BYTES_MAX } else { limits::HTTP_SMALL_BYTES + pool.share() };
         let (mut count, mut bytes) = (0, 0);
@@ -194,21 +197,21 @@ impl Session {
     /// The number of messages and the bytes of content that fit this connection's share of the response pool, for a
     /// response that cannot be shortened afterwards.
     pub(super) fn response_limits(&self) -> (usize, usize) {
-        let half = (limits::HTTP_SMALL_BYTES + self.broker.0.response_pool.share()) / 2;
+        let half = (limits::HTTP_SMALL_BYTES + self.broker().0.response_pool.share()) / 2;
         let messages = (half / limits::DELIVERY_BYTES_MAX).clamp(1, limits::HTTP_INBOX_MESSAGES_MAX);
         (messages, half.min(self.node.replica.settings.batch_limits.response_bytes))
     }
 
     /// Reserves memory for messages from the response pool.
     pub(super) async fn reserve_messages(&self, runs: &[PendingRun]) -> Result<Permit, RequestError> {
-        let pool = &self.broker.0.response_pool;
+        let pool = &self.broker().0.response_pool;
         let contents: u64 = runs.iter().map(|run| run.deliveries.content_bytes()).sum();
         let bytes = contents as usize + count_messages(runs) * limits::DELIVERY_BYTES_MAX;
         // A pipeline reserves memory for its replies before it runs the query.
         if self.is_pipelined || bytes <= limits::HTTP_SMALL_BYTES {
             return Ok(None);
         }
-        let acquired = pool.acquire(self.broker.holder(), bytes - limits::HTTP_SMALL_BYTES);
+        let acquired = pool.acquire(self.broker().holder(), bytes - limits::HTTP_SMALL_BYTES);
         runtime::timeout(limits::HTTP_PERMIT_TIMEOUT, acquired).await.map(Some).map_err(|_| {
             self.metrics().hit(Limit::HttpBodies);
             RequestError::Busy
@@ -287,7 +290,7 @@ impl Session {
     ) -> Result<Attachment, RequestError> {
         let expected = match epoch {
             Some(epoch) => epoch,
-            None => self.registration(name).await?.epoch,
+            None => self.registration(Request::ConsumeInbox(name), name).await?.epoch,
         };
         let command = Command::AttachSessionless { request_id, name, registration, expected, prefetch, stream };
         match self.propose(request_id, &command).await? {
@@ -296,7 +299,8 @@ impl Session {
         }
     }
 
-    /// Detaches a consumer. `delivered` is the last offset that its application received.
+    /// Detaches a consumer. `delivered` is the last offset that its application received. Whoever attached the consumer
+    /// needs no permission for this.
     pub async fn detach(
         &self,
         name: &Name,
@@ -304,7 +308,24 @@ impl Session {
         epoch: Epoch,
         delivered: Option<Offset>,
     ) -> Result<(), RequestError> {
-        if self.registration(name).await?.registration != registration {
+        let detached = self.detach_own(name, registration, epoch, delivered).await;
+        // The reason for a rejection would tell the state of the inbox.
+        if matches!(detached, Err(RequestError::Rejected(_))) {
+            self.authorize(Request::ConsumeInbox(name)).await?;
+        }
+        detached
+    }
+
+    async fn detach_own(
+        &self,
+        name: &Name,
+        registration: RegistrationId,
+        epoch: Epoch,
+        delivered: Option<Offset>,
+    ) -> Result<(), RequestError> {
+        self.catch_up().await?;
+        let current = self.state().registration(self.namespace(), name);
+        if current.ok_or(RequestError::Rejected(ErrorCode::NotRegistered))?.registration != registration {
             return Err(RequestError::Rejected(ErrorCode::RegistrationEnded));
         }
         // A native consumer can be detached only through its own connection. It would not be notified otherwise, and
@@ -335,10 +356,11 @@ impl Session {
         ranges: Vec<(Offset, Offset)>,
     ) -> Result<Offset, RequestError> {
         let last = ranges.last().map_or(up_to, |(_, to)| *to);
-        if self.inbox_end(registration).is_none_or(|end| end < last) {
+        let inbox_end = || self.own_inbox(name, registration).map(|inbox| inbox.end);
+        if inbox_end().is_none_or(|end| end < last) {
             // The local state may be stale.
-            self.read_barrier(Resource::Client(name)).await?;
-            if let Some(end) = self.inbox_end(registration).filter(|end| *end < last) {
+            self.read_barrier(Request::ConsumeInbox(name)).await?;
+            if let Some(end) = inbox_end().filter(|end| *end < last) {
                 return Err(RequestError::AckBeyondEnd(end));
             }
         }
@@ -384,9 +406,13 @@ impl Session {
         }
     }
 
-    /// The last offset of an inbox in the local state.
-    fn inbox_end(&self, registration: RegistrationId) -> Option<Offset> {
-        self.state().consumer(registration).map(|consumer| consumer.end)
+    /// The inbox with this id in the local state, if it is called `name` in the caller's namespace and is not the reply
+    /// inbox of another user.
+    fn own_inbox(&self, name: &Name, registration: RegistrationId) -> Option<ConsumerView> {
+        let inbox = self.state().consumer(registration)?;
+        let is_foreign =
+            self.caller.login().is_some() && inbox.owner.is_some_and(|owner| owner != self.author().principal());
+        (inbox.namespace == self.namespace() && inbox.name == *name && !is_foreign).then_some(inbox)
     }
 
     /// Returns the registration, a page of retained messages starting at `from`, whether more follow, and the page's
@@ -397,11 +423,13 @@ impl Session {
         from: Offset,
         limit: usize,
     ) -> Result<(RegistrationId, Vec<(Delivery, Bytes)>, bool, Permit), RequestError> {
-        self.read_barrier(Resource::Client(name)).await?;
+        self.read_barrier(Request::ConsumeInbox(name)).await?;
         let max = limit.min(limits::HTTP_INBOX_MESSAGES_MAX);
         let bytes = self.node.replica.settings.batch_limits.response_bytes;
         loop {
-            let Some(retained) = self.read_state(|state| state.retained(name, from, max, bytes)).await? else {
+            let Some(retained) =
+                self.read_state(|state| state.retained(self.namespace(), name, from, max, bytes)).await?
+            else {
                 continue;
             };
             let (registration, mut retained, more) =
@@ -409,7 +437,9 @@ impl Session {
             let count = count_messages(&retained);
             let permit = self.reserve_response(&mut retained).await?;
             let more = more || count_messages(&retained) < count;
-            if let Some(found) = self.load_runs(MessageList::Retained(name, registration), retained).await? {
+            if let Some(found) =
+                self.load_runs(MessageList::Retained(self.namespace(), name, registration), retained).await?
+            {
                 return Ok((registration, split_messages(found), more, permit));
             }
             if self.is_expired() {
@@ -425,9 +455,9 @@ impl Session {
 
     /// Like [`Self::inbox_settings`], preceded by the registration that they belong to.
     pub async fn inbox(&self, name: &Name) -> Result<(RegistrationId, InboxSettings, u64), RequestError> {
-        self.read_barrier(Resource::Client(name)).await?;
+        self.read_barrier(Request::DescribeClient(name)).await?;
         let state = self.state();
-        let found = state.registration(name).zip(state.inbox_settings_of(name));
+        let found = state.registration(self.namespace(), name).zip(state.inbox_settings_of(self.namespace(), name));
         let (view, (settings, retained)) = found.ok_or(RequestError::Rejected(ErrorCode::NotRegistered))?;
         Ok((view.registration, settings, retained))
     }

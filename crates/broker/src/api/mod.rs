@@ -1,21 +1,27 @@
 //! The API that every protocol adapter uses.
 //!
-//! [`Broker`](broker::Broker) opens a [`Session`](session::Session) for one request, or a
-//! [`Pipeline`](pipeline::Pipeline) for a long-lived connection. Every operation of either passes the [`gate`].
+//! [`Broker`](broker::Broker) turns credentials into a [`Caller`](caller::Caller), which opens a
+//! [`Session`](session::Session) for one request, or a [`Pipeline`](pipeline::Pipeline) for a long-lived connection.
+//! Every operation of either passes the [`gate`].
 
 pub(crate) mod access;
 pub(crate) mod admin;
 pub(crate) mod admission;
 pub(crate) mod broker;
+pub(crate) mod caller;
+pub(crate) mod checker;
 pub(crate) mod clients;
 pub(crate) mod connections;
+pub(crate) mod credentials;
 pub(crate) mod error;
 pub(crate) mod gate;
 pub(crate) mod inbox;
+pub(crate) mod monitoring;
 pub(crate) mod pipeline;
 pub(crate) mod presence;
 pub(crate) mod query;
 pub(crate) mod queues;
+pub(crate) mod quotas;
 pub(crate) mod request_reply;
 pub(crate) mod send;
 pub(crate) mod session;

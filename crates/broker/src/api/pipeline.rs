@@ -1,24 +1,30 @@
 //! Long-lived sessions that submit commands without waiting and receive their results as events.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use restante_proto::client::Reply;
 use restante_proto::{ClusterId, ErrorCode, limits};
+use restante_runtime as runtime;
 use tokio::sync::Notify;
 
 use crate::api::broker::Broker;
+use crate::api::caller::Caller;
 use crate::api::session::{Position, Session};
 use crate::pool::{Holder, PoolPermit};
 use crate::registry::outbox::{Drained, Permit, SessionEvent};
 use crate::registry::{SessionId, SessionRegistry};
 use crate::replication::read_index::ReadMark;
+use crate::task::AbortOnDrop;
 
 /// A session for a long-lived connection.
 ///
 /// Commands are submitted in order and still encoded, so a run of them costs one lock and no re-encoding. Publish acks,
 /// replies and deliveries come back from [`Self::take_events`]. Dropping the pipeline detaches its consumers.
+///
+/// When its caller is [revoked](Caller::revoked), the pipeline stops delivering and closes with a [`Reply::Rejected`].
 pub struct Pipeline {
     /// Admits the pipeline's commands. Its deadline is never used.
     session: Session,
@@ -26,6 +32,8 @@ pub struct Pipeline {
     wake: Arc<Notify>,
     /// When the connection last received input.
     received: Mutex<ReadMark>,
+    /// Closes the pipeline when its caller is revoked. `None` if that cannot happen.
+    _revocation: Option<AbortOnDrop<()>>,
 }
 
 /// The result of [`Pipeline::overtake`].
@@ -68,26 +76,36 @@ impl Drop for EventBatch<'_> {
     }
 }
 
-impl Broker {
+impl Caller {
     /// Opens a pipeline whose first event is the welcome.
     ///
     /// # Errors
     /// [`ErrorCode::WrongCluster`] if this server is not in the `expected` cluster. Any other code says why it is not
-    /// serving clients.
+    /// serving clients, or why the caller was revoked.
     pub fn open_pipeline(&self, expected: Option<ClusterId>) -> Result<Pipeline, ErrorCode> {
-        let node = self.0.process.node().ok_or(ErrorCode::NoLeader)?;
+        let node = self.broker().0.process.node().ok_or(ErrorCode::NoLeader)?;
         let actual = node.replica.me.cluster;
         if let Some(expected) = expected.filter(|expected| *expected != actual) {
             return Err(ErrorCode::WrongCluster { actual, expected });
         }
-        let (id, wake) = node.registry.open_session(actual)?;
+        self.standing(Some(&node))?;
+        let (id, wake) = node.registry.open_session(actual, self.author())?;
         if let Some(outbox) = node.registry.lock().session(id) {
-            outbox.holder = self.holder().clone();
+            outbox.holder = self.broker().holder().clone();
         }
         let received = Mutex::new(node.read_index.mark());
-        Ok(Pipeline { session: Session::pipelined(self.clone(), node), id, wake, received })
+        let revocation = self.is_revocable().then(|| {
+            let (caller, registry) = (self.clone(), node.registry.clone());
+            AbortOnDrop(runtime::spawn(async move {
+                let error_code = caller.revoked().await;
+                registry.end_session(id, Reply::Rejected { request_id: None, error_code });
+            }))
+        });
+        Ok(Pipeline { session: Session::pipelined(self.clone(), node), id, wake, received, _revocation: revocation })
     }
+}
 
+impl Broker {
     /// The welcome for a client that could not open a pipeline. It lists the other servers to try.
     pub fn welcome(&self) -> Reply {
         match self.0.process.node() {
@@ -108,7 +126,7 @@ impl Pipeline {
     pub fn session(&self) -> Session {
         let node = &self.session.node;
         let last_batch = node.registry.lock().session(self.id).map_or(0, |outbox| outbox.pending.last_batch());
-        let mut session = Session::pipelined(self.session.broker.clone(), node.clone());
+        let mut session = Session::pipelined(self.session.caller.clone(), node.clone());
         session.position = Some(Position { received: *self.received.lock(), last_batch });
         session
     }
@@ -121,7 +139,7 @@ impl Pipeline {
 
     /// Returns a handle that adds replies to this pipeline's events.
     pub fn replier(&self) -> Replier {
-        let holder = self.session.broker.holder().clone();
+        let holder = self.session.broker().holder().clone();
         Replier { registry: self.session.node.registry.clone(), id: self.id, holder }
     }
 
@@ -145,13 +163,14 @@ impl Pipeline {
         self.session.admit_run(self.id, commands).await
     }
 
-    /// Whether submitting `bytes` of commands now would wait under backpressure.
+    /// Whether submitting `bytes` of commands now could wait under backpressure or for the namespace's rate quota.
     pub fn would_wait(&self, bytes: usize) -> bool {
         let node = &self.session.node;
         let pending = node.registry.lock().batcher.bytes();
         pending + bytes > node.replica.settings.max_pending_bytes
             || !node.registry.is_within_window(self.id)
             || !node.registry.has_capacity()
+            || self.session.rate_quota().is_some()
     }
 
     /// Submits a command of a consumer, or one that frees resources, at once, ahead of earlier commands that wait under backpressure.
@@ -186,12 +205,34 @@ impl Pipeline {
     /// Call it whenever the connection can take more. Once it returns no events, wait with [`Self::woken`].
     pub fn take_events(&self) -> EventBatch<'_> {
         let node = &self.session.node;
-        let Drained { events, ending, reads_paused, permits } = node.dispatcher.collect(self.id);
+        let caller = &self.session.caller;
+        let Drained { events, ending, reads_paused, permits } =
+            match caller.is_revocable() && caller.standing(Some(node)).is_err() {
+                true => node.registry.lock().drain(self.id),
+                false => node.dispatcher.collect(self.id),
+            };
+        self.audit_replies(&events);
         EventBatch {
             events,
             closing: ending,
             _permits: permits,
             resume_reads: reads_paused.then_some(&node.registry.outbox_drained),
+        }
+    }
+
+    /// Completes the audit records of the administration that `events` answer.
+    fn audit_replies(&self, events: &[SessionEvent]) {
+        let mut unanswered = self.session.caller.unanswered();
+        if unanswered.is_empty() {
+            return;
+        }
+        for event in events {
+            let (request_id, outcome): (_, &dyn Display) = match &event.reply {
+                Reply::Operated { request_id, .. } => (request_id, &"done"),
+                Reply::Rejected { request_id: Some(request_id), error_code } => (request_id, error_code),
+                _ => continue,
+            };
+            unanswered.remove(request_id).into_iter().for_each(|record| record.finish(outcome));
         }
     }
 
@@ -204,6 +245,7 @@ impl Pipeline {
 impl Drop for Pipeline {
     fn drop(&mut self) {
         self.session.node.registry.close_session(self.id);
+        self.session.caller.unanswered().clear();
     }
 }
 

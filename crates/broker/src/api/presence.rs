@@ -5,8 +5,7 @@ use std::time::Duration;
 use restante_proto::limits::PRESENCE_WAIT_MAX;
 use restante_runtime as runtime;
 
-use crate::api::access::{Operation, Resource};
-use crate::api::gate::check;
+use crate::api::access::Request;
 use crate::api::session::Session;
 use crate::registry::presence::PresenceChanges;
 
@@ -15,7 +14,8 @@ const BATCHING_DELAY: Duration = Duration::from_millis(100);
 
 impl Session {
     /// Waits up to `wait` for changes after the cursor `since`. Returns no events on timeout or if the server is
-    /// unavailable, and asks for a resync if the cursor is too old or from another cluster.
+    /// unavailable, and asks for a resync if the cursor is too old or from another cluster. It reports only the
+    /// clients that the caller may monitor.
     pub async fn presence(&self, since: Option<u64>, wait: Duration) -> PresenceChanges {
         // A cursor is a log index plus the id base. Another cluster's cursor therefore lies far outside this log.
         let base = self.node.replica.me.cluster.id_base().0;
@@ -26,16 +26,13 @@ impl Session {
     }
 
     /// A resync index is taken after a read barrier, so that the watcher does not see old changes again.
-    async fn presence_after_index(&self, since: Option<u64>, wait: Duration) -> PresenceChanges {
+    async fn presence_after_index(&self, mut since: Option<u64>, wait: Duration) -> PresenceChanges {
         let node = &self.node;
-        if check(Operation::Query(Resource::AllClients)).is_err() {
-            return PresenceChanges { up_to: since.unwrap_or(0), events: Some(Vec::new()) };
-        }
         let deadline = runtime::now() + wait.min(PRESENCE_WAIT_MAX);
         let last_index = || node.registry.lock().journal.last_index();
         if let Some(since) = since.filter(|since| *since > last_index()) {
             // Only a barrier tells whether this server is behind or the cursor is from another cluster.
-            if self.read_barrier(Resource::AllClients).await.is_err() {
+            if self.read_barrier(Request::List).await.is_err() {
                 return PresenceChanges { up_to: since, events: Some(Vec::new()) };
             }
             if since > last_index() {
@@ -48,9 +45,12 @@ impl Session {
             let mut changed = std::pin::pin!(changed);
             changed.as_mut().enable();
             let remaining = deadline.saturating_duration_since(runtime::now());
+            let Ok(grants) = self.grants() else {
+                return PresenceChanges { up_to: since.unwrap_or(0), events: Some(Vec::new()) };
+            };
             let needs_resync = {
                 let registry = node.registry.lock();
-                let (is_available, known) = (registry.unavailable.is_none(), registry.journal.since(since));
+                let (is_available, known) = (registry.unavailable.is_none(), registry.journal.since(&grants, since));
                 match known {
                     Some(changed @ PresenceChanges { events: Some(_), .. }) => return changed,
                     None if remaining.is_zero() || !is_available => {
@@ -61,14 +61,18 @@ impl Session {
                     Some(_) if !is_available => {
                         return PresenceChanges { up_to: since.unwrap_or(0), events: Some(Vec::new()) };
                     }
-                    None => false,
+                    None => {
+                        // Skip the changes that the caller may not see, so that they are not examined again.
+                        since = since.max(Some(registry.journal.last_index()));
+                        false
+                    }
                     Some(_) => true,
                 }
             };
             if needs_resync {
                 // The poll may have outlasted this session's deadline, so the barrier gets its own.
-                let session = Session::pipelined(self.broker.clone(), node.clone());
-                return match session.read_barrier(Resource::AllClients).await {
+                let session = Session::pipelined(self.caller.clone(), node.clone());
+                return match session.read_barrier(Request::List).await {
                     Ok(()) => PresenceChanges { up_to: last_index(), events: None },
                     _ => PresenceChanges { up_to: since.unwrap_or(0), events: Some(Vec::new()) },
                 };

@@ -4,9 +4,11 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use restante_proto::access::AccessQuery;
 use restante_proto::client::{Delivery, DeliveryRun};
 use restante_proto::command::Command;
 use restante_proto::operation::{Operation, Outcome};
+use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
 use restante_proto::retention::Start;
 use restante_proto::{RequestId, Time, limits};
@@ -14,7 +16,7 @@ use restante_runtime as runtime;
 use restante_runtime::Instant;
 use restante_state::{PendingRun, Response, StateMachine};
 
-use crate::api::access::query_resource;
+use crate::api::access::Request;
 use crate::api::error::RequestError;
 use crate::api::queues::truncate_error;
 use crate::api::session::Session;
@@ -47,8 +49,14 @@ impl QueryResult {
 type Answered = Result<(Answer, Vec<PendingRun>), RequestError>;
 
 /// Answers a query, with a rejection in the inner result and a failure to read the checkpoint in the outer one.
-fn answer_from(state: &StateMachine, query: &Query, now: Time, max_bytes: usize) -> io::Result<Answered> {
-    match state.answer(query, now, max_bytes) {
+fn answer_from(
+    state: &StateMachine,
+    grants: &Grants,
+    query: &Query,
+    now: Time,
+    max_bytes: usize,
+) -> io::Result<Answered> {
+    match state.answer(grants, query, now, max_bytes) {
         Ok(answered) => Ok(Ok(answered)),
         Err(restante_state::RequestError::Rejected(code)) => Ok(Err(RequestError::Rejected(code))),
         Err(restante_state::RequestError::Read(error)) => Err(error),
@@ -103,8 +111,14 @@ impl Session {
     /// at most [`limits::READ_WAIT_MAX`]. Other queries ignore `wait`.
     pub async fn query(&self, query: &Query, wait: Duration) -> Result<QueryResult, RequestError> {
         let deadline = runtime::now() + wait.min(limits::READ_WAIT_MAX);
-        self.read_barrier(query_resource(query)).await?;
         let mut query = query.clone();
+        // Like any other listing, that of tokens has what the caller may see.
+        if let Query::Access(AccessQuery::Tokens { user: user @ None, .. }) = &mut query {
+            self.catch_up().await?;
+            let grants = self.grants()?;
+            *user = grants.actor().subject.as_ref().filter(|_| !grants.is_admin()).map(|subject| subject.name.clone());
+        }
+        self.read_barrier(Request::Query(&query)).await?;
         loop {
             if matches!(query, Query::Read { .. }) && !self.must_answer(deadline) {
                 self.wait_for_message(&mut query, deadline).await?;
@@ -126,10 +140,13 @@ impl Session {
     /// start becomes a bookmark, because the end of the topic moves.
     async fn wait_for_message(&self, query: &mut Query, deadline: Instant) -> Result<(), RequestError> {
         while !self.must_answer(deadline) {
+            let grants = self.grants()?;
             let change = {
                 let state = self.state();
                 // A failure to read is handled when the query is repeated.
-                let Ok(answered) = answer_from(&state, &with_message_limit(query, 1), Time(0), 0) else { break };
+                let Ok(answered) = answer_from(&state, &grants, &with_message_limit(query, 1), Time(0), 0) else {
+                    break;
+                };
                 let (answer, runs) = answered?;
                 match answer {
                     Answer::Read { next, .. } if skip_empty_page(query, &answer, !runs.is_empty()) => {
@@ -149,24 +166,25 @@ impl Session {
         let (mut reply_permit, (max_messages, mut max_bytes)) = (None, self.response_limits());
         let mut limited = with_message_limit(query, max_messages);
         if self.is_pipelined {
-            let reserved = self.with_deadline(registry.reserve_reply(self.broker.holder())).await;
+            let reserved = self.with_deadline(registry.reserve_reply(self.broker().holder())).await;
             reply_permit = Some(reserved.map_err(|_| {
                 self.metrics().hit(Limit::Outbox);
                 RequestError::Busy
             })?);
             (limited, max_bytes) = (query.clone(), replica.settings.batch_limits.response_bytes);
         }
-        let max_bytes = max_bytes.min(limits::QUERY_BYTES_MAX);
+        let (max_bytes, grants) = (max_bytes.min(limits::QUERY_BYTES_MAX), self.grants()?);
         while !self.is_expired() {
             // Ages are for display, but only a lower bound on the time may decide that a message has expired.
             let (now, estimate) = (replica.clock.recent_time(), replica.estimated_time());
-            let answered = self.read_state(|state| answer_from(state, &limited, now.max(estimate), max_bytes)).await?;
+            let answered =
+                self.read_state(|state| answer_from(state, &grants, &limited, now.max(estimate), max_bytes)).await?;
             let Some((answer, mut runs)) = answered.transpose()? else { continue };
             set_ttls(&mut runs, now);
             let is_read = matches!(answer, Answer::Read { .. });
             runs.retain(|run| !is_read || run.deliveries.first.ttl_ms != Some(0));
             let permit = self.reserve_messages(&runs).await?;
-            let Some(runs) = self.load_runs(MessageList::Answer(&limited), runs).await? else { continue };
+            let Some(runs) = self.load_runs(MessageList::Answer(&grants, &limited), runs).await? else { continue };
             let runs: Vec<_> = runs.into_iter().filter_map(into_contents).collect();
             if is_read {
                 self.metrics().delivered.inc_by(runs.iter().map(|(run, _)| run.count() as u64).sum());

@@ -13,7 +13,7 @@ use restante_runtime as runtime;
 use restante_runtime::Instant;
 use restante_state::{PendingRun, Response, StateMachine};
 
-use crate::api::access::Resource;
+use crate::api::access::Request;
 use crate::api::error::RequestError;
 use crate::api::session::Session;
 use crate::delivery::contents::{into_contents, split_run};
@@ -22,6 +22,7 @@ use crate::delivery::failure::MessageList;
 use crate::metrics::DeliveryStats;
 use crate::random::new_request_id;
 use crate::registry::SessionRegistry;
+use crate::registry::author::Author;
 use crate::registry::outbox::Permit;
 use crate::trace;
 
@@ -87,6 +88,7 @@ impl Drop for Claim {
 /// cancelled neither delays the messages nor costs them an attempt.
 struct Unclaimed {
     registry: Arc<SessionRegistry>,
+    author: Author,
     consumer: ConsumerId,
     lease_ms: u64,
     /// Ascending and disjoint.
@@ -98,7 +100,10 @@ impl Drop for Unclaimed {
         if !self.tags.is_empty() {
             let settlements = self.tags.iter().map(|tags| (*tags, Settlement::Nack(Nack::Release))).collect();
             let (request_id, consumer) = (new_request_id(), self.consumer);
-            self.registry.propose_and_forget(&Command::Settle { request_id, consumer, started: Tag(0), settlements });
+            self.registry.propose_and_forget(
+                &self.author,
+                &Command::Settle { request_id, consumer, started: Tag(0), settlements },
+            );
         }
     }
 }
@@ -125,7 +130,7 @@ impl Session {
     pub async fn receive(&self, queue: &Name, options: ReceiveOptions) -> Result<Option<Received>, RequestError> {
         let deadline = runtime::now() + options.wait.min(limits::HTTP_WAIT_MAX);
         options.lease_ms.map(check_lease).transpose().map_err(RequestError::Rejected)?;
-        self.read_barrier(Resource::Queue(queue)).await?;
+        self.read_barrier(Request::ConsumeQueue(queue)).await?;
         let wanted = if options.max_messages == 0 { limits::HTTP_INBOX_MESSAGES_MAX } else { options.max_messages };
         while let Some(claim) = self.wait_for_ready(queue, wanted, deadline).await? {
             // The task outlives a request that is cancelled, and then releases the leases by dropping its result.
@@ -153,11 +158,12 @@ impl Session {
             let (is_last, (max_messages, _)) = (self.must_answer(deadline), self.response_limits());
             let change = {
                 let state = self.state();
-                let id = state.id_of(&address).ok_or(RequestError::Rejected(ErrorCode::NoSuchQueue))?;
+                let id =
+                    state.id_of(self.namespace(), &address).ok_or(RequestError::Rejected(ErrorCode::NoSuchQueue))?;
                 // Watch first, because a claim ends without the state's lock.
                 let change = self.next_change(id);
                 let claimed = registry.lock().sessionless.receiving.get(&id).copied().unwrap_or(0);
-                if state.leasable_in(queue).unwrap_or(0) > if is_last { 0 } else { claimed } {
+                if state.leasable_in(self.namespace(), queue).unwrap_or(0) > if is_last { 0 } else { claimed } {
                     return Ok(Some(Claim::new(registry.clone(), id, wanted.min(max_messages) as u64)));
                 }
                 change
@@ -178,7 +184,7 @@ impl Session {
         };
         // A consumer that was given no message has ended, and has no duration.
         let tags = Vec::from_iter((lease_ms > 0).then_some(Tags { first: Tag(1), last: Tag(claim.messages) }));
-        Ok(Unclaimed { registry: self.node.registry.clone(), consumer, lease_ms, tags })
+        Ok(Unclaimed { registry: self.node.registry.clone(), author: self.author().clone(), consumer, lease_ms, tags })
     }
 
     /// Loads the messages of new leases. Those past their TTL are released instead, which expires them.

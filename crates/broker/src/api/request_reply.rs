@@ -12,6 +12,7 @@ use restante_proto::{Name, Offset, Time};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 
+use crate::api::access::Request;
 use crate::api::error::RequestError;
 use crate::api::inbox::PeekOptions;
 use crate::api::session::Session;
@@ -72,6 +73,8 @@ impl Session {
         message: &OutgoingMessage,
         deadline: Instant,
     ) -> Result<ReplyInbox<'a>, RequestError> {
+        let messages = std::slice::from_ref(message);
+        self.check_sends(Request::SendAs(from, messages), messages).await?;
         let inbox = ReplyInbox { session: self, name: reply_to };
         let (request_id, server) = (new_request_id(), &self.node.replica.me.name);
         let registered = self.propose(request_id, &Command::Register { request_id, name: reply_to, server }).await;

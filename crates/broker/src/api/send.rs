@@ -13,7 +13,7 @@ use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_state::{ProducerView, Response};
 
-use crate::api::access::Resource;
+use crate::api::access::Request;
 use crate::api::error::RequestError;
 use crate::api::session::Session;
 use crate::api::watch::Watch;
@@ -21,6 +21,7 @@ use crate::message::{OutgoingMessage, leading_run};
 use crate::metrics::limits::Limit;
 use crate::metrics::sampler::Sender;
 use crate::random::new_request_id;
+use crate::registry::producer_pool::PooledSender;
 use crate::registry::sessionless::{PooledSend, SendResult};
 use crate::trace::SendId;
 
@@ -90,7 +91,7 @@ fn sent_of(result: SendResult) -> Result<Sent, RequestError> {
 struct TempProducer<'a> {
     session: &'a Session,
     /// The sender and request id of the open command, unless it was rejected.
-    opening: Option<(Name, RequestId)>,
+    opening: Option<(PooledSender, RequestId)>,
     producer: Option<ProducerId>,
 }
 
@@ -101,7 +102,7 @@ impl<'a> TempProducer<'a> {
 
     async fn open(&mut self, sender: &Name) -> Result<ProducerId, RequestError> {
         let request_id = internal_request_id(new_request_id());
-        self.opening = Some((sender.clone(), request_id));
+        self.opening = Some((self.session.pooled_sender(sender), request_id));
         let opened = self.session.open_producer(sender, request_id).await;
         if opened.as_ref().is_err_and(|failure| *failure != RequestError::Unknown) {
             self.opening = None;
@@ -116,9 +117,10 @@ impl Drop for TempProducer<'_> {
     fn drop(&mut self) {
         let registry = &self.session.node.registry;
         match (self.producer, &self.opening) {
-            (Some(producer), _) => {
-                registry.propose_and_forget(&Command::CloseProducer { request_id: new_request_id(), producer })
-            }
+            (Some(producer), _) => registry.propose_and_forget(
+                self.session.author(),
+                &Command::CloseProducer { request_id: new_request_id(), producer },
+            ),
             (None, Some((sender, request_id))) => registry.close_once_opened(sender, *request_id, new_request_id()),
             (None, None) => {}
         }
@@ -129,23 +131,35 @@ impl Drop for TempProducer<'_> {
 pub type ReceiptEntry = (u64, Sequence, DeliveryOutcome);
 
 impl Session {
+    fn pooled_sender(&self, name: &Name) -> PooledSender {
+        PooledSender { author: self.author().clone(), name: name.clone() }
+    }
+
+    /// An open producer in the local state, if it is the caller's.
+    fn own_producer(&self, producer: ProducerId) -> Option<ProducerView> {
+        self.state().producer(producer).filter(|open| open.principal == self.author().principal())
+    }
+
     /// Sends a message on the pooled producer that this server keeps for `sender`, which may be
     /// [`anonymous`](crate::anonymous). With an idempotency key, a retry through any server returns the first outcome.
     pub async fn send_pooled(&self, sender: &Name, message: &OutgoingMessage) -> Result<Sent, RequestError> {
+        let (messages, pooled) = (std::slice::from_ref(message), self.pooled_sender(sender));
+        self.check_sends(Request::SendAs(sender, messages), messages).await?;
+        self.charge_rate(messages)?;
         let max_in_flight = u64::from(self.state().quotas().producer_max_in_flight);
         let max_in_flight = max_in_flight.min(limits::HTTP_PRODUCER_IN_FLIGHT_MAX);
         if self.metrics().sampler.is_watched() {
             let bytes = message.content.len();
-            self.metrics().sampler.record(Sender::Client(sender.clone()), &message.describe(), bytes);
+            self.metrics().sampler.record(self.namespace(), Sender::Client(sender.clone()), &message.describe(), bytes);
         }
         loop {
-            self.admit_sends(std::slice::from_ref(message)).await?;
+            self.admit_sends(messages).await?;
             // Register for the notification before checking, so that no wakeup is lost.
             let applied = self.node.registry.applied.notified();
             let mut applied = std::pin::pin!(applied);
             applied.as_mut().enable();
             let request_ids = [internal_request_id(new_request_id()), new_request_id()];
-            let sent = self.node.registry.send_pooled(sender, message, max_in_flight, request_ids);
+            let sent = self.node.registry.send_pooled(&pooled, message, max_in_flight, request_ids);
             match sent {
                 PooledSend::Full => {
                     self.metrics().hit(Limit::HttpProducers);
@@ -191,7 +205,7 @@ impl Session {
         else {
             return Err(RequestError::Unknown);
         };
-        let known = self.state().producer(producer);
+        let known = self.own_producer(producer);
         Ok((producer, registration, Sequence(known.map_or(0, |known| known.last.0) + 1)))
     }
 
@@ -205,7 +219,7 @@ impl Session {
     /// Treats an internal producer as closed. Its id appears in the messages that it sent, and a caller that used or
     /// closed it would disturb the server's sequence numbers.
     fn check_not_internal(&self, producer: ProducerId) -> Result<(), RequestError> {
-        match self.state().producer(producer) {
+        match self.own_producer(producer) {
             Some(known) if known.is_internal => Err(RequestError::Producer(SendFailure::ProducerClosed)),
             _ => Ok(()),
         }
@@ -218,9 +232,13 @@ impl Session {
         message: &OutgoingMessage,
     ) -> Result<Sent, RequestError> {
         self.check_not_internal(producer)?;
+        let (send, messages) = (message.command(producer, sequence, confirmed), std::slice::from_ref(message));
+        self.check_sends(Request::Command(&send, &message.content), messages).await?;
+        self.charge_rate(messages)?;
         self.send_on((producer, sequence, confirmed), message).await
     }
 
+    /// Sends a message that has been checked and counted.
     async fn send_on(
         &self,
         (producer, sequence, confirmed): (ProducerId, Sequence, Sequence),
@@ -228,10 +246,11 @@ impl Session {
     ) -> Result<Sent, RequestError> {
         self.admit_sends(std::slice::from_ref(message)).await?;
         if self.metrics().sampler.is_watched() {
-            self.metrics().sampler.record(Sender::Producer(producer), &message.describe(), message.content.len());
+            let from = Sender::Producer(self.author().principal(), producer);
+            self.metrics().sampler.record(self.namespace(), from, &message.describe(), message.content.len());
         }
         let send = message.command(producer, sequence, confirmed);
-        let pending = self.node.registry.send_sessionless(&send, std::slice::from_ref(message));
+        let pending = self.node.registry.send_sessionless(self.author(), &send, std::slice::from_ref(message));
         let Some(pending) = pending.and_then(|mut pending| pending.pop()) else {
             return Err(RequestError::Rejected(ErrorCode::Malformed(
                 "the producer is in use by a native connection".to_owned(),
@@ -258,6 +277,9 @@ impl Session {
             let reason = "the anonymous sender has no inbox for a delivery receipt; send as a registered client";
             return Err(RequestError::Rejected(ErrorCode::InvalidSetting(reason.to_owned())));
         }
+        let messages = std::slice::from_ref(message);
+        self.check_sends(Request::SendAs(sender, messages), messages).await?;
+        self.charge_rate(messages)?;
         let mut temp = TempProducer::new(self);
         let producer = temp.open(sender).await?;
         let placed = self.send_on((producer, Sequence(1), Sequence(0)), message).await?;
@@ -266,8 +288,8 @@ impl Session {
 
     /// Looks up an open producer.
     pub async fn producer(&self, producer: ProducerId) -> Result<ProducerView, RequestError> {
-        self.read_barrier(Resource::Producer(producer)).await?;
-        let known = self.state().producer(producer).filter(|known| !known.is_internal);
+        self.read_barrier(Request::ReadProducer).await?;
+        let known = self.own_producer(producer).filter(|known| !known.is_internal);
         known.ok_or(RequestError::Producer(SendFailure::ProducerClosed))
     }
 
@@ -277,8 +299,10 @@ impl Session {
     }
 
     /// Sends messages in order on one temporary producer and returns each outcome. A retry is deduplicated only for the
-    /// messages that have an idempotency key.
+    /// messages that have an idempotency key. If one message is invalid or not permitted, none is sent.
     pub async fn send_batch(&self, sender: &Name, sends: &[OutgoingMessage]) -> Result<Outcomes, RequestError> {
+        self.check_sends(Request::SendAs(sender, sends), sends).await?;
+        self.charge_rate(sends)?;
         let mut temp = TempProducer::new(self);
         let producer = temp.open(sender).await?;
         let mut outcomes = Vec::with_capacity(sends.len());
@@ -296,7 +320,9 @@ impl Session {
                     Err(failure) if index == 0 => return Err(failure),
                     Err(_) => break,
                 }
-                pending.extend(self.node.registry.send_sessionless(&send, run).ok_or(RequestError::Unknown)?);
+                pending.extend(
+                    self.node.registry.send_sessionless(self.author(), &send, run).ok_or(RequestError::Unknown)?,
+                );
                 index += run.len();
             }
             for pending in pending {
@@ -328,10 +354,12 @@ impl Session {
     pub(super) fn is_empty_poll(&self, producer: ProducerId, collected: u64) -> bool {
         // Take the later of two estimates, because a needless entry is harmless.
         let now = self.node.replica.estimated_time().max(self.node.replica.clock.recent_time());
-        let state = self.state();
+        let (state, principal) = (self.state(), self.author().principal());
         let half_timeout = state.quotas().producer_idle_ms / 2;
         state.are_receipts_collected(producer, collected)
-            && state.producer(producer).is_some_and(|open| now.0.saturating_sub(open.last_used.0) < half_timeout)
+            && state.producer(producer).is_some_and(|open| {
+                open.principal == principal && now.0.saturating_sub(open.last_used.0) < half_timeout
+            })
     }
 
     /// Discards a producer's delivery receipts up to `collected` and returns the later ones, waiting up to `wait` for
@@ -343,8 +371,9 @@ impl Session {
         wait: Duration,
     ) -> Result<Vec<ReceiptEntry>, RequestError> {
         let deadline = runtime::now() + wait.min(limits::HTTP_WAIT_MAX);
-        self.read_barrier(Resource::Producer(producer)).await?;
-        self.check_not_internal(producer)?;
+        self.read_barrier(Request::ReadProducer).await?;
+        let known = self.own_producer(producer).filter(|known| !known.is_internal);
+        known.ok_or(RequestError::Producer(SendFailure::ProducerClosed))?;
         if collected > 0 && !self.is_empty_poll(producer, collected) {
             // If this command is lost, the next poll repeats it.
             self.propose_and_forget(&Command::CollectReceipts { producer, up_to: collected });
@@ -356,6 +385,7 @@ impl Session {
             let changed = wake.notified();
             let mut changed = std::pin::pin!(changed);
             changed.as_mut().enable();
+            self.grants()?;
             let max = limits::HTTP_INBOX_MESSAGES_MAX;
             let receipts = self.state().delivery_receipts(producer, collected, max);
             let receipts = receipts.ok_or(RequestError::Producer(SendFailure::ProducerClosed))?;

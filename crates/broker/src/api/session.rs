@@ -5,15 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
-use restante_proto::ErrorCode;
+use restante_proto::permission::Grants;
+use restante_proto::{ErrorCode, NamespaceId};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 use restante_state::StateMachine;
 
 use crate::api::broker::Broker;
+use crate::api::caller::Caller;
 use crate::api::error::RequestError;
 use crate::lifecycle::node::Node;
 use crate::metrics::Metrics;
+use crate::registry::author::Author;
 use crate::replication::read_index::ReadMark;
 
 /// How long a request may wait for the cluster, excluding any long-poll time. After that its outcome is unknown.
@@ -25,7 +28,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// it. Every method reports failure as a [`RequestError`], which says whether the operation had any effect. A stopping
 /// server waits briefly for open sessions.
 pub struct Session {
-    pub(super) broker: Broker,
+    pub(super) caller: Caller,
     pub(super) node: Arc<Node>,
     /// Whether it belongs to a [`Pipeline`](crate::Pipeline), which does its own accounting and backpressure.
     pub(super) is_pipelined: bool,
@@ -43,13 +46,14 @@ pub(super) struct Position {
     pub last_batch: u64,
 }
 
-impl Broker {
+impl Caller {
     /// Opens a session.
     ///
     /// # Errors
-    /// [`RequestError::Unavailable`] if this server is not serving clients.
+    /// [`RequestError::Unavailable`] if this server is not serving clients, or any error if the caller was revoked.
     pub fn connect(&self) -> Result<Session, RequestError> {
-        let node = self.0.process.node().ok_or(RequestError::Unavailable(ErrorCode::NoLeader))?;
+        let node = self.broker().0.process.node().ok_or(RequestError::Unavailable(ErrorCode::NoLeader))?;
+        self.standing(Some(&node)).map_err(|code| self.refuse(code))?;
         {
             let mut registry = node.registry.lock();
             if let Some(reason) = &registry.unavailable {
@@ -58,7 +62,7 @@ impl Broker {
             registry.sessionless.requests += 1;
         }
         Ok(Session {
-            broker: self.clone(),
+            caller: self.clone(),
             node,
             is_pipelined: false,
             position: None,
@@ -76,13 +80,13 @@ impl Drop for Session {
 }
 
 impl Session {
-    pub(crate) fn pipelined(broker: Broker, node: Arc<Node>) -> Self {
-        Self { broker, node, is_pipelined: true, position: None, deadline: runtime::now() + REQUEST_TIMEOUT }
+    pub(crate) fn pipelined(caller: Caller, node: Arc<Node>) -> Self {
+        Self { caller, node, is_pipelined: true, position: None, deadline: runtime::now() + REQUEST_TIMEOUT }
     }
 
     /// Opens a session with a fresh deadline, for a later step of the same request.
     pub(crate) fn renew(&self) -> Result<Self, RequestError> {
-        self.broker.connect()
+        self.caller.connect()
     }
 
     /// Like [`Self::renew`], for a step after a long poll. It keeps this session's node and position, and cannot fail.
@@ -90,8 +94,8 @@ impl Session {
         if !self.is_pipelined {
             self.node.registry.lock().sessionless.requests += 1;
         }
-        let (broker, node) = (self.broker.clone(), self.node.clone());
-        Self { broker, node, deadline: runtime::now() + REQUEST_TIMEOUT, ..*self }
+        let (caller, node) = (self.caller.clone(), self.node.clone());
+        Self { caller, node, deadline: runtime::now() + REQUEST_TIMEOUT, ..*self }
     }
 
     /// Whether a long poll must be answered now, because `deadline` has passed or the server is not serving clients.
@@ -102,6 +106,25 @@ impl Session {
     /// Locks the local copy of the replicated state, which may be stale without a read barrier.
     pub(crate) fn state(&self) -> MutexGuard<'_, StateMachine> {
         self.node.replica.store.state_machine.lock()
+    }
+
+    pub(crate) fn broker(&self) -> &Broker {
+        self.caller.broker()
+    }
+
+    pub(crate) fn author(&self) -> &Author {
+        self.caller.author()
+    }
+
+    /// The namespace of the names in this session's operations.
+    pub(crate) fn namespace(&self) -> NamespaceId {
+        self.author().namespace()
+    }
+
+    /// The caller's current permissions. It may lock the state, so the caller must not hold that lock.
+    pub(crate) fn grants(&self) -> Result<Arc<Grants>, RequestError> {
+        let standing = self.caller.standing(Some(&self.node));
+        standing.map(|standing| standing.grants).map_err(|code| self.caller.refuse(code))
     }
 
     pub(crate) fn metrics(&self) -> &Metrics {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use restante_proto::permission::{Action, Kind};
 use restante_proto::{Epoch, Name, RegistrationId};
 
 use crate::api::error::RequestError;
@@ -16,12 +17,15 @@ use crate::registry::SessionRegistry;
 /// finds this server down.
 pub struct OnlineGuard {
     registry: Arc<SessionRegistry>,
-    consumer: (RegistrationId, Epoch),
+    /// `None` if the caller may not consume from that inbox.
+    consumer: Option<(RegistrationId, Epoch)>,
 }
 
 impl Drop for OnlineGuard {
     fn drop(&mut self) {
-        self.registry.close_stream(self.consumer);
+        if let Some(consumer) = self.consumer {
+            self.registry.close_stream(consumer);
+        }
     }
 }
 
@@ -39,15 +43,19 @@ impl Session {
         Ok((attached, self.open_stream((attached.registration, attached.epoch))))
     }
 
-    /// Records that the attached consumer with this registration and epoch reads over a stream.
+    /// Records that the attached consumer with this registration and epoch reads over a stream. It does nothing
+    /// unless this server knows the inbox and the caller may consume from it.
     pub fn open_stream(&self, consumer: (RegistrationId, Epoch)) -> OnlineGuard {
-        let registry = self.node.registry.clone();
+        let (registry, grants) = (self.node.registry.clone(), self.caller.grants());
         // Holding the state lock ensures that the registry sees every later change of presence.
         let state = self.state();
-        let is_known = state.consumer(consumer.0).is_some_and(|known| {
-            known.online && known.epoch == consumer.1 && known.server == self.node.replica.me.name
+        let inbox = state.consumer(consumer.0).filter(|inbox| {
+            inbox.namespace == grants.namespace() && grants.allows(Action::Consume, Kind::Client, &inbox.name)
         });
-        registry.open_stream(consumer, is_known);
-        OnlineGuard { registry, consumer }
+        if let Some(inbox) = &inbox {
+            let is_known = inbox.online && inbox.epoch == consumer.1 && inbox.server == self.node.replica.me.name;
+            registry.open_stream(consumer, is_known);
+        }
+        OnlineGuard { registry, consumer: inbox.map(|_| consumer) }
     }
 }

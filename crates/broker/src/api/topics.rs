@@ -2,10 +2,11 @@
 
 use restante_proto::client::{Subscriber, TopicInfo};
 use restante_proto::command::Command;
+use restante_proto::permission::{Action, Kind};
 use restante_proto::sharing::ClientUpdate;
 use restante_proto::{ErrorCode, Name, RegistrationId};
 
-use crate::api::access::Resource;
+use crate::api::access::Request;
 use crate::api::error::RequestError;
 use crate::api::session::Session;
 use crate::random::new_request_id;
@@ -29,8 +30,9 @@ impl Session {
 
     /// Lists up to `limit` topics after the name `after`, and whether more follow.
     pub async fn topics(&self, after: Option<&Name>, limit: usize) -> Result<(Vec<TopicInfo>, bool), RequestError> {
-        self.read_barrier(Resource::AllTopics).await?;
-        Ok(self.state().list_topics(after, limit))
+        self.read_barrier(Request::List).await?;
+        let grants = self.grants()?;
+        Ok(self.state().list_topics(&grants, after, limit))
     }
 
     /// Lists up to `limit` subscribers of a topic after the registration `after`, and whether more follow.
@@ -40,20 +42,23 @@ impl Session {
         after: Option<RegistrationId>,
         limit: usize,
     ) -> Result<(Vec<Subscriber>, bool), RequestError> {
-        self.read_barrier(Resource::Topic(topic)).await?;
-        let subscribers = self.state().list_subscribers(topic, after, limit);
+        self.read_barrier(Request::DescribeTopic(topic)).await?;
+        let grants = self.grants()?;
+        let subscribers = self.state().list_subscribers(&grants, topic, after, limit);
         subscribers.ok_or(RequestError::Rejected(ErrorCode::NoSuchTopic))
     }
 
-    /// Whether `registration` exists in this server's state. Call it after a linearizable read.
+    /// Whether `registration` exists in this server's state, and the caller may monitor it. Call it after a
+    /// linearizable read.
     pub fn has_registration(&self, registration: RegistrationId) -> bool {
-        self.state().consumer(registration).is_some()
+        let inbox = self.state().consumer(registration).filter(|inbox| inbox.namespace == self.namespace());
+        inbox.is_some_and(|inbox| self.caller.grants().allows(Action::Monitor, Kind::Client, &inbox.name))
     }
 
     /// Returns the topics and filters that a client subscribes to.
     pub async fn subscriptions(&self, name: &Name) -> Result<(Vec<Name>, Vec<String>), RequestError> {
-        self.read_barrier(Resource::Client(name)).await?;
-        let subscriptions = self.state().subscriptions(name);
+        self.read_barrier(Request::DescribeClient(name)).await?;
+        let subscriptions = self.state().subscriptions(self.namespace(), name);
         subscriptions
             .map(|(_, topics, filters)| (topics, filters))
             .ok_or(RequestError::Rejected(ErrorCode::NotRegistered))
@@ -62,7 +67,7 @@ impl Session {
     /// Changes a client's subscriptions or inbox settings. Idempotent.
     pub async fn update_client(&self, name: &Name, change: ClientUpdate<'_>) -> Result<(), RequestError> {
         // The local revision may be stale. The rejection then carries the current one.
-        let mut expected = self.state().revision(name).unwrap_or(0);
+        let mut expected = self.state().revision(self.namespace(), name).unwrap_or(0);
         // This server's commands are applied in the order in which it proposes them, so it is one writer.
         let origin = self.node.registry.lock().batcher.origin;
         let writer = origin.replica_id.rotate_left(32) ^ origin.boot;

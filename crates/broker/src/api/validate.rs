@@ -1,12 +1,11 @@
 //! Stateless checks on what clients submit. A command in the log cannot be taken back, so they run first.
 
+use restante_proto::access::{AccessChange, ListChange, TokenKind};
 use restante_proto::command::Command;
 use restante_proto::operation::Operation;
 use restante_proto::sharing::{ClientUpdate, Target};
-use restante_proto::{ErrorCode, NameKind, command, frame, limits};
+use restante_proto::{AccessKind, ErrorCode, NameKind, command, frame, limits};
 use restante_state::check_command;
-
-use crate::api::access::Resource;
 
 /// Maximum number of settings in one operation. That is several times as many as there are.
 const SETTINGS_MAX: usize = 64;
@@ -16,50 +15,95 @@ pub(crate) fn decode_command(encoded: &[u8]) -> Result<(Command<'_>, &[u8]), Err
     check_command(command::KIND, encoded).map_err(|error| ErrorCode::Malformed(error.to_string()))
 }
 
-/// Checks the names that identify a resource.
-pub(crate) fn validate_resource(resource: Resource<'_>) -> Result<(), ErrorCode> {
-    match resource {
-        Resource::Client(name) | Resource::Topic(name) | Resource::Queue(name) => validate_name(name),
-        Resource::Clients(names) => names.iter().copied().try_for_each(validate_name),
-        // The names in these were checked when they were decoded.
-        Resource::Redrive(..) | Resource::Subscription(..) | Resource::AckAndSend(_) => Ok(()),
-        Resource::AllClients
-        | Resource::AllQueues
-        | Resource::Consumer(_)
-        | Resource::Registration(_)
-        | Resource::Producer(_)
-        | Resource::AllTopics
-        | Resource::Cluster => Ok(()),
-    }
-}
-
-/// Checks the arguments of a command other than its resource.
-pub(crate) fn validate_arguments(command: &Command<'_>, content: &[u8]) -> Result<(), ErrorCode> {
+/// Checks the names and the other arguments of a command. Those of an operation's type [`Name`](restante_proto::Name)
+/// were checked when they were made.
+pub(crate) fn validate_command(command: &Command<'_>, content: &[u8]) -> Result<(), ErrorCode> {
     match command {
+        Command::Send { to, .. } => validate_name(to).and_then(|()| validate_content(content)),
         Command::SendWithOptions { to: Target::AckAndSend(operation), .. } => {
             validate_run(operation.results.iter().map(|result| result.content_bytes), content)
         }
-        Command::Send { .. } | Command::SendWithOptions { .. } => validate_content(content),
-        Command::SendBatch { sizes, .. } => validate_run(sizes.iter().copied(), content),
-        Command::Register { server, .. }
-        | Command::Attach { server, .. }
-        | Command::AssignServer { server, .. }
-        | Command::Consume { server, .. } => validate(NameKind::Server, server),
-        Command::UpdateClient { change, .. } => match change {
-            ClientUpdate::Subscribe(topic, _) | ClientUpdate::Unsubscribe(topic) => validate_name(topic),
-            ClientUpdate::SubscribeFilter(filter, _) | ClientUpdate::UnsubscribeFilter(filter) => {
-                validate(NameKind::Filter, filter)
+        Command::SendWithOptions { to, .. } => validate_target(to).and_then(|()| validate_content(content)),
+        Command::SendBatch { to, sizes, .. } => {
+            validate_target(to).and_then(|()| validate_run(sizes.iter().copied(), content))
+        }
+        Command::Register { name, server, .. }
+        | Command::Attach { name, server, .. }
+        | Command::AssignServer { name, server, .. }
+        | Command::Consume { queue: name, server, .. } => {
+            validate_name(name).and_then(|()| validate(NameKind::Server, server))
+        }
+        Command::Deregister { name, .. }
+        | Command::OpenProducer { name, .. }
+        | Command::AttachSessionless { name, .. }
+        | Command::AckSessionless { name, .. }
+        | Command::Receive { queue: name, .. }
+        | Command::CreateTopic { topic: name, .. }
+        | Command::DeleteTopic { topic: name, .. } => validate_name(name),
+        Command::UpdateClient { name, change, .. } => {
+            validate_name(name)?;
+            match change {
+                ClientUpdate::Subscribe(topic, _) | ClientUpdate::Unsubscribe(topic) => validate_name(topic),
+                ClientUpdate::SubscribeFilter(filter, _) | ClientUpdate::UnsubscribeFilter(filter) => {
+                    validate(NameKind::Filter, filter)
+                }
+                ClientUpdate::SetInbox(_) => Ok(()),
             }
-            ClientUpdate::SetInbox(_) => Ok(()),
-        },
+        }
         Command::Operate { operation, .. } => match operation {
             Operation::CreateQueue { settings, .. } | Operation::UpdateQueue { settings, .. } => {
                 validate_settings(settings.len())
             }
             Operation::UpdateInboxRetry { settings, .. } => validate_settings(settings.len()),
+            Operation::Access(change) => validate_access_change(change),
             _ => Ok(()),
         },
         _ => Ok(()),
+    }
+}
+
+fn validate_target(to: &Target<'_>) -> Result<(), ErrorCode> {
+    match to {
+        Target::Client(name) | Target::Topic(name) | Target::Queue(name) => validate_name(name),
+        Target::Clients(names) => names.iter().copied().try_for_each(validate_name),
+        Target::Broadcast | Target::AckAndSend(_) => Ok(()),
+    }
+}
+
+/// Bounds the size of a change, which every server applies and the audit log quotes.
+pub(crate) fn validate_access_change(change: &AccessChange) -> Result<(), ErrorCode> {
+    fn count<T>(change: &ListChange<T>) -> usize {
+        let (ListChange::Replace(items) | ListChange::Add(items) | ListChange::Remove(items)) = change;
+        items.len()
+    }
+    let at_most = |count: usize, kind, limit: usize| {
+        if count <= limit { Ok(()) } else { Err(ErrorCode::TooMany { kind, limit: limit as u64 }) }
+    };
+    let roles = |count| at_most(count, AccessKind::Role, limits::ROLES_PER_USER_MAX);
+    let permissions = |count| at_most(count, AccessKind::Permission, limits::PERMISSIONS_PER_ROLE_MAX);
+    match change {
+        AccessChange::CreateUser { roles: names, .. } => roles(names.len()),
+        AccessChange::UpdateUser { roles: change, .. } => roles(change.as_ref().map_or(0, count)),
+        AccessChange::CreateRole { permissions: list, .. } => permissions(list.len()),
+        AccessChange::UpdateRole { permissions: change, .. } => permissions(count(change)),
+        AccessChange::CreateNamespace { quotas, .. } | AccessChange::UpdateNamespace { quotas, .. } => {
+            validate_settings(quotas.len())
+        }
+        AccessChange::AddToken { kind: TokenKind::Api { description, .. }, .. }
+            if description.len() > limits::DESCRIPTION_BYTES_MAX || description.contains(char::is_control) =>
+        {
+            Err(ErrorCode::InvalidSetting(format!(
+                "a token's description has at most {} bytes and no control characters",
+                limits::DESCRIPTION_BYTES_MAX
+            )))
+        }
+        AccessChange::AddToken { .. }
+        | AccessChange::DeleteUser { .. }
+        | AccessChange::DeleteRole { .. }
+        | AccessChange::RevokeToken { .. }
+        | AccessChange::DeleteNamespace { .. }
+        | AccessChange::SetPasswordHash { .. }
+        | AccessChange::InstallAdminToken { .. } => Ok(()),
     }
 }
 

@@ -14,6 +14,7 @@ use restante_state::Response;
 
 use crate::cluster::leader::ask_leader;
 use crate::registry::SessionRegistry;
+use crate::registry::author::Author;
 use crate::registry::cancel::CancelOnDrop;
 use crate::replica::Replica;
 
@@ -114,10 +115,10 @@ pub(crate) fn is_address(text: &str) -> bool {
 
 async fn propose(registry: &SessionRegistry, request_id: RequestId, command: &Command<'_>) -> Result<(), ErrorCode> {
     // Cancel on timeout. Otherwise the command could be applied after a partition heals and undo later decisions.
-    let mut cancel = CancelOnDrop { registry, request_id: Some(request_id) };
+    let mut cancel = CancelOnDrop { registry, request: Some((Author::SERVER.principal(), request_id)) };
     let answered = runtime::timeout(COMMAND_TIMEOUT, registry.propose(request_id, command)).await;
     if matches!(answered, Ok(Ok(_))) {
-        cancel.request_id = None;
+        cancel.request = None;
     }
     match answered {
         Ok(Ok(Response::Rejected(code))) => Err(code),

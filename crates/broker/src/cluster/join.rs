@@ -16,6 +16,7 @@ use crate::cluster::bootstrap::call_peer;
 use crate::cluster::leader::ask_leader;
 use crate::raft::link::LinkError;
 use crate::registry::SessionRegistry;
+use crate::registry::author::Author;
 use crate::registry::cancel::CancelOnDrop;
 use crate::replica::Replica;
 
@@ -47,7 +48,7 @@ pub(crate) async fn answer_as_member(
             Ok(()) => {
                 // The peer may be wiped again before it joins. A delayed copy of this command would then evict its
                 // newer disk.
-                let _cancel = CancelOnDrop { registry, request_id: Some(disk) };
+                let _cancel = CancelOnDrop { registry, request: Some((Author::SERVER.principal(), disk)) };
                 allocate_replica_id(replica, registry, peer_name, disk, &address).await
             }
             Err(reason) => BootstrapReply::Rejected(reason),

@@ -3,9 +3,10 @@
 use std::io;
 use std::time::Duration;
 
+use restante_proto::permission::Grants;
 use restante_proto::query::Query;
 use restante_proto::queue::LeaseStatus;
-use restante_proto::{ConsumerId, Name, RegistrationId, limits};
+use restante_proto::{ConsumerId, Name, NamespaceId, RegistrationId, limits};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_state::{RequestError, StateMachine, content_key};
@@ -23,24 +24,28 @@ pub(crate) enum MessageList<'a> {
     /// The unacked messages of an inbox.
     Backlog(RegistrationId),
     /// The retained messages of the client with this name and registration.
-    Retained(&'a Name, RegistrationId),
+    Retained(NamespaceId, &'a Name, RegistrationId),
     /// The messages that are leased to a queue consumer.
     Leases(ConsumerId),
     /// The messages that belong to the answer to a query.
-    Answer(&'a Query),
+    Answer(&'a Grants, &'a Query),
 }
 
 impl MessageList<'_> {
     fn contains(self, state: &StateMachine, MissingRun { run, offset, tag }: MissingRun) -> io::Result<bool> {
         let runs = match self {
             Self::Backlog(registration) => state.backlog(registration, offset, 1, 0)?,
-            Self::Retained(name, registration) => match state.retained(name, offset, 1, 0)? {
+            Self::Retained(namespace, name, registration) => match state.retained(namespace, name, offset, 1, 0)? {
                 Some((current, runs, _)) if current == registration => runs,
                 _ => Vec::new(),
             },
-            Self::Leases(consumer) => return Ok(state.lease_status(consumer, tag) == LeaseStatus::Leased),
-            Self::Answer(query) => {
-                return match state.answer(query, state.time(), limits::QUERY_BYTES_MAX) {
+            Self::Leases(consumer) => {
+                let status =
+                    state.queue_consumer(consumer).map(|view| state.lease_status(view.principal, consumer, tag));
+                return Ok(status == Some(LeaseStatus::Leased));
+            }
+            Self::Answer(grants, query) => {
+                return match state.answer(grants, query, state.time(), limits::QUERY_BYTES_MAX) {
                     Ok((_, runs)) => Ok(runs.iter().filter_map(stored).any(|(listed, _)| listed == run)),
                     Err(RequestError::Rejected(_)) => Ok(false),
                     Err(RequestError::Read(error)) => Err(error),

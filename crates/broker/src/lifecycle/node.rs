@@ -94,6 +94,7 @@ impl Node {
         ));
         // An idle cluster may apply no entry after this start, and presence watchers need a cursor nevertheless.
         registry.lock().journal.installed(state_machine.applied());
+        registry.set_access_revision(state_machine.access_revision());
         let clock = Arc::new(LocalClock::new(boot, state_machine.stamp()));
 
         metrics.forget_batches();

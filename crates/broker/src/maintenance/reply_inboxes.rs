@@ -3,14 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use restante_proto::auth::Actor;
 use restante_proto::client::ClientInfo;
 use restante_proto::command::Command;
-use restante_proto::{Name, Time};
+use restante_proto::{Name, NamespaceId, Time};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 
 use crate::random::new_request_id;
 use crate::registry::SessionRegistry;
+use crate::registry::author::Author;
 use crate::replica::Replica;
 
 /// A reply inbox that has been idle for this long is assumed to belong to a dead process.
@@ -23,7 +25,7 @@ const SWEEP_PAGE_SIZE: usize = 1000;
 
 /// Deregisters abandoned reply inboxes. Runs until the task is aborted.
 pub(crate) async fn reap_reply_inboxes(replica: Arc<Replica>, registry: Arc<SessionRegistry>) {
-    let mut after: Option<Name> = None;
+    let mut after: Option<(NamespaceId, Name)> = None;
     let mut last_batch = 0;
     loop {
         runtime::sleep(SWEEP_INTERVAL).await;
@@ -35,15 +37,17 @@ pub(crate) async fn reap_reply_inboxes(replica: Arc<Replica>, registry: Arc<Sess
         if !registry.lock().batcher.is_applied(last_batch) {
             continue;
         }
-        let (clients, more) = replica.store.state_machine.lock().list_reply_inboxes(after.as_ref(), SWEEP_PAGE_SIZE);
-        for client in clients.iter().filter(|client| is_abandoned(client, now.elapsed)) {
+        let start = after.as_ref().map(|(namespace, name)| (*namespace, name));
+        let (clients, more) = replica.store.state_machine.lock().list_reply_inboxes(start, SWEEP_PAGE_SIZE);
+        for (namespace, client) in clients.iter().filter(|(_, client)| is_abandoned(client, now.elapsed)) {
             runtime::probe(Probe::AbandonedReplyInboxRemoved);
             let (request_id, registration) = (new_request_id(), Some(client.registration));
-            last_batch =
-                registry.lock().batcher.push(&Command::Deregister { request_id, name: &client.name, registration });
+            let author = Author::new(&Actor { namespace: *namespace, subject: None });
+            let deregister = Command::Deregister { request_id, name: &client.name, registration };
+            last_batch = registry.lock().batcher.push_as(&author, &deregister);
             registry.forward.notify_one();
         }
-        after = clients.last().filter(|_| more).map(|client| client.name.clone());
+        after = clients.last().filter(|_| more).map(|(namespace, client)| (*namespace, client.name.clone()));
     }
 }
 

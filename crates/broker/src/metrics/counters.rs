@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::Metrics;
 use super::limits::Limit;
 use restante_proto::client::SendFailure;
-use restante_proto::{ErrorCode, Origin, SendOutcome, SendRejection};
+use restante_proto::{ErrorCode, ExceededQuota, Origin, SendOutcome, SendRejection};
 use restante_state::{Effect, Response, StateMachine};
 
 /// Per-entry counts, flushed to [`Metrics`] after each entry. Only the apply task writes them, so they need no atomic
@@ -70,7 +70,9 @@ impl Counters {
                     SendRejection::QueueFull => metrics.hit(Limit::Queue),
                     SendRejection::SubscriberFull => metrics.hit(Limit::Subscriber),
                     SendRejection::TooManyKeys { .. } => metrics.hit(Limit::Keys),
+                    SendRejection::StorageQuota { .. } => metrics.hit(Limit::NamespaceStorage),
                     SendRejection::NoSuchClient
+                    | SendRejection::PermissionDenied
                     | SendRejection::NoSuchQueue
                     | SendRejection::NoSubscribers
                     | SendRejection::Recipients(_)
@@ -126,6 +128,8 @@ fn limit_of(reason: &ErrorCode) -> Option<Limit> {
         ErrorCode::TooManyQueues { .. } => Limit::Queues,
         ErrorCode::TooManyConsumers { .. } => Limit::Consumers,
         ErrorCode::TooManyCursors { .. } => Limit::Cursors,
+        ErrorCode::QuotaExceeded(ExceededQuota::StorageBytes(_)) => Limit::NamespaceStorage,
+        ErrorCode::TooMany { .. } => Limit::AccessObjects,
         ErrorCode::DiskFull => Limit::Disk,
         ErrorCode::TopicFull { .. } => Limit::Fanout,
         _ => return None,

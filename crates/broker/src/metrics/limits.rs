@@ -65,11 +65,19 @@ pub enum Limit {
     Subscriber,
     /// Native reads of retained topics in progress, per connection or in total. A hit rejects a read.
     TopicReads,
+    /// A namespace's storage quota. A hit rejects a send, a registration, or a new queue or retained topic.
+    NamespaceStorage,
+    /// A namespace's quota of connections. A hit rejects a connection.
+    NamespaceConnections,
+    /// A namespace's quota of messages per second. A hit delays a native send, or rejects another one.
+    NamespaceRate,
+    /// Users, roles, permissions, tokens or namespaces. A hit rejects a new one.
+    AccessObjects,
 }
 
 impl Limit {
     /// Every limit, in declaration order.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 34] = [
         Self::Connections,
         Self::Unauthenticated,
         Self::Pending,
@@ -100,6 +108,10 @@ impl Limit {
         Self::Cursors,
         Self::Subscriber,
         Self::TopicReads,
+        Self::NamespaceStorage,
+        Self::NamespaceConnections,
+        Self::NamespaceRate,
+        Self::AccessObjects,
     ];
 
     /// Returns the value of the `limit` label.
@@ -135,13 +147,23 @@ impl Limit {
             Self::Cursors => "cursors",
             Self::Subscriber => "subscriber",
             Self::TopicReads => "topic_reads",
+            Self::NamespaceStorage => "namespace_storage",
+            Self::NamespaceConnections => "namespace_connections",
+            Self::NamespaceRate => "namespace_rate",
+            Self::AccessObjects => "access_objects",
         }
     }
 }
 
 /// One hit counter per [`Limit`].
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Limits([Counter; Limit::ALL.len()]);
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| Counter::default()))
+    }
+}
 
 impl Limits {
     /// Counts one hit.

@@ -1,9 +1,10 @@
 //! The page that Prometheus scrapes.
 
 use prometheus_client::registry::Unit;
-use restante_proto::Offset;
 use restante_proto::client::Status;
+use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Counters, Query, QueueInfo};
+use restante_proto::{Offset, limits};
 
 use crate::metrics::Metrics;
 use crate::metrics::limits::Limit;
@@ -13,7 +14,9 @@ use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 
 /// Renders all metrics in the OpenMetrics text format. `member` is `None` until the server belongs to a cluster.
+/// Only the queues that `grants` may see have series.
 pub(crate) fn render_page(
+    grants: &Grants,
     metrics: &Metrics,
     member: Option<(&Replica, &SessionRegistry)>,
     status: &Status,
@@ -22,7 +25,8 @@ pub(crate) fn render_page(
     let mut page = MetricsPage::default();
     put_messages(&mut page, metrics, member.map(|(replica, _)| replica));
     if let Some((replica, registry)) = member {
-        put_queues(&mut page, replica);
+        put_queues(&mut page, replica, grants);
+        put_namespaces(&mut page, replica);
         let help = "Age of the oldest unacked message in the inboxes whose consumers are connected to this server.";
         let age = oldest_unacked_ms(replica, registry) as f64 / 1000.0;
         page.float_gauges("oldest_unacked_age", help, Some(Unit::Seconds), [(Vec::new(), age)]);
@@ -70,20 +74,54 @@ fn put_messages(page: &mut MetricsPage, metrics: &Metrics, replica: Option<&Repl
     page.counters("limit_hits", "Number of times each limit was reached.", None, hits);
 }
 
-/// Adds the cluster's message counters, and the series of as many queues as one query lists.
-fn put_queues(page: &mut MetricsPage, replica: &Replica) {
+/// Adds the storage of as many namespaces as one query lists.
+fn put_namespaces(page: &mut MetricsPage, replica: &Replica) {
+    let namespaces: Vec<_> = {
+        let state = replica.store.state_machine.lock();
+        state.namespaces().take(limits::QUERY_RESULTS_MAX).filter_map(|id| state.namespace_info(id)).collect()
+    };
+    let labelled = || namespaces.iter().map(|info| (vec![("namespace", info.name.to_string())], info));
+    let stored = labelled().map(|(labels, info)| (labels, info.stored_bytes));
+    page.gauges("namespace_stored", "What counts against a namespace's storage quota.", Some(Unit::Bytes), stored);
+    let quotas = labelled().filter_map(|(labels, info)| Some((labels, info.quotas.storage_bytes?)));
+    page.gauges("namespace_storage_quota", "A namespace's storage quota, if it has one.", Some(Unit::Bytes), quotas);
+}
+
+/// Adds the cluster's message counters, and the series of as many queues as one query lists. An administrator of the
+/// cluster gets those of all namespaces.
+fn put_queues(page: &mut MetricsPage, replica: &Replica, grants: &Grants) {
     let now = replica.estimated_time();
     // A server that cannot read its checkpoint reports that in its disk condition.
-    let answer = |query| replica.store.state_machine.lock().answer(&query, now, 0).map(|(answer, _)| answer);
+    let answer = |grants: &Grants, query| {
+        replica.store.state_machine.lock().answer(grants, &query, now, 0).map(|(answer, _)| answer)
+    };
     let endings = |counters: Counters| counters.endings().map(|(reason, count)| (("reason", reason.to_owned()), count));
-    if let Ok(Answer::Totals { counters, idempotency_keys, .. }) = answer(Query::Totals) {
+    if let Ok(Answer::Totals { counters, idempotency_keys, .. }) = answer(grants, Query::Totals) {
         page.counter("cluster_messages_received", "Messages that came into inboxes and queues.", counters.received);
         let ended = endings(counters).map(|(reason, count)| (vec![reason], count));
         page.counters("cluster_messages_ended", "Messages that have left inboxes and queues, by reason.", None, ended);
         page.gauge("idempotency_keys", "Stored idempotency keys.", None, idempotency_keys);
     }
-    let Ok(Answer::Queues(queues)) = answer(Query::Queues { after: None, limit: u32::MAX }) else { return };
-    let queues = || queues.items.iter().map(|QueueInfo { name, stats, .. }| (("queue", name.to_string()), stats));
+    let scopes = match grants.is_cluster_admin() {
+        true => replica.store.state_machine.lock().namespaces().map(Grants::unrestricted).collect(),
+        false => vec![grants.clone()],
+    };
+    let mut listed = Vec::new();
+    for grants in scopes {
+        let limit = (limits::QUERY_RESULTS_MAX - listed.len()) as u32;
+        if limit == 0 {
+            break;
+        }
+        let namespace = replica.store.state_machine.lock().namespace(grants.namespace()).map(|(name, _)| name.clone());
+        if let (Some(namespace), Ok(Answer::Queues(queues))) =
+            (namespace, answer(&grants, Query::Queues { after: None, limit }))
+        {
+            listed.extend(queues.items.into_iter().map(|QueueInfo { name, stats, .. }| {
+                (vec![("namespace", namespace.to_string()), ("queue", name.to_string())], stats)
+            }));
+        }
+    }
+    let queues = || listed.iter().map(|(labels, stats)| (labels.clone(), stats));
     let held = queues().flat_map(|(queue, stats)| {
         let states = [
             ("ready", stats.ready),
@@ -92,17 +130,18 @@ fn put_queues(page: &mut MetricsPage, replica: &Replica) {
             ("retrying", stats.retrying),
             ("delayed", stats.delayed),
         ];
-        states.map(|(state, count)| (vec![queue.clone(), ("state", state.to_owned())], count))
+        states.map(|(state, count)| ([&queue[..], &[("state", state.to_owned())]].concat(), count))
     });
     page.gauges("queue_messages", "Messages in a queue, by state.", None, held);
-    let ages = queues().map(|(queue, stats)| (vec![queue], stats.oldest_age_ms.unwrap_or(0) as f64 / 1000.0));
+    let ages = queues().map(|(queue, stats)| (queue, stats.oldest_age_ms.unwrap_or(0) as f64 / 1000.0));
     page.float_gauges("queue_oldest_age", "How long a queue has held its oldest message.", Some(Unit::Seconds), ages);
-    let consumers = queues().map(|(queue, stats)| (vec![queue], stats.consumers.into()));
+    let consumers = queues().map(|(queue, stats)| (queue, stats.consumers.into()));
     page.gauges("queue_consumers", "Connected consumers of a queue.", None, consumers);
-    let received = queues().map(|(queue, stats)| (vec![queue], stats.counters.received));
+    let received = queues().map(|(queue, stats)| (queue, stats.counters.received));
     page.counters("queue_messages_received", "Messages that came into a queue.", None, received);
-    let ended = queues()
-        .flat_map(|(queue, stats)| endings(stats.counters).map(|(reason, count)| (vec![queue.clone(), reason], count)));
+    let ended = queues().flat_map(|(queue, stats)| {
+        endings(stats.counters).map(|(reason, count)| ([&queue[..], &[reason]].concat(), count))
+    });
     page.counters("queue_messages_ended", "Messages that have left a queue, by reason.", None, ended);
 }
 

@@ -2,6 +2,7 @@
 
 use restante_proto::Id;
 use restante_proto::client::ClientInfo;
+use restante_proto::permission::Grants;
 use restante_runtime::event::Resources;
 use restante_state::StateMachine;
 
@@ -75,8 +76,9 @@ impl RegistryState {
     /// Counts clients that are online in the state, at this server or an unknown one, but have no connection here.
     /// Queue consumers at this server count as well.
     fn stale_consumers(&self, state: &StateMachine) -> usize {
-        let (mut clients, _) = state.list_clients(None, usize::MAX);
-        clients.extend(state.list_reply_inboxes(None, usize::MAX).0);
+        let clients_in = |namespace| state.list_clients(&Grants::unrestricted(namespace), None, usize::MAX).0;
+        let mut clients: Vec<_> = state.namespaces().flat_map(clients_in).collect();
+        clients.extend(state.list_reply_inboxes(None, usize::MAX).0.into_iter().map(|(_, inbox)| inbox));
         let is_stale = |client: &&ClientInfo| {
             let is_elsewhere = client.server != self.server_name && state.server(&client.server).is_some();
             client.online && !is_elsewhere && !self.is_connected(client.registration)

@@ -3,6 +3,8 @@
 //! Commands accumulate in one open batch. It is sealed when it is full or when fewer than [`in_flight_max`] batches are
 //! in flight, so batching adds no latency on an idle server. Sealed batches are kept until they are applied, and are
 //! resent in order whenever they may have been lost.
+//!
+//! A command whose actor differs from that of the previous one in its batch is preceded by a [`Command::ActAs`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,9 +13,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader};
 use restante_proto::command::Command;
 use restante_proto::operation::Operation;
-use restante_proto::{Origin, RequestId, command, frame, limits};
+use restante_proto::{Origin, command, frame, limits};
 use restante_runtime::Instant;
-use restante_state::BatchOutcome;
+use restante_state::{BatchOutcome, Principal};
+
+use crate::registry::author::{Author, RequestKey};
 
 /// A pipeline with this many commands in flight is busy.
 const BUSY_COMMANDS: u64 = 128;
@@ -44,6 +48,8 @@ pub(crate) struct Batcher {
     open: BytesMut,
     /// Number of ids that the commands in `open` take.
     open_commands: u32,
+    /// The actor at the end of `open`.
+    author: Author,
     /// Whether a caller is waiting for a command in the open batch.
     urgent: bool,
     /// When the first non-urgent command entered the open batch.
@@ -55,8 +61,8 @@ pub(crate) struct Batcher {
     /// Batch sequence and size of each unapplied command that counts against the reserve, in order.
     reserved: VecDeque<(u64, usize)>,
     reserve_bytes: usize,
-    /// Batch sequence and request id of each unapplied [`is_replay_unsafe`] command, in order.
-    cancellable: VecDeque<(u64, RequestId)>,
+    /// Batch sequence and request of each unapplied [`is_replay_unsafe`] command, in order.
+    cancellable: VecDeque<(u64, RequestKey)>,
     /// Sequence of the next batch to forward. At most `sequence + 1`.
     cursor: u64,
     /// A batch with this origin was applied before it was sealed here, so a copy of this disk must have sent it.
@@ -72,6 +78,7 @@ impl Batcher {
             sequence: 0,
             open: BytesMut::with_capacity(INITIAL_BUFFER_BYTES),
             open_commands: 0,
+            author: Author::default(),
             urgent: false,
             linger_since: None,
             sealed: VecDeque::new(),
@@ -86,8 +93,8 @@ impl Batcher {
     }
 
     /// Appends an encoded command that may wait up to [`LINGER`] for other commands.
-    pub fn push_lingering(&mut self, payload: &[u8], now: Instant) {
-        self.append(1, payload, []);
+    pub fn push_lingering(&mut self, author: &Author, payload: &[u8], now: Instant) {
+        self.append(author, 1, payload, []);
         self.linger_since.get_or_insert(now);
     }
 
@@ -97,12 +104,24 @@ impl Batcher {
     }
 
     /// Appends the frame of a command that takes `ids` ids. Its payload is `head` followed by `contents`.
-    fn append<'a>(&mut self, ids: u32, head: &[u8], contents: impl IntoIterator<Item = &'a [u8]> + Clone) {
+    fn append<'a>(
+        &mut self,
+        author: &Author,
+        ids: u32,
+        head: &[u8],
+        contents: impl IntoIterator<Item = &'a [u8]> + Clone,
+    ) {
         let payload_bytes = head.len() + contents.clone().into_iter().map(<[u8]>::len).sum::<usize>();
         let bytes = frame::HEADER_BYTES + payload_bytes;
-        if self.open.len() + bytes > limits::BATCH_BYTES_MAX || (self.open_commands + ids) as usize > self.commands_max
+        let switch_bytes = if self.author.is_same_actor(author) { 0 } else { author.frame_bytes() };
+        if self.open.len() + switch_bytes + bytes > limits::BATCH_BYTES_MAX
+            || (self.open_commands + ids) as usize > self.commands_max
         {
             self.seal();
+        }
+        if !self.author.is_same_actor(author) {
+            author.put(&mut self.open);
+            self.author = author.clone();
         }
         self.open.reserve(bytes);
         self.open.put_u32_le((payload_bytes + 1) as u32);
@@ -112,30 +131,36 @@ impl Batcher {
         self.open_commands += ids;
     }
 
-    /// Encodes and appends a command. Returns the sequence of its batch.
+    /// Encodes and appends a command of the server itself. Returns the sequence of its batch.
     pub fn push(&mut self, command: &Command<'_>) -> u64 {
+        self.push_as(Author::SERVER, command)
+    }
+
+    /// Like [`Self::push`], on behalf of `author`.
+    pub fn push_as(&mut self, author: &Author, command: &Command<'_>) -> u64 {
         let mut payload = BytesMut::new();
         frame::put_postcard(&mut payload, command);
-        self.push_encoded(command, &payload);
+        self.push_encoded(author, command, &payload);
         self.next_sequence()
     }
 
     /// Appends a command that is already encoded as `payload`.
-    pub fn push_encoded(&mut self, command: &Command<'_>, payload: &[u8]) {
-        self.append(command.id_count(), payload, []);
+    pub fn push_encoded(&mut self, author: &Author, command: &Command<'_>, payload: &[u8]) {
+        self.append(author, command.id_count(), payload, []);
         self.urgent = true;
         if let Some(request_id) = command.request_id().filter(|_| is_replay_unsafe(command)) {
-            self.cancellable.push_back((self.next_sequence(), request_id));
+            self.cancellable.push_back((self.next_sequence(), (author.principal(), request_id)));
         }
     }
 
     /// Appends a send command followed by its contents. Returns the sequence of its batch.
     pub fn push_contents<'a>(
         &mut self,
+        author: &Author,
         send: &Command<'_>,
         contents: impl IntoIterator<Item = &'a [u8]> + Clone,
     ) -> u64 {
-        self.append(send.id_count(), &frame::encode(send), contents);
+        self.append(author, send.id_count(), &frame::encode(send), contents);
         self.urgent = true;
         self.next_sequence()
     }
@@ -151,6 +176,7 @@ impl Batcher {
         }
         self.urgent = false;
         self.linger_since = None;
+        self.author = Author::default();
         self.sequence += 1;
         let frames: Bytes = self.open.split().freeze();
         let header = BatchHeader {
@@ -258,14 +284,14 @@ impl Batcher {
         self.cursor = self.cursor.max(self.first_unapplied());
     }
 
-    /// Replaces the selected unapplied [`is_replay_unsafe`] commands with ticks and returns their request ids. A copy
+    /// Replaces the selected unapplied [`is_replay_unsafe`] commands with ticks and returns their requests. A copy
     /// that was already forwarded may still be applied, but the command is never resent.
-    pub fn cancel(&mut self, should_cancel: impl Fn(RequestId) -> bool) -> Vec<RequestId> {
+    pub fn cancel(&mut self, should_cancel: impl Fn(RequestKey) -> bool) -> Vec<RequestKey> {
         let (mut cancelled, mut batches) = (Vec::new(), Vec::new());
-        self.cancellable.retain(|(sequence, request_id)| {
-            let keep = !should_cancel(*request_id);
+        self.cancellable.retain(|(sequence, request)| {
+            let keep = !should_cancel(*request);
             if !keep {
-                cancelled.push(*request_id);
+                cancelled.push(*request);
                 batches.push(*sequence);
             }
             keep
@@ -338,14 +364,15 @@ pub(crate) fn is_replay_unsafe(command: &Command<'_>) -> bool {
 }
 
 /// Copies `frames`, replacing each selected replay-unsafe command with a tick.
-fn replace_with_ticks(frames: &[u8], should_cancel: impl Fn(RequestId) -> bool) -> BytesMut {
-    let is_cancelled = |whole: &[u8]| {
-        let command = frame::take::<Command<'_>>(&whole[frame::HEADER_BYTES..]);
-        command.is_ok_and(|(command, _)| is_replay_unsafe(&command) && command.request_id().is_some_and(&should_cancel))
-    };
-    let mut kept = BytesMut::with_capacity(frames.len());
+fn replace_with_ticks(frames: &[u8], should_cancel: impl Fn(RequestKey) -> bool) -> BytesMut {
+    let (mut kept, mut principal) = (BytesMut::with_capacity(frames.len()), Principal::default());
     for whole in whole_frames(frames) {
-        if is_cancelled(whole) {
+        let command = frame::take::<Command<'_>>(&whole[frame::HEADER_BYTES..]).ok().map(|(command, _)| command);
+        if let Some(Command::ActAs(actor)) = &command {
+            principal = Principal::of(actor);
+        }
+        let request_id = command.filter(is_replay_unsafe).and_then(|command| command.request_id());
+        if request_id.is_some_and(|request_id| should_cancel((principal, request_id))) {
             Command::Tick.put(&mut kept, &[]);
         } else {
             kept.put_slice(whole);

@@ -3,16 +3,15 @@
 //! A partitioned server keeps its clients' commands until it reconnects. By then the clients have retried elsewhere and
 //! may have undone the result, which a replay-unsafe command would bring back.
 
-use restante_proto::RequestId;
-
+use crate::registry::author::RequestKey;
 use crate::registry::{RegistryState, SessionRegistry, Waiter};
 
 impl SessionRegistry {
     /// Cancels the request if it is replay-unsafe and still unapplied.
-    pub fn cancel(&self, request_id: RequestId) {
+    pub fn cancel(&self, request: RequestKey) {
         let mut registry = self.lock();
-        if !registry.batcher.cancel(|id| id == request_id).is_empty() {
-            registry.waiters.remove(&request_id);
+        if !registry.batcher.cancel(|other| other == request).is_empty() {
+            registry.waiters.remove(&request);
         }
     }
 }
@@ -22,8 +21,8 @@ impl RegistryState {
     /// waiting.
     pub(crate) fn cancel_session_commands(&mut self) {
         let Self { batcher, waiters, .. } = self;
-        let cancelled = batcher.cancel(|request_id| !matches!(waiters.get(&request_id), Some(Waiter::Server(_))));
-        cancelled.iter().for_each(|request_id| drop(waiters.remove(request_id)));
+        let cancelled = batcher.cancel(|request| !matches!(waiters.get(&request), Some(Waiter::Server(_))));
+        cancelled.iter().for_each(|request| drop(waiters.remove(request)));
     }
 }
 
@@ -32,13 +31,13 @@ impl RegistryState {
 pub(crate) struct CancelOnDrop<'a> {
     pub registry: &'a SessionRegistry,
     /// `None` if there is nothing to cancel.
-    pub request_id: Option<RequestId>,
+    pub request: Option<RequestKey>,
 }
 
 impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
-        if let Some(request_id) = self.request_id {
-            self.registry.cancel(request_id);
+        if let Some(request) = self.request {
+            self.registry.cancel(request);
         }
     }
 }

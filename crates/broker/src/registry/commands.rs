@@ -8,24 +8,36 @@ use restante_runtime::Instant;
 use restante_state::Response;
 use tokio::sync::oneshot;
 
+use crate::registry::author::Author;
 use crate::registry::{RegistryState, SessionId, SessionRegistry, Waiter};
 
-/// A validated command together with the bytes it was decoded from.
+/// A validated command together with the bytes that it was decoded from or encodes to.
 pub(crate) type EncodedCommand<'a> = (Command<'a>, &'a [u8]);
 
 impl SessionRegistry {
-    /// Proposes a command and returns a receiver for its answer.
+    /// Proposes a command of the server itself and returns a receiver for its answer.
     pub fn propose(&self, request_id: RequestId, command: &Command<'_>) -> oneshot::Receiver<Response> {
+        self.propose_as(Author::SERVER, request_id, command)
+    }
+
+    /// Like [`Self::propose`], on behalf of `author`.
+    pub fn propose_as(
+        &self,
+        author: &Author,
+        request_id: RequestId,
+        command: &Command<'_>,
+    ) -> oneshot::Receiver<Response> {
+        let request = (author.principal(), request_id);
         let (answer, receiver) = oneshot::channel();
         let mut registry = self.lock();
-        match registry.waiters.get_mut(&request_id) {
+        match registry.waiters.get_mut(&request) {
             Some(Waiter::Server(waiting)) => waiting.push(answer),
-            _ => drop(registry.waiters.insert(request_id, Waiter::Server(vec![answer]))),
+            _ => drop(registry.waiters.insert(request, Waiter::Server(vec![answer]))),
         }
         // A retry revives an abandoned request.
-        registry.sessionless.abandoned.remove(&request_id);
+        registry.sessionless.abandoned.remove(&request);
         let (uses_reserve, before) = (registry.fits_reserve(command), registry.batcher.total_bytes());
-        registry.batcher.push(command);
+        registry.batcher.push_as(author, command);
         if uses_reserve {
             registry.batcher.move_to_reserve(before);
         }
@@ -35,8 +47,8 @@ impl SessionRegistry {
     }
 
     /// Proposes a command without waiting for an answer.
-    pub fn propose_and_forget(&self, command: &Command<'_>) {
-        self.lock().batcher.push(command);
+    pub fn propose_and_forget(&self, author: &Author, command: &Command<'_>) {
+        self.lock().batcher.push_as(author, command);
         self.forward.notify_one();
     }
 
@@ -95,43 +107,48 @@ impl SessionRegistry {
 }
 
 impl RegistryState {
-    /// Batches a command of session `id` and routes its result back to that session.
+    /// Batches a command of session `id`, whose author is `author`, and routes its result back to that session.
     ///
     /// `routed` caches the last route update across a run of commands, which usually share a producer and a batch.
     pub fn submit(
         &mut self,
         id: SessionId,
+        author: &Author,
         (command, encoded): &EncodedCommand<'_>,
         routed: &mut Option<(ProducerId, u64)>,
     ) {
+        let principal = author.principal();
         match *command {
             Command::Send { producer, .. }
             | Command::SendBatch { producer, .. }
             | Command::SendWithOptions { producer, .. }
+            | Command::DenySends { producer, .. }
             | Command::CollectReceipts { producer, .. } => {
                 let route = (producer, self.batcher.next_sequence());
                 if routed.replace(route) != Some(route) {
-                    self.route_producer(producer, id);
+                    self.route_producer((principal, producer), id);
                 }
             }
             // Stop delivering immediately, before the detach is applied.
-            Command::Detach { registration, epoch, .. } => self.forget_consumer(registration, epoch),
+            Command::Detach { registration, epoch, .. } if self.is_consumer_of(registration, principal) => {
+                self.forget_consumer(registration, epoch)
+            }
             Command::Consume { request_id, connection, .. } => {
-                self.batcher.push_encoded(command, encoded);
-                return self.route_consume(request_id, connection, id);
+                self.batcher.push_encoded(author, command, encoded);
+                return self.route_consume((principal, request_id), connection, id);
             }
             // Most acks are not urgent and can linger.
-            Command::Ack { registration, up_to, ref ranges, .. } => {
+            Command::Ack { registration, up_to, ref ranges, .. } if self.is_consumer_of(registration, principal) => {
                 let consumer = self.consumers.get_mut(&registration);
                 if consumer.is_some_and(|consumer| !consumer.is_ack_urgent(up_to, !ranges.is_empty())) {
-                    return self.batcher.push_lingering(encoded, runtime::now());
+                    return self.batcher.push_lingering(author, encoded, runtime::now());
                 }
             }
             _ => {}
         }
         if let Some(request_id) = command.request_id() {
-            self.route_request(request_id, id);
+            self.route_request((principal, request_id), id);
         }
-        self.batcher.push_encoded(command, encoded);
+        self.batcher.push_encoded(author, command, encoded);
     }
 }

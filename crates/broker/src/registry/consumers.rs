@@ -4,6 +4,7 @@
 
 use restante_proto::command::Command;
 use restante_proto::{Epoch, ErrorCode, Id, Offset};
+use restante_state::Principal;
 
 use crate::config::batch_limits::BatchLimits;
 use crate::registry::outbox::Permit;
@@ -93,6 +94,12 @@ impl RegistryState {
     /// The session of the consumer with this attachment.
     pub fn session_of(&self, key: Id, attachment: Attachment) -> Option<SessionId> {
         self.consumers.get(&key).filter(|consumer| consumer.attachment == attachment).map(|consumer| consumer.session)
+    }
+
+    /// Whether the consumer with this key is attached through a session of `principal`.
+    pub fn is_consumer_of(&self, key: Id, principal: Principal) -> bool {
+        let session = self.consumers.get(&key).and_then(|consumer| self.sessions.get(&consumer.session));
+        session.is_some_and(|session| session.author.principal() == principal)
     }
 
     /// Tells the consumer's session that there may be messages to pull for it.

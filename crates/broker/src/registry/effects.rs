@@ -2,9 +2,10 @@
 
 use restante_proto::client::{OutcomeRun, PresenceChange, Reply, SendFailure};
 use restante_proto::command::Command;
-use restante_proto::{ErrorCode, ProducerId, RequestId, SendOutcome, Sequence};
+use restante_proto::{ErrorCode, SendOutcome, Sequence};
 use restante_state::{BatchOutcome, Effect, Response, StateMachine};
 
+use crate::registry::author::{ProducerKey, RequestKey};
 use crate::registry::consumers::{Attachment, LocalConsumer};
 use crate::registry::outbox::OUTBOX_PAUSE_BYTES;
 use crate::registry::{RegistryState, Route, SessionId, SessionRegistry, Waiter};
@@ -24,25 +25,26 @@ impl RegistryState {
                     self.on_batch_applied(*index, outcome);
                 }
             }
-            Effect::Sent { origin, producer, sequence, count, result, duplicate } => {
-                let ours = *origin == self.batcher.origin;
+            Effect::Sent { origin, principal, producer, sequence, count, result, duplicate } => {
+                let (ours, producer) = (*origin == self.batcher.origin, (*principal, *producer));
                 if ours {
                     let result = result.clone().map(|outcome| (outcome, *duplicate));
-                    self.on_sessionless_sent(*producer, *sequence, *count, &result);
+                    self.on_sessionless_sent(producer, *sequence, *count, &result);
                 }
                 // An outcome holds for every copy of a send, but a failure only for the copy that failed. Ignore
                 // failures of copies from other servers: ours is still to come.
                 if (ours || result.is_ok())
-                    && let Some(Route { session: id, .. }) = self.producers.get(producer).copied()
+                    && let Some(Route { session: id, .. }) = self.producers.get(&producer).copied()
                 {
-                    self.on_sent(id, *producer, *sequence, *count, result);
+                    self.on_sent(id, producer, *sequence, *count, result);
                 }
             }
-            Effect::Responded { origin, request_id, response: answer } => {
+            Effect::Responded { origin, principal, request_id, response: answer } => {
+                let request = (*principal, *request_id);
                 // Answer only this server's copy. An attach takes effect here only once the copy that names this server
                 // is applied.
-                if *origin == self.batcher.origin && !self.on_consume_answered(*request_id, answer) {
-                    self.on_answered(*request_id, answer);
+                if *origin == self.batcher.origin && !self.on_consume_answered(request, answer) {
+                    self.on_answered(request, answer);
                 }
             }
             Effect::Appended { registration, .. } => {
@@ -84,11 +86,11 @@ impl RegistryState {
                 }
                 self.sessionless.wake(*registration);
             }
-            Effect::DeliveryReceipt { producer, receipt_index: index, sequence, outcome } => {
+            Effect::DeliveryReceipt { principal, producer, receipt_index: index, sequence, outcome } => {
                 // Push the receipt to the producer's session unless its outbox is backed up. The client polls again
                 // while it waits, so pushing on every poll would grow the outbox without bound.
                 self.sessionless.wake(*producer);
-                if let Some(Route { session: id, .. }) = self.producers.get(producer).copied()
+                if let Some(Route { session: id, .. }) = self.producers.get(&(*principal, *producer)).copied()
                     && self.sessions.get(&id).is_some_and(|session| session.bytes() < OUTBOX_PAUSE_BYTES)
                 {
                     let (producer, index, sequence, outcome) = (*producer, *index, *sequence, *outcome);
@@ -103,8 +105,10 @@ impl RegistryState {
                 }
             }
             Effect::Changed { id } => self.sessionless.wake(*id),
-            Effect::Presence(event) => {
-                self.journal.record(event);
+            // Callers learn of it through the access revision, once the whole entry is applied.
+            Effect::AccessChanged => {}
+            Effect::Presence(namespace, event) => {
+                self.journal.record(*namespace, event);
                 if event.change == PresenceChange::Offline {
                     self.on_offline(event.client.registration);
                 }
@@ -113,10 +117,11 @@ impl RegistryState {
                 // Commands are validated before they are forwarded, so this is a bug.
                 tracing::error!(?origin, reason, "skipped a malformed command");
             }
-            Effect::ProducerClosed { producer } => {
+            Effect::ProducerClosed { principal, producer } => {
+                let key = (*principal, *producer);
                 // Keep the route until the sends in flight have been answered.
-                if self.producers.contains_key(producer) {
-                    self.closed.insert(*producer);
+                if self.producers.contains_key(&key) {
+                    self.closed.insert(key);
                 }
                 self.sessionless.producers.remove(*producer);
                 // No more delivery receipts will arrive for this producer.
@@ -137,7 +142,7 @@ impl RegistryState {
     fn on_sent(
         &mut self,
         id: SessionId,
-        producer: ProducerId,
+        key @ (_, producer): ProducerKey,
         sequence: Sequence,
         count: u32,
         result: &Result<SendOutcome, SendFailure>,
@@ -148,7 +153,7 @@ impl RegistryState {
             Err(failure) => {
                 let reason = failure.clone();
                 if reason == SendFailure::ProducerClosed {
-                    self.closed.insert(producer);
+                    self.closed.insert(key);
                 }
                 session.push(Reply::SendFailed { producer, sequence, reason }, Vec::new());
             }
@@ -156,9 +161,9 @@ impl RegistryState {
         self.mark_dirty(id);
     }
 
-    fn on_answered(&mut self, request_id: RequestId, answer: &Response) {
-        let id = match self.waiters.remove(&request_id) {
-            None => return self.on_unclaimed_answer(request_id, answer),
+    fn on_answered(&mut self, request @ (principal, request_id): RequestKey, answer: &Response) {
+        let id = match self.waiters.remove(&request) {
+            None => return self.on_unclaimed_answer(request, answer),
             Some(Waiter::Server(waiting)) => {
                 for waiter in waiting {
                     // The caller may have timed out.
@@ -190,7 +195,7 @@ impl RegistryState {
             Response::Registered { registration } => Reply::Registered { request_id, registration: *registration },
             Response::Deregistered => Reply::Deregistered { request_id },
             Response::ProducerOpened { producer, registration } => {
-                self.route_producer(*producer, id);
+                self.route_producer((principal, *producer), id);
                 Reply::ProducerOpened { request_id, producer: *producer, registration: *registration }
             }
             Response::ProducerClosed => Reply::ProducerClosed { request_id },
@@ -226,11 +231,12 @@ impl RegistryState {
         self.waiters.clear();
         self.sessionless.on_snapshot_installed(applied, state);
         for (sender, request_id) in self.sessionless.producers.opening() {
-            self.batcher.push(&Command::OpenProducer { request_id, name: &sender });
-            self.waiters.insert(request_id, Waiter::PooledProducer(sender));
+            self.batcher.push_as(&sender.author, &Command::OpenProducer { request_id, name: &sender.name });
+            self.waiters.insert((sender.author.principal(), request_id), Waiter::PooledProducer(sender));
         }
-        for (request_id, (sender, _)) in &self.sessionless.abandoned {
-            self.batcher.push(&Command::OpenProducer { request_id: *request_id, name: sender });
+        for ((_, request_id), (sender, _)) in &self.sessionless.abandoned {
+            self.batcher
+                .push_as(&sender.author, &Command::OpenProducer { request_id: *request_id, name: &sender.name });
         }
         self.consumers.clear();
         self.forget_consumes(applied);

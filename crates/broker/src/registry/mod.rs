@@ -4,10 +4,14 @@
 //! by request id for other commands, and by inbox or consumer id for deliveries. Routing only queues typed events and wakes
 //! sessions; it encodes nothing and reads no messages.
 //!
+//! Routes and waiters are keyed by principal, so that a client cannot take over or disturb those of another; see
+//! [`author`].
+//!
 //! One mutex guards the registry, because a command must be batched and its route recorded in one step. It is never
 //! held across an await. When the state machine lock is also needed, take that one first.
 
 pub(crate) mod accounting;
+pub(crate) mod author;
 pub(crate) mod backpressure;
 pub(crate) mod batcher;
 pub(crate) mod cancel;
@@ -26,22 +30,23 @@ pub(crate) mod streams;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use restante_proto::client::Reply;
-use restante_proto::{
-    ClusterId, Epoch, ErrorCode, Id, Name, Origin, ProducerId, RegistrationId, RequestId, ServerAddress,
-};
+use restante_proto::{ClusterId, Epoch, ErrorCode, Id, Name, Origin, RegistrationId, ServerAddress};
 use restante_state::Response;
 use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, oneshot};
 
 use crate::config::batch_limits::BatchLimits;
 use crate::pool::FairPool;
+use crate::registry::author::{Author, ProducerKey, RequestKey};
 use crate::registry::batcher::Batcher;
 use crate::registry::consumers::LocalConsumer;
 use crate::registry::outbox::Outbox;
 use crate::registry::presence::PresenceJournal;
+use crate::registry::producer_pool::PooledSender;
 use crate::registry::queue_consumers::PendingConsume;
 use crate::registry::send_window::SendWindow;
 use crate::registry::sessionless::SessionlessWaiters;
@@ -68,6 +73,10 @@ pub(crate) struct SessionRegistry {
     pub stopped_serving: Notify,
     /// Notified after each applied entry that leaves an ack, purge, deletion or trim unfinished.
     pub trim_unfinished: Notify,
+    /// The state's access revision after the last applied entry or snapshot.
+    access_revision: AtomicU64,
+    /// Notified when [`Self::access_revision`] changes.
+    pub access_changed: Notify,
 }
 
 /// The state behind the registry's mutex.
@@ -79,10 +88,10 @@ pub(crate) struct RegistryState {
     server_name: Name,
     next_session: SessionId,
     sessions: FxHashMap<SessionId, Outbox>,
-    producers: FxHashMap<ProducerId, Route>,
+    producers: FxHashMap<ProducerKey, Route>,
     /// Closed producers whose routes are kept because sends may still be in flight.
-    closed: BTreeSet<ProducerId>,
-    waiters: FxHashMap<RequestId, Waiter>,
+    closed: BTreeSet<ProducerKey>,
+    waiters: FxHashMap<RequestKey, Waiter>,
     /// Consumers attached through this server's sessions, by the id of the inbox or of the queue consumer.
     pub consumers: FxHashMap<Id, LocalConsumer>,
     /// The `Consume` commands that are not yet answered, in batch order.
@@ -121,7 +130,7 @@ enum Waiter {
     /// Callers inside this server. Several may wait for the same request id.
     Server(Vec<oneshot::Sender<Response>>),
     /// The pooled producer being opened for this sender.
-    PooledProducer(Name),
+    PooledProducer(PooledSender),
 }
 
 impl SessionRegistry {
@@ -166,6 +175,8 @@ impl SessionRegistry {
             presence,
             stopped_serving: Notify::new(),
             trim_unfinished: Notify::new(),
+            access_revision: AtomicU64::new(0),
+            access_changed: Notify::new(),
         }
     }
 
@@ -173,8 +184,21 @@ impl SessionRegistry {
         self.state.lock()
     }
 
-    /// Opens a session and queues its welcome, or fails if the server is unavailable.
-    pub fn open_session(&self, cluster: ClusterId) -> Result<(SessionId, Arc<Notify>), ErrorCode> {
+    /// A number that changes whenever a login may have ended, or permissions or quotas have changed. Reading it takes
+    /// no lock.
+    pub fn access_revision(&self) -> u64 {
+        self.access_revision.load(Ordering::Acquire)
+    }
+
+    /// Records the access revision of the state, whose lock the caller holds.
+    pub fn set_access_revision(&self, revision: u64) {
+        if self.access_revision.swap(revision, Ordering::AcqRel) != revision {
+            self.access_changed.notify_waiters();
+        }
+    }
+
+    /// Opens a session for `author` and queues its welcome, or fails if the server is unavailable.
+    pub fn open_session(&self, cluster: ClusterId, author: &Author) -> Result<(SessionId, Arc<Notify>), ErrorCode> {
         let mut registry = self.lock();
         if let Some(reason) = &registry.unavailable {
             return Err(reason.clone());
@@ -183,7 +207,7 @@ impl SessionRegistry {
         let id = registry.next_session;
         registry.next_session += 1;
         let wake = Arc::new(Notify::new());
-        let session = Outbox::new(wake.clone());
+        let session = Outbox::new(wake.clone(), author.clone());
         registry.sessions.insert(id, session);
         registry.reply(id, welcome);
         registry.wake();
@@ -194,7 +218,7 @@ impl SessionRegistry {
     pub fn close_session(&self, id: SessionId) {
         let mut registry = self.lock();
         let Some(session) = registry.sessions.remove(&id) else { return };
-        for producer in session.producers {
+        for producer in session.producers.iter().map(|producer| (session.author.principal(), *producer)) {
             if registry.producers.get(&producer).is_some_and(|route| route.session == id) {
                 registry.producers.remove(&producer);
                 registry.closed.remove(&producer);
@@ -212,6 +236,15 @@ impl SessionRegistry {
         }
         drop(registry);
         self.forward.notify_one();
+    }
+
+    /// Queues the last reply of a session, unless it already has one.
+    pub fn end_session(&self, id: SessionId, reply: Reply) {
+        let mut registry = self.lock();
+        if registry.session(id).is_some_and(|session| !session.ending) {
+            registry.end_session(id, reply);
+            registry.wake();
+        }
     }
 
     pub fn sessions(&self) -> usize {
@@ -268,7 +301,12 @@ impl RegistryState {
     }
 
     pub fn redirect_session(&mut self, id: SessionId, reason: &ErrorCode) {
-        self.reply(id, Reply::Redirect { reason: reason.clone() });
+        self.end_session(id, Reply::Redirect { reason: reason.clone() });
+    }
+
+    /// Queues a session's last reply.
+    pub fn end_session(&mut self, id: SessionId, reply: Reply) {
+        self.reply(id, reply);
         if let Some(session) = self.sessions.get_mut(&id) {
             session.ending = true;
         }

@@ -4,12 +4,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use restante_proto::access::AccessAnswer;
 use restante_proto::client::{DeliveryRun, OutcomeRun, Reply};
 use restante_proto::query::Answer;
 use restante_proto::{Id, ProducerId, Sequence, limits};
 use tokio::sync::Notify;
 
 use crate::pool::{Holder, PoolPermit};
+use crate::registry::author::Author;
 use crate::registry::send_window::SessionPending;
 use crate::registry::{RegistryState, SessionId, SessionRegistry};
 
@@ -54,6 +56,16 @@ impl SessionEvent {
                     Answer::Subscriptions(page) => rows(&page.items),
                     Answer::Cursors(page) => rows(&page.items),
                     Answer::Scheduled { items, .. } => rows(items),
+                    Answer::Access(AccessAnswer::Users(page)) => {
+                        page.items.iter().map(|user| rows(&user.roles)).sum::<usize>() + rows(&page.items)
+                    }
+                    Answer::Access(AccessAnswer::Roles(page)) => {
+                        page.items.iter().map(|role| rows(&role.permissions)).sum::<usize>() + rows(&page.items)
+                    }
+                    Answer::Access(AccessAnswer::Role(role)) => rows(&role.permissions),
+                    Answer::Access(AccessAnswer::Tokens(page)) => rows(&page.items),
+                    Answer::Access(AccessAnswer::Namespaces(page)) => rows(&page.items),
+                    Answer::Access(AccessAnswer::Identity(identity)) => rows(&identity.permissions),
                     _ => 0,
                 };
                 size_of::<Answer>() + listed + messages.iter().map(run_bytes).sum::<usize>()
@@ -81,6 +93,8 @@ pub(crate) struct Outbox {
     /// The sequence after the last publish ack that was queued.
     next_ack: u64,
     pub wake: Arc<Notify>,
+    /// On whose behalf the session's commands are batched.
+    pub author: Author,
     /// The session's connection.
     pub holder: Holder,
     /// The session's commands that are not yet applied.
@@ -115,8 +129,8 @@ pub(crate) struct Drained {
 }
 
 impl Outbox {
-    pub fn new(wake: Arc<Notify>) -> Self {
-        Self { wake, ..Self::default() }
+    pub fn new(wake: Arc<Notify>, author: Author) -> Self {
+        Self { wake, author, ..Self::default() }
     }
 
     pub fn bytes(&self) -> usize {

@@ -6,8 +6,10 @@
 
 use std::collections::VecDeque;
 
+use restante_proto::NamespaceId;
 use restante_proto::client::{PresenceChange, PresenceEvent};
 use restante_proto::limits::{PAYLOAD_BYTES_MAX, PRESENCE_EVENTS_MAX};
+use restante_proto::permission::{Action, Grants, Kind};
 
 /// Soft limit on events per response. The events of one entry are never split.
 const EVENTS_PER_RESPONSE: usize = 1000;
@@ -21,7 +23,7 @@ fn encoded_bytes(event: &PresenceEvent) -> usize {
 /// A bounded journal of recent presence changes.
 #[derive(Debug, Default)]
 pub(crate) struct PresenceJournal {
-    events: VecDeque<PresenceEvent>,
+    events: VecDeque<(NamespaceId, PresenceEvent)>,
     /// The journal holds every event after this index. `None` before the first entry.
     complete_after: Option<u64>,
     /// Index of the last applied entry.
@@ -43,11 +45,11 @@ impl PresenceJournal {
         self.applied
     }
 
-    pub fn record(&mut self, event: &PresenceEvent) {
+    pub fn record(&mut self, namespace: NamespaceId, event: &PresenceEvent) {
         self.complete_after.get_or_insert(event.index.saturating_sub(1));
-        self.events.push_back(event.clone());
+        self.events.push_back((namespace, event.clone()));
         if self.events.len() > PRESENCE_EVENTS_MAX {
-            self.complete_after = self.events.pop_front().map(|oldest| oldest.index);
+            self.complete_after = self.events.pop_front().map(|(_, oldest)| oldest.index);
         }
     }
 
@@ -55,7 +57,7 @@ impl PresenceJournal {
     pub fn applied(&mut self, index: u64) -> bool {
         self.complete_after.get_or_insert(index);
         self.applied = index;
-        self.events.back().is_some_and(|last| last.index == index)
+        self.events.back().is_some_and(|(_, last)| last.index == index)
     }
 
     /// Resets the journal after the state at `index` was loaded from a checkpoint or snapshot.
@@ -63,17 +65,20 @@ impl PresenceJournal {
         *self = Self { events: VecDeque::new(), complete_after: Some(index), applied: index };
     }
 
-    /// Returns the changes after an index, or `None` if there are none yet.
-    pub fn since(&self, since: Option<u64>) -> Option<PresenceChanges> {
+    /// Returns the changes after an index that `grants` may see, or `None` if there are none yet.
+    pub fn since(&self, grants: &Grants, since: Option<u64>) -> Option<PresenceChanges> {
         let up_to = self.applied;
         let Some(since) = since.filter(|since| self.complete_after.is_some_and(|start| *since >= start)) else {
             return Some(PresenceChanges { up_to, events: None });
         };
-        let first = self.events.partition_point(|event| event.index <= since);
+        let first = self.events.partition_point(|(_, event)| event.index <= since);
         let mut events: Vec<PresenceEvent> = Vec::new();
         let mut bytes = 0;
         // Hold back the events of an entry that is still being applied.
-        for event in self.events.range(first..).take_while(|event| event.index <= up_to) {
+        for (namespace, event) in self.events.range(first..).take_while(|(_, event)| event.index <= up_to) {
+            if *namespace != grants.namespace() || !grants.allows(Action::Monitor, Kind::Client, &event.client.name) {
+                continue;
+            }
             if events.len() >= EVENTS_PER_RESPONSE && events.last().is_some_and(|last| last.index != event.index) {
                 let up_to = events.last().map_or(up_to, |last| last.index);
                 return Some(PresenceChanges { up_to, events: Some(events) });
@@ -94,6 +99,7 @@ impl PresenceJournal {
 
 #[cfg(test)]
 mod tests {
+    use restante_proto::NamespaceId;
     use restante_proto::client::ClientInfo;
     use restante_proto::{Id, Name, Time};
 

@@ -9,11 +9,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use restante_proto::{ErrorCode, Name, ProducerId, RequestId, Sequence};
 use tokio::sync::oneshot;
 
+use crate::registry::author::{Author, ProducerKey};
+
+/// A sender's name, and who sends under it. Users cannot share a producer, because it belongs to the one who opened it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PooledSender {
+    pub author: Author,
+    pub name: Name,
+}
+
 /// One producer per sender.
 #[derive(Debug)]
 pub(crate) struct ProducerPool {
-    senders: BTreeMap<Name, PooledProducer>,
-    ids: BTreeMap<ProducerId, Name>,
+    senders: BTreeMap<PooledSender, PooledProducer>,
+    ids: BTreeMap<ProducerId, PooledSender>,
     capacity: usize,
     /// A logical clock for least-recently-used eviction.
     uses: u64,
@@ -49,7 +58,11 @@ pub(crate) enum Reservation {
     /// A sequence number, which must be used before the lock is released.
     Sequence { producer: ProducerId, sequence: Sequence, confirmed: Sequence },
     /// The caller must close `evicted`, if any, and open a producer with this request id.
-    Open { request_id: RequestId, evicted: Option<ProducerId>, opened: oneshot::Receiver<Result<(), ErrorCode>> },
+    Open {
+        request_id: RequestId,
+        evicted: Option<(Author, ProducerId)>,
+        opened: oneshot::Receiver<Result<(), ErrorCode>>,
+    },
     /// Another caller is already opening the producer.
     Opening(oneshot::Receiver<Result<(), ErrorCode>>),
     /// The producer has too many sends in flight.
@@ -62,7 +75,7 @@ impl ProducerPool {
     }
 
     /// Reserves the next sequence number for `sender`. `request_id` is used if a producer must be opened.
-    pub fn reserve(&mut self, sender: &Name, max_in_flight: u64, request_id: RequestId) -> Reservation {
+    pub fn reserve(&mut self, sender: &PooledSender, max_in_flight: u64, request_id: RequestId) -> Reservation {
         self.uses += 1;
         let uses = self.uses;
         if let Some(entry) = self.senders.get_mut(sender) {
@@ -85,9 +98,7 @@ impl ProducerPool {
             };
         }
         let evicted = if self.senders.len() >= self.capacity { self.least_recently_used() } else { None };
-        if let Some(oldest) = evicted {
-            self.remove(oldest);
-        }
+        let evicted = evicted.and_then(|oldest| Some((self.remove(oldest)?.0.author, oldest)));
         let (tx, opened) = oneshot::channel();
         self.senders.insert(sender.clone(), PooledProducer { request_id, used: uses, state: State::Opening(vec![tx]) });
         Reservation::Open { request_id, evicted, opened }
@@ -103,7 +114,7 @@ impl ProducerPool {
     }
 
     /// Reports the result of opening a sender's producer to its waiters.
-    pub fn opened(&mut self, sender: &Name, request_id: RequestId, result: Result<ProducerId, ErrorCode>) {
+    pub fn opened(&mut self, sender: &PooledSender, request_id: RequestId, result: Result<ProducerId, ErrorCode>) {
         let Some(entry) = self.senders.get_mut(sender).filter(|entry| entry.request_id == request_id) else { return };
         let State::Opening(waiters) = &mut entry.state else { return };
         let waiters = std::mem::take(waiters);
@@ -135,10 +146,16 @@ impl ProducerPool {
         }
     }
 
-    /// Removes a closed or unusable producer. Returns the request id that opened it, which is free for reuse.
-    pub fn remove(&mut self, producer: ProducerId) -> Option<RequestId> {
+    /// Removes a closed or unusable producer. Returns its sender, and the request id that opened it, which is free for
+    /// reuse.
+    pub fn remove(&mut self, producer: ProducerId) -> Option<(PooledSender, RequestId)> {
         let sender = self.ids.remove(&producer)?;
-        self.senders.remove(&sender).map(|entry| entry.request_id)
+        self.senders.remove(&sender).map(|entry| (sender, entry.request_id))
+    }
+
+    /// Whether the pool has this producer for this principal.
+    pub fn contains(&self, (principal, producer): ProducerKey) -> bool {
+        self.ids.get(&producer).is_some_and(|sender| sender.author.principal() == principal)
     }
 
     pub fn ids(&self) -> impl Iterator<Item = ProducerId> {
@@ -146,20 +163,20 @@ impl ProducerPool {
     }
 
     /// The sender and request id of each producer being opened.
-    pub fn opening(&self) -> Vec<(Name, RequestId)> {
+    pub fn opening(&self) -> Vec<(PooledSender, RequestId)> {
         let opening = self.senders.iter().filter(|(_, entry)| matches!(entry.state, State::Opening(_)));
-        opening.map(|(name, entry)| (name.clone(), entry.request_id)).collect()
+        opening.map(|(sender, entry)| (sender.clone(), entry.request_id)).collect()
     }
 
     /// The unanswered sequences of each open producer.
-    pub fn unanswered(&self) -> Vec<(ProducerId, Vec<Sequence>)> {
-        let open = self.senders.values().filter_map(|entry| match &entry.state {
-            State::Open(open) => Some(open),
+    pub fn unanswered(&self) -> Vec<(ProducerKey, Vec<Sequence>)> {
+        let open = self.senders.iter().filter_map(|(sender, entry)| match &entry.state {
+            State::Open(open) => Some((sender.author.principal(), open)),
             State::Opening(_) => None,
         });
-        open.map(|open| {
+        open.map(|(principal, open)| {
             let sequences = (open.answered + 1..=open.last).filter(|sequence| !open.above.contains(sequence));
-            (open.producer, sequences.map(Sequence).collect())
+            ((principal, open.producer), sequences.map(Sequence).collect())
         })
         .collect()
     }

@@ -8,6 +8,7 @@ use restante_proto::queue::{LeaseStatus, Tags};
 use restante_proto::{ConsumerId, ErrorCode, RequestId, limits};
 use restante_state::{Response, StateMachine};
 
+use crate::registry::author::RequestKey;
 use crate::registry::consumers::{Attachment, LocalConsumer};
 use crate::registry::outbox::OUTBOX_PAUSE_BYTES;
 use crate::registry::{RegistryState, SessionId};
@@ -19,28 +20,28 @@ pub(crate) struct PendingConsume {
     pub session: SessionId,
     /// Set when the session is closed.
     pub closed_by_client: bool,
-    request_id: RequestId,
+    request: RequestKey,
     connection: u32,
     batch: u64,
 }
 
 impl RegistryState {
     /// Routes the answer to a `Consume` command that was just batched.
-    pub(super) fn route_consume(&mut self, request_id: RequestId, connection: u32, session: SessionId) {
+    pub(super) fn route_consume(&mut self, request: RequestKey, connection: u32, session: SessionId) {
         let batch = self.batcher.next_sequence();
         self.pending_consumes.push_back(PendingConsume {
             session,
             closed_by_client: false,
-            request_id,
+            request,
             connection,
             batch,
         });
     }
 
     /// Handles `answer` if it belongs to the oldest pending `Consume` command, and returns whether it does.
-    pub(super) fn on_consume_answered(&mut self, request_id: RequestId, answer: &Response) -> bool {
+    pub(super) fn on_consume_answered(&mut self, request @ (_, request_id): RequestKey, answer: &Response) -> bool {
         let is_answered = |pending: &mut PendingConsume| {
-            (pending.batch, pending.request_id) == (self.applying, request_id)
+            (pending.batch, pending.request) == (self.applying, request)
                 && matches!(answer, Response::Consuming { .. } | Response::Rejected(_))
         };
         let Some(pending) = self.pending_consumes.pop_front_if(is_answered) else { return false };

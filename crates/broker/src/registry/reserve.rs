@@ -8,6 +8,7 @@ use restante_proto::command::Command;
 use restante_proto::operation::Operation;
 use restante_proto::{ProducerId, limits};
 
+use crate::registry::author::Author;
 use crate::registry::commands::EncodedCommand;
 use crate::registry::{RegistryState, SessionId, SessionRegistry};
 
@@ -52,13 +53,13 @@ fn is_releasing(command: &Command<'_>) -> bool {
 
 impl SessionRegistry {
     /// Batches a command of session `id` against the reserve. Returns `false` if it must wait for capacity instead.
-    pub fn submit_to_reserve(&self, id: SessionId, entry: &EncodedCommand<'_>) -> bool {
+    pub fn submit_to_reserve(&self, id: SessionId, author: &Author, entry: &EncodedCommand<'_>) -> bool {
         let mut registry = self.lock();
         if !registry.fits_reserve(&entry.0) || registry.session(id).is_none_or(|outbox| outbox.ending) {
             return false;
         }
         let before = registry.batcher.total_bytes();
-        registry.submit(id, entry, &mut None);
+        registry.submit(id, author, entry, &mut None);
         registry.batcher.move_to_reserve(before);
         registry.note_pending(id, 0, 1);
         drop(registry);

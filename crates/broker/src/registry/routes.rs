@@ -1,13 +1,12 @@
 //! Records which session receives the results of each producer and request.
 
-use restante_proto::{ProducerId, RequestId};
-
+use crate::registry::author::{ProducerKey, RequestKey};
 use crate::registry::{RegistryState, Route, SessionId, Waiter};
 
 impl RegistryState {
     /// Routes a producer's publish acks to a session. The newer session wins, because an older one may still be reading
     /// frames sent before the client reconnected.
-    pub fn route_producer(&mut self, producer: ProducerId, id: SessionId) {
+    pub fn route_producer(&mut self, producer: ProducerKey, id: SessionId) {
         self.sessionless.abandon_sends(producer);
         let known = self.producers.get(&producer).map(|route| route.session);
         if known.is_some_and(|known| known > id && self.sessions.contains_key(&known)) {
@@ -19,19 +18,19 @@ impl RegistryState {
         if known != Some(id)
             && let Some(session) = self.sessions.get_mut(&id)
         {
-            session.producers.insert(producer);
+            session.producers.insert(producer.1);
         }
     }
 
     /// Routes the answer to a request to a session. The newer session wins.
-    pub fn route_request(&mut self, request_id: RequestId, id: SessionId) {
-        if let Some(Waiter::Session(known)) = self.waiters.get(&request_id)
+    pub fn route_request(&mut self, request: RequestKey, id: SessionId) {
+        if let Some(Waiter::Session(known)) = self.waiters.get(&request)
             && *known > id
             && self.sessions.contains_key(known)
         {
             return;
         }
-        self.waiters.insert(request_id, Waiter::Session(id));
+        self.waiters.insert(request, Waiter::Session(id));
     }
 
     /// Drops the routes of closed producers whose sends were all applied before batch `sequence`.
@@ -40,7 +39,7 @@ impl RegistryState {
         closed.retain(|producer| match producers.get(producer) {
             Some(route) if route.last < sequence => {
                 if let Some(session) = sessions.get_mut(&route.session) {
-                    session.producers.remove(producer);
+                    session.producers.remove(&producer.1);
                 }
                 producers.remove(producer);
                 false

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::command::Command;
-use restante_proto::{ErrorCode, Id, Name, ProducerId, RequestId, SendOutcome, Sequence};
+use restante_proto::{ErrorCode, Id, RequestId, SendOutcome, Sequence};
 use restante_state::{Response, StateMachine};
 use tokio::sync::{Notify, oneshot};
 
 use crate::message::{OutgoingMessage, first_send};
-use crate::registry::producer_pool::{ProducerPool, Reservation};
+use crate::registry::author::{Author, ProducerKey, RequestKey};
+use crate::registry::producer_pool::{PooledSender, ProducerPool, Reservation};
 use crate::registry::{RegistryState, SessionRegistry, Waiter};
 use crate::trace::SendId;
 
@@ -25,7 +26,7 @@ type SendWaiter = (u64, oneshot::Sender<SendResult>);
 pub(crate) struct SessionlessWaiters {
     /// Waiters by producer and sequence, in submission order. A batch is applied once and its effects follow command
     /// order, so each result matches the first waiter.
-    sends: BTreeMap<(ProducerId, Sequence), VecDeque<SendWaiter>>,
+    sends: BTreeMap<(ProducerKey, Sequence), VecDeque<SendWaiter>>,
     /// Watchers of an inbox, a queue or a topic's log by its id, and of delivery receipts by producer id. No two of
     /// these have the same id.
     watched: BTreeMap<Id, Watched>,
@@ -33,9 +34,9 @@ pub(crate) struct SessionlessWaiters {
     pub receiving: BTreeMap<Id, u64>,
     /// Producers for senders that do not manage their own.
     pub producers: ProducerPool,
-    /// Producers to close as soon as they open, by the request id that opens them: the sender and the request id for
+    /// Producers to close as soon as they open, by the request that opens them: the sender and the request id for
     /// the close.
-    pub abandoned: BTreeMap<RequestId, (Name, RequestId)>,
+    pub abandoned: BTreeMap<RequestKey, (PooledSender, RequestId)>,
     /// Number of requests in progress.
     pub requests: usize,
 }
@@ -61,7 +62,7 @@ impl SessionlessWaiters {
     /// Registers a waiter for a send in batch `batch`.
     pub fn track_send(
         &mut self,
-        producer: ProducerId,
+        producer: ProducerKey,
         sequence: Sequence,
         batch: u64,
     ) -> oneshot::Receiver<SendResult> {
@@ -71,7 +72,7 @@ impl SessionlessWaiters {
     }
 
     /// Reports the result of a send in batch `batch`.
-    pub fn sent(&mut self, batch: u64, producer: ProducerId, sequence: Sequence, result: &SendResult) {
+    pub fn sent(&mut self, batch: u64, producer: ProducerKey, sequence: Sequence, result: &SendResult) {
         let Some(waiters) = self.sends.get_mut(&(producer, sequence)) else { return };
         if waiters.front().is_some_and(|(at, _)| *at == batch)
             && let Some((_, tx)) = waiters.pop_front()
@@ -85,7 +86,7 @@ impl SessionlessWaiters {
     }
 
     /// Reports the outcomes of a run in batch `batch`. Takes one lookup if no request waits for them.
-    pub fn run_sent(&mut self, batch: u64, producer: ProducerId, first: Sequence, outcomes: OutcomeRun) {
+    pub fn run_sent(&mut self, batch: u64, producer: ProducerKey, first: Sequence, outcomes: OutcomeRun) {
         let sequences = (producer, first)..(producer, Sequence(first.0.saturating_add(outcomes.count.into())));
         if self.sends.range(sequences).next().is_some() {
             for (sequence, outcome) in (first.0..).zip(outcomes.iter()) {
@@ -95,7 +96,7 @@ impl SessionlessWaiters {
     }
 
     /// Drops all waiters of a producer that a native session has taken over, because their results could be confused.
-    pub fn abandon_sends(&mut self, producer: ProducerId) {
+    pub fn abandon_sends(&mut self, producer: ProducerKey) {
         let sequences = (producer, Sequence(0))..=(producer, Sequence(u64::MAX));
         let given_up: Vec<_> = self.sends.range(sequences).map(|(key, _)| *key).collect();
         given_up.iter().for_each(|key| drop(self.sends.remove(key)));
@@ -140,25 +141,25 @@ impl SessionlessWaiters {
     /// Handles a snapshot that covers batches up to `applied`. Outcomes on pooled producers can be looked up in the
     /// state, because each sequence number has one content. All others become unknown.
     pub fn on_snapshot_installed(&mut self, applied: u64, state: &StateMachine) {
-        for (producer, sequences) in self.producers.unanswered() {
+        for (key @ (principal, producer), sequences) in self.producers.unanswered() {
             let all_known = sequences.iter().all(|sequence| state.outcome(producer, *sequence).is_some());
             for sequence in sequences {
                 if let Some(outcome) = state.outcome(producer, sequence) {
                     self.producers.answered(producer, sequence);
-                    for (_, tx) in self.sends.remove(&(producer, sequence)).into_iter().flatten() {
+                    for (_, tx) in self.sends.remove(&(key, sequence)).into_iter().flatten() {
                         let _ = tx.send(Ok((outcome, false)));
                     }
                 }
             }
             // A sequence without an outcome is in flight or was not stored. In the latter case it and its successors
             // never get one, and the producer could stay full forever, so replace it.
-            let open = state.producer(producer);
-            if (!all_known || open.is_none())
-                && let Some(request_id) = self.producers.remove(producer)
-                && let Some(open) = open
+            let is_open = state.producer(producer).is_some();
+            if (!all_known || !is_open)
+                && let Some((sender, request_id)) = self.producers.remove(producer)
+                && is_open
             {
                 // The producer counts against the sender's quota, so close it after the sends in flight.
-                self.abandoned.insert(request_id, (open.name, request_id));
+                self.abandoned.insert((principal, request_id), (sender, request_id));
             }
         }
         self.sends.retain(|_, waiters| {
@@ -184,15 +185,17 @@ impl SessionRegistry {
     /// each. Returns `None` while a native session uses that producer.
     pub fn send_sessionless(
         &self,
+        author: &Author,
         send: &Command<'_>,
         messages: &[OutgoingMessage],
     ) -> Option<Vec<oneshot::Receiver<SendResult>>> {
         let (producer, first) = first_send(send)?;
+        let producer = (author.principal(), producer);
         let mut registry = self.lock();
         if registry.producers.get(&producer).is_some_and(|route| registry.sessions.contains_key(&route.session)) {
             return None;
         }
-        let batch = registry.batcher.push_contents(send, messages.iter().map(|message| &message.content[..]));
+        let batch = registry.batcher.push_contents(author, send, messages.iter().map(|message| &message.content[..]));
         let track = |index| registry.sessionless.track_send(producer, Sequence(first.0.saturating_add(index)), batch);
         let results = (0..messages.len() as u64).map(track).collect();
         drop(registry);
@@ -204,24 +207,25 @@ impl SessionRegistry {
     /// another evicted.
     pub fn send_pooled(
         &self,
-        sender: &Name,
+        sender: &PooledSender,
         message: &OutgoingMessage,
         max_in_flight: u64,
         request_ids: [RequestId; 2],
     ) -> PooledSend {
-        let mut registry = self.lock();
+        let (mut registry, author) = (self.lock(), &sender.author);
         let sent = match registry.sessionless.producers.reserve(sender, max_in_flight, request_ids[0]) {
             Reservation::Sequence { producer, sequence, confirmed } => {
                 let send = message.command(producer, sequence, confirmed);
-                let batch = registry.batcher.push_contents(&send, [&message.content[..]]);
-                PooledSend::Sent(SendId(producer, sequence), registry.sessionless.track_send(producer, sequence, batch))
+                let batch = registry.batcher.push_contents(author, &send, [&message.content[..]]);
+                let result = registry.sessionless.track_send((author.principal(), producer), sequence, batch);
+                PooledSend::Sent(SendId(producer, sequence), result)
             }
             Reservation::Open { request_id, evicted, opened } => {
-                if let Some(producer) = evicted {
-                    registry.batcher.push(&Command::CloseProducer { request_id: request_ids[1], producer });
+                if let Some((owner, producer)) = evicted {
+                    registry.batcher.push_as(&owner, &Command::CloseProducer { request_id: request_ids[1], producer });
                 }
-                registry.waiters.insert(request_id, Waiter::PooledProducer(sender.clone()));
-                registry.batcher.push(&Command::OpenProducer { request_id, name: sender });
+                registry.waiters.insert((author.principal(), request_id), Waiter::PooledProducer(sender.clone()));
+                registry.batcher.push_as(&sender.author, &Command::OpenProducer { request_id, name: &sender.name });
                 PooledSend::Opening(opened)
             }
             Reservation::Opening(opened) => PooledSend::Opening(opened),
@@ -233,13 +237,14 @@ impl SessionRegistry {
     }
 
     /// Closes the producer opened by `request_id`, whether it is already open or opens later.
-    pub fn close_once_opened(&self, sender: &Name, request_id: RequestId, closing: RequestId) {
+    pub fn close_once_opened(&self, sender: &PooledSender, request_id: RequestId, closing: RequestId) {
         let mut registry = self.lock();
-        let is_pending = registry.waiters.remove(&request_id).is_some();
-        registry.sessionless.abandoned.insert(request_id, (sender.clone(), closing));
+        let request = (sender.author.principal(), request_id);
+        let is_pending = registry.waiters.remove(&request).is_some();
+        registry.sessionless.abandoned.insert(request, (sender.clone(), closing));
         // The answer was missed or hidden by a snapshot. Repeating the open returns the same producer.
         if !is_pending {
-            registry.batcher.push(&Command::OpenProducer { request_id, name: sender });
+            registry.batcher.push_as(&sender.author, &Command::OpenProducer { request_id, name: &sender.name });
         }
         drop(registry);
         self.forward.notify_one();
@@ -253,18 +258,18 @@ impl SessionRegistry {
 
 impl RegistryState {
     /// Handles an answer without a waiter: closes the producer if it was abandoned.
-    pub(crate) fn on_unclaimed_answer(&mut self, request_id: RequestId, answer: &Response) {
-        if let Some((_, request_id)) = self.sessionless.abandoned.remove(&request_id)
+    pub(crate) fn on_unclaimed_answer(&mut self, request: RequestKey, answer: &Response) {
+        if let Some((sender, request_id)) = self.sessionless.abandoned.remove(&request)
             && let Response::ProducerOpened { producer, .. } = answer
         {
-            self.batcher.push(&Command::CloseProducer { request_id, producer: *producer });
+            self.batcher.push_as(&sender.author, &Command::CloseProducer { request_id, producer: *producer });
         }
     }
 
     /// Reports the result of `count` sends in one of this server's batches to their sessionless waiters.
     pub(crate) fn on_sessionless_sent(
         &mut self,
-        producer: ProducerId,
+        producer: ProducerKey,
         sequence: Sequence,
         count: u32,
         result: &SendResult,
@@ -274,13 +279,17 @@ impl RegistryState {
             return self.sessionless.run_sent(self.applying, producer, sequence, OutcomeRun { first: *first, count });
         }
         self.sessionless.sent(self.applying, producer, sequence, result);
+        if !self.sessionless.producers.contains(producer) {
+            return;
+        }
+        let (_, producer) = producer;
         self.sessionless.producers.answered(producer, sequence);
         if let Err(failure) = result {
             // The sequence was not stored, so later ones would fail with a gap. Replace the producer, and close it to
             // free the sender's quota.
             let dropped = self.sessionless.producers.remove(producer);
-            if let Some(request_id) = dropped.filter(|_| *failure != SendFailure::ProducerClosed) {
-                self.batcher.push(&Command::CloseProducer { request_id, producer });
+            if let Some((sender, request_id)) = dropped.filter(|_| *failure != SendFailure::ProducerClosed) {
+                self.batcher.push_as(&sender.author, &Command::CloseProducer { request_id, producer });
             }
         }
     }

@@ -50,6 +50,7 @@ impl crate::raft::ApplyListener for EffectRouter {
         // Wake the forwarder only if it can send a batch or must update its resend timer.
         let forward = registry.batcher.can_forward() || registry.batcher.oldest_forwarded().is_some();
         drop(registry);
+        self.registry.set_access_revision(state.access_revision());
         if presence {
             self.registry.presence.notify_waiters();
         }
@@ -75,6 +76,7 @@ impl crate::raft::ApplyListener for EffectRouter {
         registry.on_snapshot_installed(applied, state);
         registry.journal.installed(state.applied());
         drop(registry);
+        self.registry.set_access_revision(state.access_revision());
         self.registry.presence.notify_waiters();
         self.registry.forward.notify_one();
         self.registry.applied.notify_waiters();

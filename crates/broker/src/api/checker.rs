@@ -1,0 +1,206 @@
+//! Decides whether a caller has what an operation [needs](Need).
+//!
+//! Permissions are on names, so an id is first resolved in the local state. An id that is unknown here, or belongs to
+//! somebody else, passes: the state machine treats a foreign id as missing, and a denial would reveal its name.
+
+use std::sync::Arc;
+
+use restante_proto::auth::{Proof, Subject};
+use restante_proto::command::REPLY_TO;
+use restante_proto::internal::{ANONYMOUS, is_reply_name, requester_of};
+use restante_proto::permission::{Action, Grants, Kind, Permission};
+use restante_proto::{ErrorCode, Id, Name, NamespaceId, frame};
+use restante_state::StateMachine;
+
+use crate::api::access::Need;
+use crate::api::caller::Caller;
+use crate::lifecycle::node::Node;
+
+/// Checks any number of operations against the permissions that a caller had at one moment.
+pub(crate) struct Checker<'a> {
+    caller: &'a Caller,
+    grants: Arc<Grants>,
+    /// `None` until the server belongs to a cluster.
+    node: Option<&'a Node>,
+    /// Whether the local state reflects everything that was acked before the operation arrived. If not, what depends on
+    /// the absence of an owner is denied, so that the gate catches up and checks again.
+    is_current: bool,
+    /// The last [`Need::Producer`] that passed. Consecutive sends usually share their producer.
+    last_producer: Option<Id>,
+}
+
+impl<'a> Checker<'a> {
+    pub fn new(caller: &'a Caller, grants: Arc<Grants>, node: Option<&'a Node>, is_current: bool) -> Self {
+        Self { caller, grants, node, is_current, last_producer: None }
+    }
+
+    /// # Errors
+    /// [`ErrorCode::PermissionDenied`], which names the missing permission.
+    #[inline]
+    pub fn require(&mut self, need: Need<'_>) -> Result<(), ErrorCode> {
+        let grants = &*self.grants;
+        match need {
+            Need::ClusterAdmin if grants.is_cluster_admin() => Ok(()),
+            Need::MonitorCluster if grants.monitors_cluster() => Ok(()),
+            Need::ClusterAdmin => Err(self.cluster_denial(&Permission::Admin)),
+            Need::MonitorCluster => Err(self.cluster_denial(&Permission::MonitorCluster)),
+            _ if grants.is_admin() => Ok(()),
+            Need::On(action, Kind::Client, name) => self.require_on_client(action, name),
+            Need::On(action, kind, name) => grants.require(action, kind, name),
+            Need::OnAllClients(action) => {
+                let permission = Permission::on_all(action, Kind::Client);
+                if grants.includes(&permission) { Ok(()) } else { Err(grants.denial(&permission)) }
+            }
+            Need::Sender(name) => self.require_sender(name),
+            Need::Producer(id) if self.last_producer == Some(id) => Ok(()),
+            Need::Producer(id) => {
+                let principal = self.caller.author().principal();
+                let name = |state: &StateMachine| Some(state.producer(id).filter(|it| it.principal == principal)?.name);
+                self.require_on_id(id, name, |name| self.require_sender(name))?;
+                self.last_producer = Some(id);
+                Ok(())
+            }
+            Need::Inbox(id) => {
+                let namespace = grants.namespace();
+                let name = |state: &StateMachine| Some(state.consumer(id).filter(|it| it.namespace == namespace)?.name);
+                self.require_on_id(id, name, |name| self.require_on_client(Action::Consume, name))
+            }
+            Need::Consumer(id) => {
+                let principal = self.caller.author().principal();
+                let name =
+                    |state: &StateMachine| state.queue_consumer(id).filter(|it| it.principal == principal)?.queue_name;
+                self.require_on_id(id, name, |name| grants.require(Action::Consume, Kind::Queue, name))
+            }
+            Need::Cursor { topic, .. } if grants.allows(Action::Manage, Kind::Topic, topic) => Ok(()),
+            Need::Cursor { topic, name } => {
+                grants.require(Action::Subscribe, Kind::Topic, topic)?;
+                let owner = self.read(|state| state.cursor_owner(grants.namespace(), topic, name));
+                match owner.map_or(self.is_current, |owner| owner == self.caller.author().principal()) {
+                    true => Ok(()),
+                    false => grants.require(Action::Manage, Kind::Topic, topic),
+                }
+            }
+            Need::User(user) => self.admin_unless(self.is_user(user)),
+            Need::TokenUser(id) => {
+                let user = |state: &StateMachine| {
+                    let (namespace, user) = state.token_user(id)?;
+                    (namespace == grants.namespace()).then(|| user.clone())
+                };
+                // Revoking a token that does not exist changes nothing, and a retry must find its first result.
+                self.admin_unless(self.read(user).map_or(self.is_current, |user| self.is_user(&user)))
+            }
+            Need::PasswordLogin(user) => {
+                self.admin_unless(self.is_user(user) && matches!(self.proof(), Some(Proof::Password { .. })))
+            }
+            Need::PrimaryLogin(user) => self.admin_unless(
+                self.is_user(user) && matches!(self.proof(), Some(Proof::Password { .. } | Proof::Certificate)),
+            ),
+            Need::Admin => self.admin_unless(false),
+        }
+    }
+
+    /// Checks the `reply-to` headers of the messages in `contents`, which have these `sizes` and are well formed. A
+    /// responder sends to whatever that header names, so it must be a reply inbox or a client that the sender can reach.
+    #[inline]
+    pub fn check_reply_addresses(&self, sizes: impl Iterator<Item = u32>, contents: &[u8]) -> Result<(), ErrorCode> {
+        if self.grants.is_admin() {
+            return Ok(());
+        }
+        let mut start = 0;
+        for size in sizes {
+            // Most messages have no headers, which is encoded as one zero byte.
+            if contents.get(start).is_some_and(|count| *count != 0) {
+                reply_addresses(&contents[start..]).try_for_each(|name| self.require_reply_address(name))?;
+            }
+            start += size as usize;
+        }
+        Ok(())
+    }
+
+    fn require_reply_address(&self, name: &str) -> Result<(), ErrorCode> {
+        if self.grants.allows(Action::Manage, Kind::Client, name) {
+            return Ok(());
+        }
+        // A header can be much longer than a name, and the denial quotes it.
+        let name = &name[..name.floor_char_boundary(restante_proto::limits::NAME_BYTES_MAX + 1)];
+        self.require_on_client(Action::Send, name)
+    }
+
+    #[inline]
+    fn require_on_client(&self, action: Action, name: &str) -> Result<(), ErrorCode> {
+        match action {
+            // The random name of a reply inbox is the right to send to it.
+            Action::Send if self.grants.allows(action, Kind::Client, name) || is_reply_name(name) => Ok(()),
+            // The state machine keeps a reply inbox to the user who registered it.
+            Action::Manage | Action::Consume if let Some(requester) = requester_of(name) => {
+                self.require_sender(requester)
+            }
+            _ => self.grants.require(action, Kind::Client, name),
+        }
+    }
+
+    fn require_sender(&self, name: &str) -> Result<(), ErrorCode> {
+        if name == ANONYMOUS { Ok(()) } else { self.grants.require(Action::Manage, Kind::Client, name) }
+    }
+
+    /// Checks the name that `resolve` finds for an id. The caller remembers an id that passed, so that the next check
+    /// takes no lock on the state.
+    fn require_on_id(
+        &self,
+        id: Id,
+        resolve: impl FnOnce(&StateMachine) -> Option<Name>,
+        check: impl FnOnce(&str) -> Result<(), ErrorCode>,
+    ) -> Result<(), ErrorCode> {
+        if !self.caller.is_checked(id)
+            && let Some(name) = self.read(resolve)
+        {
+            check(&name)?;
+            self.caller.set_checked(id);
+        }
+        Ok(())
+    }
+
+    fn read<T>(&self, query: impl FnOnce(&StateMachine) -> Option<T>) -> Option<T> {
+        query(&self.node?.replica.store.state_machine.lock())
+    }
+
+    fn subject(&self) -> Option<&Subject> {
+        self.grants.actor().subject.as_deref()
+    }
+
+    /// Whether the caller is the stored user `name`. A user of an identity provider is not, even with the same name.
+    fn is_user(&self, name: &Name) -> bool {
+        self.subject().is_some_and(|subject| subject.name == *name && subject.claimed_roles.is_none())
+    }
+
+    /// The credential that the caller has presented itself. A ticket only stands for one.
+    fn proof(&self) -> Option<Proof> {
+        self.caller.login().filter(|_| self.caller.is_direct()).map(|login| login.proof)
+    }
+
+    fn admin_unless(&self, is_allowed: bool) -> Result<(), ErrorCode> {
+        if is_allowed { Ok(()) } else { Err(self.grants.denial(&Permission::Admin)) }
+    }
+
+    /// The denial of a permission that has effect only for the users of the default namespace.
+    fn cluster_denial(&self, permission: &Permission) -> ErrorCode {
+        match self.subject() {
+            Some(subject) if subject.namespace != NamespaceId::DEFAULT => ErrorCode::PermissionDenied {
+                user: subject.name.to_string(),
+                permission: format!("{permission} (in the default namespace)"),
+            },
+            _ => self.grants.denial(permission),
+        }
+    }
+}
+
+/// The values of all `reply-to` headers at the front of `content`. Case is ignored, as an HTTP library would.
+fn reply_addresses(content: &[u8]) -> impl Iterator<Item = &str> {
+    let (count, mut rest) = frame::take::<u32>(content).unwrap_or_default();
+    let headers = (0..count).map_while(move |_| {
+        let header;
+        (header, rest) = frame::take::<(&str, &str)>(rest).ok()?;
+        Some(header)
+    });
+    headers.filter_map(|(name, value)| name.eq_ignore_ascii_case(REPLY_TO).then_some(value))
+}

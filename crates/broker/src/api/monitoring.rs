@@ -1,0 +1,82 @@
+//! What a caller may see of the server: its status, metrics, events and samples of its traffic.
+
+use restante_proto::Name;
+use restante_proto::client::{Status, StatusDetail};
+use restante_proto::permission::{Action, Kind};
+
+use crate::api::access::Request;
+use crate::api::caller::Caller;
+use crate::api::error::RequestError;
+use crate::metrics::event_log::ServerEvent;
+use crate::metrics::sampler::{Sample, Sender};
+use crate::monitoring::prometheus::render_page;
+use crate::monitoring::status::{member_status, startup_status};
+
+impl Caller {
+    /// Checks that the caller may monitor the cluster. It uses the local state alone, so that it needs no leader.
+    ///
+    /// # Errors
+    /// The caller lacks `monitor cluster`, or was revoked.
+    pub fn require_monitor_cluster(&self) -> Result<(), RequestError> {
+        let node = self.broker().0.process.node();
+        self.check(node.as_ref(), Request::Monitor, true).map_err(|code| self.refuse(code))
+    }
+
+    /// This server's view of the cluster. With `disk`, it also probes the disk.
+    ///
+    /// # Errors
+    /// See [`Self::require_monitor_cluster`].
+    pub async fn status(&self, disk: bool) -> Result<Status, RequestError> {
+        self.status_with(StatusDetail { disk, digest: false }).await
+    }
+
+    /// This server's view of the cluster, with the optional parts that `detail` selects. Needs no leader.
+    ///
+    /// # Errors
+    /// See [`Self::require_monitor_cluster`].
+    pub async fn status_with(&self, detail: StatusDetail) -> Result<Status, RequestError> {
+        self.require_monitor_cluster()?;
+        let process = &self.broker().0.process;
+        Ok(match process.node() {
+            Some(node) => member_status(&node.replica, &node.registry, &node.status_probe, detail).await,
+            None => startup_status(&process.settings, process.disk.clone(), process.bootstrapper.state(), detail).await,
+        })
+    }
+
+    /// Renders the metrics in the OpenMetrics text format. Only the queues that the caller may monitor have series.
+    ///
+    /// # Errors
+    /// See [`Self::require_monitor_cluster`].
+    pub async fn render_metrics(&self) -> Result<String, RequestError> {
+        let (status, broker) = (self.status(true).await?, self.broker());
+        let node = broker.0.process.node();
+        let member = node.as_ref().map(|node| (&*node.replica, &*node.registry));
+        Ok(render_page(&self.grants(), broker.metrics(), member, &status, &broker.usage()))
+    }
+
+    /// This server's recent events after the one with `id`.
+    ///
+    /// # Errors
+    /// See [`Self::require_monitor_cluster`].
+    pub fn events_after(&self, id: u64) -> Result<Vec<ServerEvent>, RequestError> {
+        self.require_monitor_cluster().map(|()| self.broker().metrics().events.after(id))
+    }
+
+    /// Resolves a sampled message to its sender and its recipient's assigned server, from the local state. Returns
+    /// `None` unless the caller may monitor both clients.
+    pub fn trace(&self, sample: &Sample) -> Option<(Name, Name)> {
+        let node = self.broker().0.process.node()?;
+        let grants = self.standing(Some(&node)).ok()?.grants;
+        let is_visible = |name: &str| grants.allows(Action::Monitor, Kind::Client, name);
+        if sample.namespace != grants.namespace() || !is_visible(&sample.to) {
+            return None;
+        }
+        let state = node.replica.store.state_machine.lock();
+        let from = match &sample.from {
+            Sender::Client(name) => name.clone(),
+            Sender::Producer(principal, id) => state.producer(*id).filter(|open| open.principal == *principal)?.name,
+        };
+        let server = state.registration(sample.namespace, &sample.to)?.server;
+        is_visible(&from).then_some((from, server))
+    }
+}
