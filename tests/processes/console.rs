@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
+use super::http_auth::{PASSWORD, admin_token, secured_cluster};
 use crate::support;
 use crate::support::browser::{Browser, Page};
 use crate::support::http::{ask, post};
@@ -301,4 +302,77 @@ fn reloaded_page_fails_over_to_another_server() {
     browser.wait(&page, "the receipt", &has_text("#messages", "accepted at offset 1"));
     browser.evaluate(&page, "location.hash = '#/'");
     browser.wait(&page, "the cluster", &has_text("#servers", "unreachable"));
+}
+
+fn log_in(browser: &mut Browser, page: &Page, fields: &[(&str, &str)]) {
+    browser.wait(page, "the login page", "!document.querySelector('#login').hidden");
+    for (selector, text) in fields {
+        browser.type_into(page, selector, text);
+    }
+    browser.press(page, "Enter");
+}
+
+#[test]
+#[ignore = "needs Chromium; run by tests/interop/run"]
+fn administrator_logs_in_watches_all_servers_and_logs_out() {
+    let (mut cluster, admin) = secured_cluster(3);
+    admin.expect("POST", "/v1/namespaces", json!({ "name": "shop" }), 201);
+    admin.expect("PUT", "/v1/queues/orders?namespace=shop", Value::Null, 201);
+    let mut browser = Browser::start();
+    let page = browser.open(&url(&cluster, 0, ""), (1440, 900), false);
+    log_in(&mut browser, &page, &[("#login-token", "rst_wrong")]);
+    browser.wait(&page, "the error", &has_text("#login-note", "Authentication failed"));
+    save_screenshot(&mut browser, &page, "login");
+    log_in(&mut browser, &page, &[("#login-token", admin_token().expose())]);
+    browser.wait(&page, "the user", &has_text("#user", "admin"));
+    // Only a server's own stream tells its uptime, and those of the other servers need tickets.
+    let uptimes =
+        "[...document.querySelectorAll('#servers td:last-child')].filter((cell) => cell.innerText.includes('min'))";
+    browser.wait(&page, "a stream from each server", &format!("{uptimes}.length === 3"));
+    assert_eq!(browser.evaluate(&page, "document.cookie + localStorage.length"), "0");
+    save_screenshot(&mut browser, &page, "cluster-logged-in");
+
+    browser.evaluate(&page, "location.hash = '#/queues'");
+    browser.wait(&page, "the namespaces", "document.querySelector('#namespace').length === 2");
+    let select = "const select = document.querySelector('#namespace'); select.value = 'shop'";
+    browser.evaluate(&page, &format!("{{ {select}; select.dispatchEvent(new Event('change')) }}"));
+    browser.wait(&page, "the other namespace's queue", &has_text("#queue-rows", "orders"));
+    browser.evaluate(&page, "document.querySelector('#log-out').click()");
+    browser.wait(&page, "the logout", &has_text("#login-note", "You are logged out"));
+
+    let page = browser.open(&url(&cluster, 0, ""), (390, 844), true);
+    log_in(&mut browser, &page, &[("#login-token", admin_token().expose())]);
+    browser.wait(&page, "a stream from each server", &format!("{uptimes}.length === 3"));
+    cluster.kill(0);
+    browser.wait(&page, "links to the other servers", "document.querySelectorAll('#elsewhere a').length === 2");
+    save_screenshot(&mut browser, &page, "own-server-down");
+    assert_eq!(browser.errors, Vec::<String>::new());
+}
+
+#[test]
+#[ignore = "needs Chromium; run by tests/interop/run"]
+fn restricted_user_chats_until_the_session_ends() {
+    let (cluster, admin) = secured_cluster(1);
+    admin.create_user("ann", &["manage client:ann", "consume client:ann", "send client:*", "monitor client:bob"]);
+    for name in ["ann", "bob"] {
+        admin.expect("POST", "/v1/clients", json!({ "name": name }), 201);
+    }
+    let mut browser = Browser::start();
+    let page = browser.open(&url(&cluster, 0, ""), (390, 844), false);
+    log_in(&mut browser, &page, &[("#login-user", "ann"), ("#login-password", PASSWORD)]);
+    browser.wait(&page, "the explanation", &has_text("#permissions", "consume client:ann"));
+    save_screenshot(&mut browser, &page, "restricted");
+    browser.evaluate(&page, "location.hash = '#/client/bob'");
+    browser.wait(&page, "the missing permission", &has_text("#messages", "consume client:bob"));
+    browser.evaluate(&page, "location.hash = '#/client/ann'");
+    browser.wait(&page, "ann's page", &has_text("#client-name", "ann"));
+    send(&mut browser, &page, "ann", "a note");
+    browser.wait(&page, "the message", "document.querySelector('#messages [data-offset]')");
+    browser.wait(&page, "the publish ack", &has_text("#messages", "accepted at offset 1"));
+
+    admin.expect("PATCH", "/v1/users/ann", json!({ "disabled": true }), 204);
+    browser.wait(&page, "the login page", &has_text("#login-note", "Your session has ended"));
+    assert_eq!(browser.evaluate(&page, "document.body.textContent.includes('a note')"), false);
+    save_screenshot(&mut browser, &page, "session-ended");
+    assert_eq!(browser.errors, Vec::<String>::new());
 }

@@ -24,6 +24,7 @@ mod features;
 mod formats;
 mod full_disk;
 mod http_api;
+mod http_auth;
 mod http_inbox;
 mod http_legacy;
 mod http_queues;
