@@ -52,25 +52,15 @@ pub async fn serve(
     let io = Io::new(prefix, connection.reader, connection.writer);
     let link = Arc::new(Link::new(connection.peer, connection.tls));
     let context = Context { broker, over_limit, upgrade: UpgradeSlot::default(), link: link.clone() };
-    let authenticates = context.authenticates();
     tokio::select! {
         biased;
         ended = serve_requests(io, context, shutdown) => ended,
-        () = link.overdue(), if authenticates => Ok(()),
         () = link.revoked() => Ok(()),
     }
 }
 
 async fn serve_requests(io: Io, context: Context, mut shutdown: WatchReceiver<bool>) -> std::io::Result<()> {
-    let (upgrade, link) = (context.upgrade.clone(), context.link.clone());
-    let (over_limit, authenticates) = (context.over_limit, context.authenticates());
-    let closing = async {
-        tokio::select! {
-            biased;
-            _ = shutdown.changed() => {}
-            () = link.unauthenticated(), if authenticates => {}
-        }
-    };
+    let (upgrade, over_limit) = (context.upgrade.clone(), context.over_limit);
     let service = service_fn(move |request| handle(context.clone(), request));
     let head_timeout = if over_limit { limits::HTTP_HEAD_TIMEOUT / 10 } else { limits::HTTP_HEAD_TIMEOUT };
     let serving = http1::Builder::new()
@@ -87,7 +77,7 @@ async fn serve_requests(io: Io, context: Context, mut shutdown: WatchReceiver<bo
     let ended = tokio::select! {
         biased;
         ended = serving.as_mut() => ended,
-        () = closing => {
+        _ = shutdown.changed() => {
             // Finish the request in flight and accept no further ones.
             serving.as_mut().graceful_shutdown();
             serving.as_mut().await

@@ -1,6 +1,5 @@
 //! Who is at the other end of a connection, and when the connection must close because of that.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -9,8 +8,6 @@ use restante_proto::NamespaceId;
 use restante_runtime as runtime;
 use restante_runtime::{TlsInfo, WatchSender};
 
-/// How long a connection may exist without a successful authentication. It then gets as long again to finish its request.
-const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a revoked client has to read why its connection ends.
 const REVOCATION_GRACE: Duration = Duration::from_millis(500);
 
@@ -19,7 +16,6 @@ pub(crate) struct Link {
     /// The remote address, as `host:port`.
     pub remote: String,
     pub tls: Option<TlsInfo>,
-    has_authenticated: AtomicBool,
     /// Counts the connection towards the quota of the namespace of its latest request.
     permit: Mutex<Option<(NamespaceId, NamespacePermit)>>,
     /// The caller of the latest response, until the next request arrives.
@@ -29,17 +25,16 @@ pub(crate) struct Link {
 impl Link {
     pub fn new(remote: String, tls: Option<TlsInfo>) -> Self {
         let (recipient, _) = runtime::watch(None);
-        Self { remote, tls, has_authenticated: AtomicBool::new(false), permit: Mutex::new(None), recipient }
+        Self { remote, tls, permit: Mutex::new(None), recipient }
     }
 
-    /// Records that `caller` uses the connection. Fails if its namespace has too many connections.
+    /// Counts the connection for the namespace of `caller`. Fails if that has too many connections.
     pub fn admit(&self, caller: &Caller) -> Result<(), RequestError> {
         let namespace = caller.grants().namespace();
         let mut permit = self.permit.lock();
         if permit.as_ref().is_none_or(|(counted, _)| *counted != namespace) {
             *permit = Some((namespace, caller.count_connection()?));
         }
-        self.has_authenticated.store(true, Ordering::Relaxed);
         Ok(())
     }
 
@@ -50,20 +45,6 @@ impl Link {
             *recipient = caller;
             is_changed
         });
-    }
-
-    /// Completes when the connection must accept no further request, because none has authenticated in time.
-    pub async fn unauthenticated(&self) {
-        runtime::sleep(UNAUTHENTICATED_TIMEOUT).await;
-        if self.has_authenticated.load(Ordering::Relaxed) {
-            std::future::pending().await
-        }
-    }
-
-    /// Completes when the connection must be dropped, because it has still not authenticated.
-    pub async fn overdue(&self) {
-        self.unauthenticated().await;
-        self.unauthenticated().await;
     }
 
     /// Completes when the connection must be dropped, because its recipient was revoked.
