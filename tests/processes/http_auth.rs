@@ -226,7 +226,7 @@ fn cookie_works_only_for_the_servers_own_pages() {
     assert_eq!(with_token.header("access-control-allow-credentials"), None);
 
     admin.bearer(cookie.split_once('=').expect("a value").1).get("/v1/queues", 401);
-    page.expect("POST", "/v1/auth/session", Value::Null, 409);
+    page.expect("POST", "/v1/auth/session", Value::Null, 401);
     let response = page.send("DELETE", "/v1/auth/session", &Value::Null);
     assert!(response.header("set-cookie").is_some_and(|set| set.ends_with("Max-Age=0")), "{response:?}");
     page.get("/v1/queues", 401);

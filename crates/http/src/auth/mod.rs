@@ -73,7 +73,7 @@ impl From<CredentialError> for AuthError {
     }
 }
 
-/// Authenticates a request, and adds its [`Caller`] and [`TokenUse`] to its extensions. `is_stream` allows a ticket.
+/// Authenticates a request, and adds its [`Caller`] to its extensions. `is_stream` allows a ticket.
 ///
 /// The parameters `ticket` and `namespace` are removed from the URI, so that no handler or error text sees them. While
 /// authentication is off, credentials are ignored.
@@ -91,7 +91,6 @@ pub(crate) async fn authenticate(head: &mut Parts, is_stream: bool) -> Result<Ca
     let caller = context.broker.authenticate(presented).await.map_err(AuthError::Broker)?;
     context.link.admit(&caller).map_err(AuthError::Broker)?;
     head.extensions.insert(caller.clone());
-    head.extensions.insert(token_use);
     Ok(caller)
 }
 

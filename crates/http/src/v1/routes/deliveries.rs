@@ -55,7 +55,7 @@ pub(super) async fn ack(
 ) -> Result<Reply, Problem> {
     let (registration, epoch) = query.consumer()?.ok_or(QueryError::Missing("consumer"))?;
     let from = sender("from", body.from.as_deref().or(Some(&name)))?;
-    let message = encode(Delivered::Inbox { registration, epoch, offset }, &body.send)?;
+    let message = encode(Delivered::Inbox { client: name.clone(), registration, epoch, offset }, &body.send)?;
     let session = caller.connect()?;
     check_consumer(&session, &name, (registration, epoch)).await?;
     Ok(Reply::json(StatusCode::OK, &submit(&session, &from, &message).await?))
@@ -161,7 +161,7 @@ fn encode(ack: Delivered, requests: &[SendRequest]) -> Result<OutgoingMessage, P
     }
     // An inbox does not record how a message has left it, so only a key lets a retry find the first outcome.
     let idempotency_key = match &ack {
-        Delivered::Inbox { registration, epoch, offset } => {
+        Delivered::Inbox { registration, epoch, offset, .. } => {
             Some(xxh3_128(format!("ack {registration} {epoch} {offset}").as_bytes()))
         }
         Delivered::Lease { .. } | Delivered::Cursor { .. } => None,

@@ -292,7 +292,7 @@ fn last_message_id(head: &Parts) -> Option<(RegistrationId, Offset)> {
 }
 
 /// Appends one event. Compact JSON has no line breaks, so one `data` line suffices.
-pub(super) fn write_event(text: &mut String, event: &str, id: Option<&dyn Display>, data: &impl Serialize) {
+pub(in crate::v1) fn write_event(text: &mut String, event: &str, id: Option<&dyn Display>, data: &impl Serialize) {
     if let Ok(data) = serde_json::to_string(data) {
         if let Some(id) = id {
             text.push_str(&format!("id: {id}\n"));

@@ -8,7 +8,6 @@ use axum::http::header::SET_COOKIE;
 use axum::http::request::Parts;
 use restante_broker::Caller;
 use restante_proto::access::{AccessAnswer, AccessQuery};
-use restante_state::TokenUse;
 
 use super::read;
 use crate::auth::cookie::set_cookie;
@@ -95,7 +94,7 @@ pub(super) async fn create_ticket(Extension(caller): Extension<Caller>) -> Resul
     post, path = "/v1/auth/session", tag = "auth", operation_id = "logIn",
     responses(
         (status = 204, description = "The response sets the cookie."),
-        (status = 409, description = "`authentication_off`; `logged_in`: the request has only a session cookie.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`authentication_off`", body = Problem, content_type = "application/problem+json"),
     ),
 )]
 pub(super) async fn log_in(Extension(caller): Extension<Caller>, head: Parts) -> Result<Reply, Problem> {
@@ -104,9 +103,6 @@ pub(super) async fn log_in(Extension(caller): Extension<Caller>, head: Parts) ->
     // A foreign page could otherwise log its visitor in as someone else.
     if guard::site_of(&head, is_secure) == Site::Foreign {
         return Err(AuthError::from(CredentialError::CrossSite).into());
-    }
-    if uses_cookie(&head) {
-        return Err(Problem::conflict("logged_in", "a session cannot start another one; send an Authorization header"));
     }
     let (session, _) = caller.connect()?.create_session(SESSION_LIFETIME).await?;
     Ok(Reply::no_content().with_header(SET_COOKIE, &set_cookie(Some(&session), is_secure)))
@@ -120,14 +116,8 @@ pub(super) async fn log_in(Extension(caller): Extension<Caller>, head: Parts) ->
     ),
 )]
 pub(super) async fn log_out(Extension(caller): Extension<Caller>, head: Parts) -> Result<Reply, Problem> {
-    if caller.login().is_some() && uses_cookie(&head) {
-        caller.connect()?.end_session().await?;
-    }
+    caller.connect()?.end_session().await?;
     Ok(Reply::no_content().with_header(SET_COOKIE, &set_cookie(None, Context::of(&head).is_secure())))
-}
-
-fn uses_cookie(head: &Parts) -> bool {
-    head.extensions.get::<TokenUse>() == Some(&TokenUse::Session)
 }
 
 fn require_login(caller: &Caller) -> Result<(), Problem> {

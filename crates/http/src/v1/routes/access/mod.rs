@@ -12,7 +12,6 @@ use std::time::Duration;
 use axum::Router;
 use axum::routing::{delete, get, patch, post, put};
 use restante_broker::{RequestError, Session};
-use restante_proto::ErrorCode;
 use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery};
 use restante_proto::operation::Operation;
 use restante_proto::query::{Answer, Query};
@@ -49,14 +48,6 @@ async fn read(session: &Session, query: AccessQuery) -> Result<AccessAnswer, Pro
 
 async fn change(session: &Session, change: AccessChange) -> Result<(), RequestError> {
     session.operate(Operation::Access(change)).await.map(drop)
-}
-
-/// Converts the error of a request whose form has been checked, so that a rejected value depends on the state.
-fn conflict_if_invalid(failure: RequestError, code: &str) -> Problem {
-    match failure {
-        RequestError::Rejected(ErrorCode::InvalidSetting(detail)) => Problem::conflict(code, detail),
-        other => other.into(),
-    }
 }
 
 fn new_request_id() -> restante_proto::RequestId {

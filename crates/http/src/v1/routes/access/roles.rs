@@ -2,12 +2,12 @@
 
 use axum::Extension;
 use axum::http::StatusCode;
-use restante_broker::{Caller, Session};
-use restante_proto::Name;
+use restante_broker::{Caller, RequestError, Session};
 use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, ListChange};
 use restante_proto::permission::Permission;
+use restante_proto::{ErrorCode, Name};
 
-use super::{change, conflict_if_invalid, read};
+use super::{change, read};
 use crate::v1::extract::{Json, RolePath};
 use crate::v1::model::access::{CreateRoleRequest, PermissionsRequest, Role, Roles, permissions};
 use crate::v1::model::name;
@@ -137,8 +137,12 @@ async fn change_permissions(
     role: Name,
     permissions: ListChange<Permission>,
 ) -> Result<Reply, Problem> {
-    let changed = change(&caller.connect()?, AccessChange::UpdateRole { role, permissions }).await;
-    changed.map(|()| Reply::no_content()).map_err(|failure| conflict_if_invalid(failure, "not_granted"))
+    match change(&caller.connect()?, AccessChange::UpdateRole { role, permissions }).await {
+        Ok(()) => Ok(Reply::no_content()),
+        // The permissions are well formed, so one that was to be removed is missing.
+        Err(RequestError::Rejected(ErrorCode::InvalidSetting(detail))) => Err(Problem::conflict("not_granted", detail)),
+        Err(failure) => Err(failure.into()),
+    }
 }
 
 /// Deletes a role that no user has. Needs `admin`.

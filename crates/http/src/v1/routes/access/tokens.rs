@@ -9,7 +9,7 @@ use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery};
 use restante_proto::auth::{Secret, TokenId};
 use restante_runtime as runtime;
 
-use super::{change, conflict_if_invalid, new_request_id, read};
+use super::{change, new_request_id, read};
 use crate::v1::extract::{OptionalJson, TokenPath};
 use crate::v1::model::access::{CreateTokenRequest, CreatedToken, Token, Tokens};
 use crate::v1::model::name;
@@ -70,9 +70,11 @@ pub(super) async fn create(
     let (description, expires_at) = (body.description()?, body.expires_at()?);
     let user = body.user.as_deref().map(|user| name("user", user)).transpose()?.or_else(|| user_of(&caller));
     let user = user.ok_or_else(|| Problem::conflict("authentication_off", "authentication is off, so give `user`"))?;
+    if let Some(at) = expires_at.filter(|at| at.0 <= runtime::unix_millis()) {
+        return Err(Problem::conflict("expired", format!("`expires_at` is in the past: {at}")));
+    }
     let token = Secret::token(runtime::rng().random());
-    let created = caller.connect()?.create_token(new_request_id(), &user, &token, description, expires_at).await;
-    let id = created.map_err(|failure| conflict_if_invalid(failure, "expired"))?;
+    let id = caller.connect()?.create_token(new_request_id(), &user, &token, description, expires_at).await?;
     let (token, expires_at) = (token.expose().to_owned(), expires_at.map(|at| at.to_string()));
     Ok(Reply::json(
         StatusCode::CREATED,
