@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::{
-    backup, bench, chat, clients, cluster, config, consume, cursor, demo, deregister, generate, idempotency, inbox,
-    queue, register, request, restore, scheduled, send, serve, server, status, top, topic, work,
+    backup, bench, cert, chat, clients, cluster, config, consume, cursor, demo, deregister, generate, idempotency,
+    inbox, init, queue, register, request, restore, scheduled, send, serve, server, status, top, topic, work,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging};
@@ -64,6 +64,8 @@ Exit codes:
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    Init(init::Init),
+    Cert(cert::Cert),
     Serve(Box<serve::Serve>),
     Cluster(cluster::Cluster),
     Register(register::Register),
@@ -114,7 +116,8 @@ fn arguments() -> Result<Arguments, Failure> {
 
 fn start(arguments: &Arguments) -> Result<(), Failure> {
     let is_server = matches!(arguments.command, Command::Serve(_));
-    arguments.logging.start(is_server)?;
+    let audit_log = if let Command::Serve(serve) = &arguments.command { serve.audit_log() } else { None };
+    arguments.logging.start(is_server, audit_log)?;
     // Most commands only wait for servers and need one thread. Child processes must be spawned from the main thread,
     // because Linux sends the parent-death signal when the spawning *thread* exits.
     let threads = match &arguments.command {
@@ -154,6 +157,8 @@ fn default_threads() -> usize {
 async fn run(arguments: &Arguments) -> Result<(), Failure> {
     let connection = &arguments.connection;
     match &arguments.command {
+        Command::Init(init) => init.run(),
+        Command::Cert(cert) => cert.run(),
         Command::Serve(serve) => serve.run().await,
         Command::Cluster(cluster) => cluster.run(&arguments.logging, arguments.config.as_deref()).await,
         Command::Register(register) => register.run(connection).await,

@@ -2,6 +2,7 @@
 
 pub mod backup;
 pub mod bench;
+pub mod cert;
 pub mod chat;
 pub mod clients;
 pub mod cluster;
@@ -13,8 +14,10 @@ pub mod deregister;
 pub mod generate;
 pub mod idempotency;
 pub mod inbox;
+pub mod init;
 mod offline_backup;
 pub mod queue;
+pub mod recover;
 pub mod register;
 pub mod request;
 pub mod restore;

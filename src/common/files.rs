@@ -5,8 +5,8 @@
 )]
 
 use std::fs;
-use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -23,6 +23,45 @@ pub fn read_text(path: &Path) -> Result<String, Failure> {
         let failure = io_failure("read", path, &error);
         Failure { exit: Exit::Usage, ..failure }
     })
+}
+
+pub fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+    fs::read(path).map_err(|error| Failure { exit: Exit::Usage, ..io_failure("read", path, &error) })
+}
+
+/// Who may read a file.
+#[derive(Debug, Clone, Copy)]
+pub enum Access {
+    Owner = 0o600,
+    Everyone = 0o644,
+}
+
+/// Creates or replaces a file, and creates its directory. A reader sees either the old or the new contents.
+pub fn replace(path: &Path, text: &str, access: Access) -> Result<(), Failure> {
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let write = || {
+        fs::create_dir_all(directory)?;
+        let mut file = tempfile::NamedTempFile::new_in(directory)?;
+        file.write_all(text.as_bytes())?;
+        file.as_file().set_permissions(fs::Permissions::from_mode(access as u32))?;
+        file.as_file().sync_all()?;
+        file.persist(path)?;
+        fs::File::open(directory)?.sync_all()
+    };
+    write().map_err(|error| io_failure("write", path, &error))
+}
+
+/// Opens a file for appending. If it is new, only its owner can read it.
+pub fn open_private_log(path: &Path) -> Result<fs::File, Failure> {
+    let opened = fs::OpenOptions::new().create(true).append(true).mode(Access::Owner as u32).open(path);
+    opened.map_err(|error| io_failure("write", path, &error))
+}
+
+/// Creates a directory that only its owner can enter. An existing one is kept as it is, but must be empty.
+pub fn create_private(path: &Path) -> Result<(), Failure> {
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+    created.map_err(|error| io_failure("create", path, &error))?;
+    create_empty(path)
 }
 
 /// Opens a server's log file for appending.

@@ -1,5 +1,7 @@
 //! Code shared by the subcommands: connecting, argument values, output and errors.
 
+pub mod certificates;
+pub mod cluster_directory;
 pub mod connection;
 pub mod failure;
 pub mod files;

@@ -3,11 +3,32 @@
 use super::schema::Setting;
 
 /// Sample values for deployment-specific settings, which have no default.
-const SAMPLES: [(&str, &str); 9] = [
+const SAMPLES: &[(&str, &str)] = &[
     ("name", "\"a\""),
     ("listen", "\"127.0.0.1:8080\""),
     ("cluster", "[\"a=127.0.0.1:8080\", \"b=127.0.0.1:8081\", \"c=127.0.0.1:8082\"]"),
     ("data", "\"/var/lib/restante/a\""),
+    ("tls-cert", "\"server.pem\""),
+    ("tls-key", "\"server.key\""),
+    ("client-ca", "\"client-ca.pem\""),
+    ("peer-ca", "\"server-ca.pem\""),
+    ("peer-cert", "\"peer.pem\""),
+    ("peer-key", "\"peer.key\""),
+    ("peer-listen", "\"10.0.0.1:9080\""),
+    ("admin-token-hash", "\"64 hexadecimal digits\""),
+    ("audit-log", "\"/var/log/restante/audit.jsonl\""),
+    ("jwt-key", "\"provider.pem\""),
+    ("jwt-secret-file", "\"jwt-secret\""),
+    ("jwt-jwks-url", "\"https://id.example.com/jwks.json\""),
+    ("jwt-jwks-ca", "\"provider-ca.pem\""),
+    ("jwt-issuer", "\"https://id.example.com\""),
+    ("jwt-audience", "\"restante\""),
+    ("jwt-user-claim", "\"sub\""),
+    ("jwt-roles-claim", "\"roles\""),
+    ("jwt-default-roles", "\"device\""),
+    ("jwt-namespace", "\"default\""),
+    ("jwt-namespace-claim", "\"tenant\""),
+    ("peer-port-offset", "1000"),
     ("memory-limit", "\"1GiB\""),
     ("inbox-messages", "1000000"),
     ("inbox-bytes", "\"10GiB\""),

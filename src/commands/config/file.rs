@@ -36,14 +36,17 @@ impl fmt::Display for Problem {
 }
 
 impl File {
-    /// Reads and validates a config file. The failure lists every error found.
+    /// Reads and validates a config file, and resolves paths against its directory. The failure lists every error found.
     pub fn read(path: &Path, settings: &[Setting]) -> Result<Self, Failure> {
         let text = crate::common::files::read_text(path)?;
         let shown = path.display().to_string();
-        match parse(&text, settings) {
-            Ok(values) => Ok(Self { path: shown, values }),
-            Err(problems) => Err(failure(&shown, &problems)),
+        let mut values = parse(&text, settings).map_err(|problems| failure(&shown, &problems))?;
+        for setting in settings.iter().filter(|setting| setting.is_path) {
+            if let (Some((value, _)), Some(directory)) = (values.get_mut(&setting.name), path.parent()) {
+                *value = directory.join(&*value).display().to_string();
+            }
         }
+        Ok(Self { path: shown, values })
     }
 
     /// Returns the values without their line numbers.

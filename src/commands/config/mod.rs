@@ -20,7 +20,8 @@ use crate::common::table::{Align, render};
 /// Validate a config file, show the effective settings, or print an example.
 ///
 /// Every flag that has an environment variable can also be set in a TOML file, using the flag's name as the key. Flags
-/// override environment variables, which override the file, which overrides the defaults.
+/// override environment variables, which override the file, which overrides the defaults. A path in the file is
+/// relative to the file.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -151,7 +152,7 @@ fn show(command: Command, settings: &[Setting], path: Option<&Path>, output: Out
         }
         values.push(EffectiveValue {
             name: setting.name.clone(),
-            value,
+            value: value.map(|value| if setting.is_secret { "<hidden>".to_owned() } else { value }),
             source,
             location,
             commands: setting.commands.clone(),

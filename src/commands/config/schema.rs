@@ -3,6 +3,7 @@
 //! The schema is derived from the clap definition, so names, defaults, validation and help cannot diverge.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, Command};
 
@@ -22,6 +23,10 @@ pub struct Setting {
     pub default: Option<String>,
     /// Whether the flag is a boolean.
     pub is_switch: bool,
+    /// Whether the value is a path, which a config file gives relative to itself.
+    pub is_path: bool,
+    /// Whether the value must not be printed.
+    pub is_secret: bool,
     arg: Arg,
 }
 
@@ -59,6 +64,8 @@ fn collect(command: &Command, parent: Option<&str>, into: &mut Vec<Setting>) {
             help: arg.get_help().map(ToString::to_string).unwrap_or_default(),
             default,
             is_switch,
+            is_path: arg.get_value_parser().type_id() == clap::value_parser!(PathBuf).type_id(),
+            is_secret: arg.is_hide_env_values_set(),
             arg: arg.clone(),
         });
     }

@@ -289,11 +289,10 @@ fn join_progress(view: &View, row: Option<&Row>, server: &ServerAddress) -> Stri
             let members = view.servers.iter().filter(|row| row.voter == Some(true) && row.reachable);
             let members = members.map(|m| format!("{}={},", m.name.as_deref().unwrap_or("?"), m.address));
             let members = members.collect::<Vec<_>>().concat();
-            // The suggested command needs `--insecure` to listen on a non-loopback address.
-            let insecure = if values::is_loopback(address) { "" } else { " --insecure" };
+            let security = if values::is_loopback(address) { "" } else { ", and the others' security settings" };
             format!(
                 "{name} was added; start it with: restante serve --name {name} --cluster \
-                     {members}{name}={address} --data DIR{insecure}"
+                     {members}{name}={address} --data DIR{security}"
             )
         }
         Some(row) if !row.reachable => format!("{name} has joined but is unreachable"),
@@ -439,7 +438,7 @@ mod tests {
             join_progress(&view, view.server("d"), &server)
         };
         let start = with(Row::default());
-        assert!(start.contains("--cluster a=h:1,d=h:4") && start.ends_with(" --insecure"), "{start}");
+        assert!(start.contains("--cluster a=h:1,d=h:4") && start.ends_with("security settings"), "{start}");
         let joined = Row { replica_id: Some(7), reachable: true, ..Row::default() };
         assert!(with(Row { reachable: false, ..joined.clone() }).contains("is unreachable"));
         assert!(with(Row { lag: Some(12), ..joined.clone() }).contains("12 entries behind"));

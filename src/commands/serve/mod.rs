@@ -1,7 +1,10 @@
 //! `restante serve`: runs one server.
 
+mod authentication;
+mod transport;
+
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +16,8 @@ use restante_runtime::{Disk as _, Host, RealDisk, RealNetwork};
 use restante_storage::OpenError;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use self::authentication::AuthArgs;
+use self::transport::TransportArgs;
 use crate::common::failure::{Exit, Failure, with_causes};
 use crate::common::interrupt::Interrupt;
 use crate::common::values::{self, ClusterList, Size};
@@ -24,6 +29,8 @@ use crate::common::{memory, settings};
 /// data directories. After that, a server can be stopped or killed at any time, and catches up when it restarts. On
 /// SIGTERM or Ctrl-C it transfers leadership and redirects its clients before exiting. The same port serves the native
 /// protocol, the HTTP API and the web console.
+///
+/// Beyond the loopback, a server needs TLS and authentication. `restante init` writes config files with both.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Example, the first of three servers:
@@ -44,10 +51,14 @@ pub struct Serve {
     /// Data directory; created if missing
     #[arg(long, value_name = "DIR", env = "RESTANTE_DATA")]
     data: PathBuf,
-    /// Allow listening on a non-loopback address. There is no authentication, so anyone who can reach the port has full
-    /// access
+    /// Allow a non-loopback address without TLS or authentication. Anyone who can reach the port then has full access
     #[arg(long, env = "RESTANTE_INSECURE")]
     insecure: bool,
+
+    #[command(flatten)]
+    transport: TransportArgs,
+    #[command(flatten)]
+    auth: AuthArgs,
 
     /// Interval between the leader's heartbeats
     #[arg(long, value_name = "DURATION", env = "RESTANTE_HEARTBEAT", default_value = "100ms",
@@ -143,13 +154,21 @@ impl Serve {
         self.threads.map(usize::from)
     }
 
+    /// Returns the value of `--audit-log`, if set.
+    pub fn audit_log(&self) -> Option<&Path> {
+        self.auth.audit_log.as_deref()
+    }
+
     /// Runs the server until a signal or a fatal error.
     pub async fn run(&self) -> Result<(), Failure> {
         if let Some(parent) = self.die_with_parent {
             die_with_parent(parent)?;
         }
         let mut settings = self.settings()?;
-        settings.connections = raise_open_file_limit(settings.connections);
+        settings.connections = raise_open_file_limit(settings.connections, settings.unauthenticated_connections());
+        if settings.auth.is_some() && settings.accepts_plain_peers {
+            tracing::warn!("without --peer-ca, whoever can reach the port for other servers needs no credentials");
+        }
         let mut interrupt = Interrupt::new()?;
         let disk = RealDisk::new(&self.data).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
         if self.inbox_bytes.is_none()
@@ -175,13 +194,9 @@ impl Serve {
             return Err(usage(format!("{} is not in --cluster, which lists {}", self.name, names.join(", "))));
         };
         let listen = self.listen.clone().unwrap_or_else(|| own.address.clone());
-        if !self.insecure && !values::is_loopback(&listen) {
-            return Err(usage(format!("cannot listen on the non-loopback address {listen} without --insecure")).hint(
-                "There is no authentication yet: anyone who can reach the port can read and send \
-                         all messages.\nListen on 127.0.0.1, or pass --insecure if the network is trusted.",
-            ));
-        }
         let mut settings = Settings::new(self.name.clone(), listen, self.cluster.0.clone());
+        settings.auth = self.auth.settings()?;
+        self.transport.apply(&mut settings, self.insecure)?;
         settings.heartbeat = self.heartbeat;
         settings.election_timeout = self.election_timeout;
         settings.connections = self.connections;
@@ -235,9 +250,10 @@ fn to_failure(error: &ServerError) -> Failure {
 /// File descriptors reserved for the WAL, the checkpoint and outgoing peer connections.
 const RESERVED_FILES: u64 = 256;
 
-/// Raises the open file limit to its hard maximum and returns `connections`, capped to fit. Without the cap, clients
-/// could use up the descriptors that the WAL needs, which would stop the server.
-fn raise_open_file_limit(connections: usize) -> usize {
+/// Raises the open file limit to its hard maximum and returns `connections`, capped so that they fit beside the
+/// `unauthenticated` ones. Without the cap, clients could use up the descriptors that the WAL needs, which would stop
+/// the server.
+fn raise_open_file_limit(connections: usize, unauthenticated: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
     let raised = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
     // Some systems reject the hard maximum as a soft limit, and keep the old one.
@@ -245,6 +261,8 @@ fn raise_open_file_limit(connections: usize) -> usize {
     let max_connections =
         max_files.map_or(u64::MAX, |max_files| max_files.saturating_sub(RESERVED_FILES).max(RESERVED_FILES));
     let max_connections = usize::try_from(max_connections).unwrap_or(usize::MAX);
+    // The number of unauthenticated connections shrinks with the limit, to a quarter of it.
+    let max_connections = max_connections - unauthenticated.min(max_connections / 5);
     if max_connections < connections {
         tracing::warn!(
             connections = max_connections,
@@ -284,5 +302,40 @@ mod tests {
         let mut expected = Settings::new(name, listen, cluster);
         expected.set_memory_limit(memory::default_limit());
         assert_eq!(settings, expected);
+    }
+
+    /// Returns whether the peer protocol is open to anybody, or the error.
+    fn accepts_plain_peers(cluster: &str, flags: &str) -> Result<bool, String> {
+        let line = format!("restante serve --name a --data a --cluster {cluster} {flags}");
+        let Command::Serve(serve) = Arguments::try_parse_from(line.split_whitespace()).unwrap().command else {
+            unreachable!("parsed a serve command")
+        };
+        serve.settings().map(|settings| settings.accepts_plain_peers).map_err(|failure| failure.text)
+    }
+
+    #[test]
+    fn peer_protocol_is_open_only_on_loopback_or_by_choice() {
+        let (local, single, remote) = ("a=localhost:1,b=localhost:2", "a=h:1", "a=h:1,b=i:1");
+        for (cluster, flags, expected) in [
+            (local, "--auth", Ok(true)),
+            (remote, "--insecure", Ok(true)),
+            (remote, "--auth --tls-by-proxy --peer-port-offset 9 --insecure-peers", Ok(true)),
+            (single, "--auth --tls-by-proxy", Ok(false)),
+            (single, "--auth", Err("without TLS")),
+            (local, "--tls-by-proxy", Err("without authentication")),
+            (local, "--auth --tls-by-proxy", Err("without --peer-ca")),
+            (local, "--peer-port-offset 9 --peer-listen 0.0.0.0:10", Err("without --peer-ca")),
+            (local, "--peer-port-offset 1", Err("once as a peer port")),
+            (remote, "--auth --tls-cert c --tls-key k", Err("without --peer-ca")),
+            (remote, "--auth --tls-by-proxy --peer-port-offset 9", Err("without --peer-ca")),
+            (remote, "--auth --tls-by-proxy --insecure-peers", Err("needs --peer-port-offset")),
+            (local, "--jwt-issuer i", Err("without --auth")),
+        ] {
+            match (accepts_plain_peers(cluster, flags), expected) {
+                (Ok(is_open), Ok(expected)) => assert_eq!(is_open, expected, "{flags}"),
+                (Err(text), Err(expected)) => assert!(text.contains(expected), "{flags}: {text}"),
+                (got, _) => panic!("{flags}: {got:?}"),
+            }
+        }
     }
 }

@@ -1,0 +1,96 @@
+//! Creates CAs and certificates, with the extensions that strict verifiers demand. Keys are ECDSA P-256.
+
+use std::time::Duration;
+
+use clap::ValueEnum;
+use rand::RngExt as _;
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose,
+};
+use time::OffsetDateTime;
+
+use crate::common::failure::{Exit, Failure};
+
+const CA_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 3600);
+/// A certificate is valid from this long before it was issued, because other machines' clocks may be behind.
+const BACKDATING: Duration = Duration::from_secs(3600);
+const CERTIFICATE_START: &str = "-----BEGIN CERTIFICATE-----";
+
+/// Whose certificates a CA signs. Servers and clients have separate CAs, so that a client cannot pass as a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum CaKind {
+    /// The CA that signs the servers' certificates
+    Server,
+    /// The CA that signs client certificates
+    Client,
+}
+
+impl CaKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Server => "server",
+            Self::Client => "client",
+        }
+    }
+}
+
+/// A certificate and its private key, both in PEM format.
+pub struct Identity {
+    pub certificate: String,
+    pub key: String,
+}
+
+impl Identity {
+    /// Creates a CA.
+    pub fn new_ca(kind: CaKind) -> Result<Self, Failure> {
+        // Verifiers look a CA up by its name, so each gets its own.
+        let name = format!("Restante {} CA {:08x}", kind.name(), restante_runtime::rng().random::<u32>());
+        let mut params = params(&name, Vec::new(), CA_LIFETIME)?;
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let key = KeyPair::generate()?;
+        Ok(Self { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
+    }
+
+    /// Issues a certificate from this CA. `hosts` are the DNS names and IP addresses for which it is valid.
+    pub fn issue(&self, kind: CaKind, name: &str, hosts: Vec<String>, lifetime: Duration) -> Result<Self, Failure> {
+        let issuer = Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)?;
+        let mut params = params(name, hosts, lifetime)?;
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![match kind {
+            CaKind::Server => ExtendedKeyUsagePurpose::ServerAuth,
+            CaKind::Client => ExtendedKeyUsagePurpose::ClientAuth,
+        }];
+        let key = KeyPair::generate()?;
+        Ok(Self { certificate: params.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() })
+    }
+
+    /// Returns the key followed by the certificate, for storing both in one file.
+    pub fn to_pem(&self) -> String {
+        format!("{}{}", self.key, self.certificate)
+    }
+
+    /// The inverse of [`Self::to_pem`].
+    pub fn from_pem(text: &str) -> Option<Self> {
+        let (key, certificate) = text.split_at(text.find(CERTIFICATE_START)?);
+        Some(Self { certificate: certificate.to_owned(), key: key.to_owned() })
+    }
+}
+
+fn params(name: &str, hosts: Vec<String>, lifetime: Duration) -> Result<CertificateParams, Failure> {
+    let now = OffsetDateTime::UNIX_EPOCH + Duration::from_secs(restante_runtime::unix_millis() / 1000);
+    let mut params = CertificateParams::new(hosts)?;
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    (params.not_before, params.not_after) = (now - BACKDATING, now + lifetime);
+    Ok(params)
+}
+
+impl From<rcgen::Error> for Failure {
+    fn from(error: rcgen::Error) -> Self {
+        Self::new(Exit::Failed, format!("cannot create a certificate: {error}"))
+    }
+}
