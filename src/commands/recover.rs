@@ -6,6 +6,8 @@ use std::time::Duration;
 use clap::Args;
 use restante_broker::{ADMIN_TOKEN_FILE, hash_token};
 use restante_runtime as runtime;
+use restante_runtime::RealDisk;
+use restante_storage::{DataDirectory, OpenError};
 
 use crate::common::cluster_directory::new_token;
 use crate::common::failure::{Exit, Failure};
@@ -35,10 +37,12 @@ pub struct Recover {
 
 impl Recover {
     pub async fn run(&self) -> Result<(), Failure> {
-        if matches!(self.data.join("manifest").try_exists(), Ok(false)) {
-            return Err(Failure::new(Exit::Usage, format!("{} is not a server's data directory", self.data.display()))
-                .hint("Run this on a server's machine, with that server's --data or --config."));
-        }
+        let disk = RealDisk::read_only(&self.data).map_err(OpenError::from);
+        disk.and_then(|disk| DataDirectory::check(&disk)).map_err(|error| {
+            let text = format!("{} is not the data directory of a cluster's member: {error}", self.data.display());
+            Failure::new(Exit::Usage, text)
+                .hint("Run this on a server's machine, with that server's --data or --config.")
+        })?;
         let (token, path) = (new_token(), self.data.join(ADMIN_TOKEN_FILE));
         // The server may run as another user than this command, and a hash is no secret.
         files::replace(&path, &format!("{}\n", hash_token(&token)), Access::Everyone)?;

@@ -41,4 +41,5 @@ mod runs;
 mod rust_examples;
 mod space;
 mod support;
+mod tls;
 mod topics;

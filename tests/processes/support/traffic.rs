@@ -113,6 +113,10 @@ pub fn name(text: &str) -> Name {
 pub async fn client(addresses: &[String], server: Option<Name>) -> Client {
     let mut settings = ClientSettings::new(addresses.iter().cloned());
     settings.preferred_server = server;
+    connect(settings).await
+}
+
+async fn connect(mut settings: ClientSettings) -> Client {
     settings.timeout = TIMEOUT;
     Client::connect_with(settings).await.expect("the cluster serves")
 }
@@ -131,7 +135,7 @@ pub async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
 /// Running senders and recipients.
 pub struct Traffic {
     plan: Arc<Plan>,
-    addresses: Vec<String>,
+    settings: ClientSettings,
     control: Arc<Control>,
     sending: Vec<JoinHandle<SenderJournal>>,
     receiving: Vec<JoinHandle<Vec<Delivered>>>,
@@ -177,17 +181,22 @@ struct Delivered {
 impl Traffic {
     /// Registers all clients, opens their producers and consumers, and starts sending.
     pub async fn start(addresses: Vec<String>, plan: Plan) -> Self {
+        Self::start_with(ClientSettings::new(addresses), plan).await
+    }
+
+    /// Like [`Self::start`], for clients with these settings.
+    pub async fn start_with(settings: ClientSettings, plan: Plan) -> Self {
         let plan = Arc::new(plan);
         let control = Arc::new(Control::default());
         let mut consumers = Vec::new();
         for n in 0..plan.recipients {
-            let client = client(&addresses, None).await;
+            let client = connect(settings.clone()).await;
             client.register(&recipient(n)).await.expect("register");
             consumers.push(client.consume(&recipient(n), 256).await.expect("attach consumer"));
         }
         let mut producers = Vec::new();
         for n in 0..plan.senders {
-            let client = client(&addresses, None).await;
+            let client = connect(settings.clone()).await;
             client.register(&sender(n)).await.expect("register");
             let producer = client.open_producer(&sender(n)).await.expect("open producer");
             producers.push((client, producer));
@@ -199,12 +208,12 @@ impl Traffic {
         let sending = sending
             .map(|(n, (client, producer))| tokio::spawn(send(plan.clone(), control.clone(), n, client, producer)));
         let sending = sending.collect();
-        Self { plan, addresses, control, sending, receiving }
+        Self { plan, settings, control, sending, receiving }
     }
 
     /// Sets the addresses used for the final check. Running clients must discover them by themselves.
     pub fn moved_to(&mut self, addresses: Vec<String>) {
-        self.addresses = addresses;
+        self.settings.servers = addresses;
     }
 
     /// The number of publish acks so far.
@@ -251,7 +260,7 @@ impl Traffic {
         }
         check_journals(&self.plan, &sent, &received);
         // An unconsumed duplicate would show up as backlog.
-        let observer = client(&self.addresses, None).await;
+        let observer = connect(self.settings).await;
         let rows = observer.clients().await.expect("request succeeds");
         assert!(rows.iter().all(|row| row.backlog == 0), "unexpected backlog: {rows:#?}");
         observer.close().await;
