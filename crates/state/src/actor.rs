@@ -36,6 +36,15 @@ impl Principal {
         let scoped = secure_hash(&[&self.0.to_le_bytes(), &request_id.to_le_bytes()]) >> 1;
         if is_internal_request_id(request_id) { internal_request_id(scoped) } else { scoped }
     }
+
+    /// Like [`Self::scope`], for the request id of a consumer of `queue`. The broker has checked the permission for that
+    /// name, so the request must not find a consumer of another queue.
+    pub(super) fn scope_consumer(self, queue: &str, request_id: RequestId) -> RequestId {
+        if self == Self::default() {
+            return request_id;
+        }
+        secure_hash(&[&self.0.to_le_bytes(), &request_id.to_le_bytes(), queue.as_bytes()]) >> 1
+    }
 }
 
 /// The first 128 bits of the SHA-256 hash of `parts`, concatenated. Use it wherever one user could harm another by

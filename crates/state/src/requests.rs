@@ -103,13 +103,13 @@ impl StateMachine {
                 Response::Operated(self.operate(context, principal.scope(request_id), operation, emit)?)
             }
             Command::Consume { request_id, queue, server, connection, resumes, prefetch, lease_ms, reports_starts } => {
-                let new =
-                    NewConsumer { request_id: principal.scope(request_id), queue, prefetch, lease_ms, reports_starts };
+                let request_id = principal.scope_consumer(queue, request_id);
+                let new = NewConsumer { request_id, queue, prefetch, lease_ms, reports_starts };
                 self.consume(context, new, checked_server(server)?, connection, resumes, emit)?
             }
             Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms } => {
                 let new = NewConsumer {
-                    request_id: principal.scope(request_id),
+                    request_id: principal.scope_consumer(queue, request_id),
                     queue,
                     prefetch: max_messages,
                     lease_ms,

@@ -174,6 +174,8 @@ fn leases_cursors_and_anonymous_keys_belong_to_their_user() {
     fixture.request_as(&eve, Command::Settle { request_id: 2, consumer, started: Tag(1), settlements });
     fixture.request_as(&eve, Command::CloseConsumer { request_id: 3, consumer, started: Tag(1) });
     assert_eq!(fixture.state.lease_status(Principal::of(&alice), consumer, Tag(1)), LeaseStatus::Leased);
+    let elsewhere = Command::Receive { request_id: 1, queue: "other", max_messages: 1, max_bytes: 1, lease_ms: None };
+    assert_eq!(fixture.request_as(&alice, elsewhere), Response::Rejected(ErrorCode::NoSuchQueue));
 
     let retain = Operation::SetRetention { topic: name("events"), retention: Some(Retention::default()) };
     fixture.operate_as(&alice, retain).unwrap();
