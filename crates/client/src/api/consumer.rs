@@ -311,16 +311,13 @@ impl Consumer {
         self.attachment.ack_with(Some(offset), offset);
     }
 
-    /// Waits until all acks so far are durable.
+    /// Waits until all acks so far are durable. The consumer can go on receiving meanwhile.
     ///
     /// # Errors
     /// A timeout, or an error such as [`Error::Fenced`] if the acks can no longer take effect.
-    pub async fn flush(&self) -> Result<(), Error> {
-        self.attachment
-            .shared
-            .request(|session, now, token| session.flush(now, self.attachment.key, token))
-            .await
-            .map(drop)
+    pub fn flush(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let Attachment { shared, key, .. } = &*self.attachment;
+        shared.request(|session, now, token| session.flush(now, *key, token)).map(|response| response.map(drop))
     }
 
     /// Completes nacks and ack-and-sends, flushes acks and detaches. The next consumer gets the unacked messages, marked as redelivered only if the
