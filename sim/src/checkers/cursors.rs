@@ -10,12 +10,13 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
 use restante_proto::operation::{Operation, Outcome};
+use restante_proto::permission::Grants;
 use restante_proto::query::Query;
 use restante_proto::queue::{LeaseStatus, Settlement};
 use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
 use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{
-    ConsumerId, Epoch, ErrorCode, Id, Name, Offset, Origin, ProducerId, RegistrationId, Sequence, Tag,
+    ConsumerId, Epoch, ErrorCode, Id, Name, NamespaceId, Offset, Origin, ProducerId, RegistrationId, Sequence, Tag,
 };
 use restante_state::{Effect, RequestError, Response, StateMachine};
 
@@ -23,6 +24,9 @@ use super::listings;
 
 /// No server has this replica id, so its batches are never taken for duplicates.
 const ORIGIN: Origin = Origin { replica_id: 999, boot: 1 };
+
+/// The namespace of the names that are presented.
+const NAMESPACE: NamespaceId = NamespaceId::DEFAULT;
 
 /// The name of the client, queue, topic and cursor that are added after the backup.
 const LATE: &str = "late";
@@ -54,11 +58,11 @@ impl Held {
             lease_a_message(state, producer);
         }
         let readers = open_cursors(state);
-        let queues: Vec<_> = listings::queues(state).into_iter().map(|queue| (queue.name, queue.id)).collect();
-        let consumers = queues.iter().flat_map(|(name, _)| listings::consumers(state, name));
+        let queues: Vec<_> = listings::queues(state, NAMESPACE).into_iter().map(|queue| (queue.name, queue.id)).collect();
+        let consumers = queues.iter().flat_map(|(name, _)| listings::consumers(state, NAMESPACE, name));
         let leases = consumers.map(|consumer| (consumer.id, Tag(consumer.delivered.max(1)))).collect();
         let mut cursors = Vec::new();
-        for client in state.list_clients(None, usize::MAX).0 {
+        for client in listings::clients(state, NAMESPACE) {
             let Some(inbox) = state.consumer(client.registration) else { continue };
             let backlog = state.backlog(client.registration, Offset(1), usize::MAX, usize::MAX);
             let backlog = backlog.expect("the state's records were verified");
@@ -113,7 +117,7 @@ impl Held {
         for (cursor, bookmark) in &self.readers {
             let topic = &cursor.topic;
             let read = Query::Read { topic: topic.clone(), start: Start::Bookmark(*bookmark), cursor: None, limit: 1 };
-            match state.answer(&read, state.stamp().elapsed, usize::MAX) {
+            match state.answer(&Grants::unrestricted(NAMESPACE), &read, state.stamp().elapsed, usize::MAX) {
                 Err(RequestError::Rejected(ErrorCode::LogReplaced)) => {}
                 other => return Err(format!("a bookmark of {topic} from an earlier cluster got {other:?}")),
             }
@@ -144,7 +148,7 @@ fn lease_a_message(state: &mut StateMachine, producer: ProducerId) {
 /// Retains another topic, and opens a cursor of every retained topic.
 fn open_cursors(state: &mut StateMachine) -> Vec<(OpenCursor, Bookmark)> {
     operate(state, Operation::SetRetention { topic: late(), retention: Some(Retention::default()) });
-    let retained = state.list_topics(None, usize::MAX).0.into_iter().filter(|topic| topic.retained.is_some());
+    let retained = listings::topics(state, NAMESPACE).into_iter().filter(|topic| topic.retained.is_some());
     let open = |topic: Name| match operate(
         state,
         Operation::OpenCursor { topic: topic.clone(), name: late(), start: Start::Latest },

@@ -85,7 +85,10 @@ impl Oracle for Checkers {
             let has_healthy_disk = context.has_undamaged_disk && !context.has_disk_errors;
             self.memory.read(observed, has_healthy_disk).map_err(|text| violation(Guarantee::Bounded, text))?;
             protocol::read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;
-            self.model.read(host, event).map_err(|violation| Verdict::Safety(vec![violation]))?;
+            // The model has one namespace.
+            if self.plan.mix.tenants == 0 {
+                self.model.read(host, event).map_err(|violation| Verdict::Safety(vec![violation]))?;
+            }
             self.reads.read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;
             self.clocks
                 .read(event, context.now.as_millis() as u64, self.tolerance)

@@ -7,10 +7,11 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Debug;
 
+use restante_proto::auth::TokenHash;
 use restante_proto::client::{REQUEST_KIND, Request};
 use restante_proto::command::{self, Command};
 use restante_proto::frame::{self, Frame};
-use serde::de::value::{Error, U32Deserializer};
+use serde::de::value::{Error, SeqDeserializer, U32Deserializer};
 use serde::de::{self, Deserialize, DeserializeSeed, Deserializer, Visitor};
 
 /// All options of requests and commands.
@@ -22,7 +23,7 @@ pub(super) fn all() -> BTreeSet<String> {
     options
 }
 
-/// Commands that together have every option. Numbers are 1, strings are `a`, and lists have one element.
+/// Commands that together have every option. Numbers are 1, names are `a`, and lists have one element.
 pub fn command_samples() -> Vec<Command<'static>> {
     samples()
 }
@@ -160,8 +161,9 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         visitor.visit_borrowed_str("a")
     }
 
+    /// An owned string may hold a permission.
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        self.deserialize_str(visitor)
+        visitor.visit_borrowed_str("monitor cluster")
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -177,6 +179,10 @@ impl<'de> Deserializer<'de> for &mut Sampler {
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, count: usize, visitor: V) -> Result<V::Value, Error> {
+        // The bytes of a hash hold no flags.
+        if count == size_of::<TokenHash>() {
+            return visitor.visit_seq(SeqDeserializer::new(std::iter::repeat_n(1u8, count)));
+        }
         visitor.visit_seq(Elements(self, count))
     }
 

@@ -75,6 +75,13 @@ pub struct Mix {
     pub console: u64,
     /// If 1, the clients run only the API tour, which draws every option of every operation.
     pub api_tour: u64,
+    /// Number of episodes that each client runs as a tenant, instead of all other workloads. Turns authentication on.
+    pub tenants: u64,
+    /// If 1, authentication is on and all clients are one user. If 2, each is a user of its own, which needs `fuzz` and
+    /// `retained` to be 0.
+    pub auth: u64,
+    /// If 1, the workloads run in another namespace than the default one.
+    pub namespace: u64,
     /// Percentage of clients that take backups.
     pub backup: u64,
     /// Number of rounds in which the first client writes and reads a private inbox through alternating servers.
@@ -168,6 +175,9 @@ impl Default for Mix {
             retained: 0,
             console: 0,
             api_tour: 0,
+            tenants: 0,
+            auth: 0,
+            namespace: 0,
             backup: 0,
             read_your_writes: 0,
             failover: 0,
@@ -203,7 +213,7 @@ impl Default for Mix {
 }
 
 /// The keyword, field accessor and valid range of each numeric setting.
-type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 57];
+type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 60];
 
 const NUMERIC_SETTINGS: NumericSettings = [
     ("producers", |mix| &mut mix.producers, 1..=8),
@@ -234,6 +244,9 @@ const NUMERIC_SETTINGS: NumericSettings = [
     ("retained", |mix| &mut mix.retained, 0..=1000),
     ("console", |mix| &mut mix.console, 0..=100),
     ("api-tour", |mix| &mut mix.api_tour, 0..=1),
+    ("tenants", |mix| &mut mix.tenants, 0..=1000),
+    ("auth", |mix| &mut mix.auth, 0..=2),
+    ("namespace", |mix| &mut mix.namespace, 0..=1),
     ("backup", |mix| &mut mix.backup, 0..=100),
     ("read-your-writes", |mix| &mut mix.read_your_writes, 0..=1000),
     ("failover", |mix| &mut mix.failover, 0..=1),
@@ -338,6 +351,11 @@ impl Mix {
         if self.fanout > 0 {
             (self.fuzz, self.console) = (0, 0);
         }
+    }
+
+    /// Whether the servers require credentials.
+    pub fn authenticates(&self) -> bool {
+        self.auth + self.tenants > 0
     }
 
     /// Whether idle producers are closed during the run, so that sends continue on a new producer with new sequences.

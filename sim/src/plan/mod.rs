@@ -251,6 +251,9 @@ impl Plan {
         if self.mix.fanout > 0 && self.mix.jobs + self.mix.retained > 0 {
             warnings.push("`fanout` makes the checkers unreliable together with `jobs` or `retained`".to_owned());
         }
+        if self.mix.auth == 2 && self.mix.fuzz + self.mix.retained > 0 {
+            warnings.push("`auth 2` makes the checkers unreliable together with `fuzz` or `retained`".to_owned());
+        }
         for interval in &self.faults {
             for host in interval.fault.hosts() {
                 if host != LEADER && !self.servers.iter().chain(&self.spares).chain(&clients).any(|name| *name == host)

@@ -14,6 +14,7 @@ use restante_runtime::Instant;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::addresses;
+use super::login::Login;
 use crate::history::{Journal, Observation, Process};
 use crate::plan::{Fault, Interval, MembershipFault};
 use crate::rng::{SeededRng, seeded_rng};
@@ -270,10 +271,16 @@ pub(super) fn fork(random: &mut SeededRng) -> SeededRng {
 
 /// Connects a client that knows a random subset of the servers and may prefer one.
 pub(super) async fn connect(ctx: &mut ClientContext) -> Result<Client, String> {
+    connect_as(ctx, Login::of(ctx)).await
+}
+
+/// Like [`connect`], with any login.
+pub(super) async fn connect_as(ctx: &mut ClientContext, login: Login) -> Result<Client, String> {
     let mut servers = ctx.plan.servers.clone();
     servers.shuffle(&mut ctx.rng);
     servers.truncate(ctx.rng.random_range(1..=servers.len()));
     let mut settings = ClientSettings::new(servers.iter().flat_map(|server| addresses(&ctx.plan, server)));
+    login.configure(&mut settings);
     // If the known servers are removed and the others move while the client is away, it has no address left.
     let is_removal = |interval: &Interval| matches!(interval.fault, Fault::Membership(MembershipFault::Remove(_)));
     if ctx.plan.mix.port_change > 0 && ctx.plan.faults.iter().any(is_removal) {

@@ -27,7 +27,7 @@ const MAX_EVENT_WATCH_MS: u64 = 3000;
 async fn open(http: &mut HttpClient, target: &str, last: u64) -> Option<(String, EventSource)> {
     let (server, connection, _) = http.connect().await?;
     let host = address(&server);
-    let opening = EventSource::open(connection, &host, target, Some(last.to_string()));
+    let opening = EventSource::open(&http.ctx, connection, &host, target, Some(last.to_string()));
     let feed = runtime::timeout(REQUEST_TIMEOUT, opening).await.ok()?.ok()?.ok()?;
     Some((server, feed))
 }

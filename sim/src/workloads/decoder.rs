@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use restante_broker::raft::{EntryContent, EntrySummary, MessageSummary, summarize};
+use restante_proto::auth::Actor;
 use restante_proto::batch::{Batch, decode_entry, take_batch};
 use restante_proto::client::{Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request};
 use restante_proto::command::{self, Command, decode_content};
@@ -195,6 +196,10 @@ impl FrameInterpreter {
             Command::QueueConsumerLost { consumer, connection, .. } => {
                 format!("Consumer {consumer} lost its connection {connection}")
             }
+            Command::ActAs(Actor { namespace, subject }) => {
+                format!("As {} in namespace {}", subject.as_ref().map_or("no user", |subject| &subject.name), namespace.0)
+            }
+            Command::DenySends { sequence, count, .. } => format!("Deny {count} sends from #{sequence}"),
             Command::SetQuotas(_) => "Set quotas".to_owned(),
             Command::Tick => "Tick".to_owned(),
         })
@@ -240,6 +245,8 @@ impl FrameInterpreter {
                 FrameSummary::new(Traffic::Client, format!("Transfer leadership to {server}"))
             }
             Request::Query { query, .. } => FrameSummary::new(Traffic::Client, format!("Query {query:?}")),
+            Request::SetPassword { user, .. } => FrameSummary::new(Traffic::Client, format!("Set the password of {user}")),
+            Request::CreateToken { user, .. } => FrameSummary::new(Traffic::Client, format!("Create a token for {user}")),
             Request::Backup { .. } => FrameSummary::new(Traffic::Client, "Start a backup"),
             Request::ReadBackup { offset, .. } => {
                 FrameSummary::new(Traffic::Client, format!("Read the backup from byte {offset}"))
@@ -307,6 +314,8 @@ impl FrameInterpreter {
                 let owner = self.owner(registration);
                 client(format!("Attached to {owner}, epoch {epoch}, acked up to {acked}"))
             }
+            Reply::TokenCreated { id, .. } => client(format!("Created token {id}")),
+            Reply::SendDenied { first, permission, .. } => client(format!("Send #{first} needs `{permission}`")),
             Reply::Detached { .. } => client("Detached".to_owned()),
             Reply::Deliver { registration, epoch, deliveries } => {
                 let deliveries: Vec<Delivery> = deliveries.iter().flat_map(|run| run.iter()).collect();

@@ -66,9 +66,9 @@ async fn contradiction(ctx: &ClientContext, at: &str) -> Option<(bool, bool)> {
     let network = &ctx.host.network;
     let mut previous = None;
     for _ in 0..SAMPLE_COUNT {
-        let status = async { get_json(network.connect(at).await?, at, "/v1/status").await };
+        let status = async { get_json(ctx, network.connect(at).await?, at, "/v1/status").await };
         let (200, status) = runtime::timeout(REQUEST_TIMEOUT, status).await.ok()?.ok()? else { return None };
-        let readiness = async { get(network.connect(at).await?, at, "/health/ready").await };
+        let readiness = async { get(ctx, network.connect(at).await?, at, "/health/ready").await };
         let ready = match runtime::timeout(REQUEST_TIMEOUT, readiness).await.ok()?.ok()? {
             200 => true,
             503 => false,
@@ -88,7 +88,7 @@ async fn check_responds(ctx: ClientContext, server: String, name: String) {
     let at = address(&server);
     let target = format!("/v1/clients/{name}");
     for _ in 0..ATTEMPTS {
-        let asking = async { get(ctx.host.network.connect(&at).await?, &at, &target).await };
+        let asking = async { get(&ctx, ctx.host.network.connect(&at).await?, &at, &target).await };
         // All attempts together get the plan's service bound.
         if runtime::timeout(Duration::from(ctx.plan.service_timeout) / ATTEMPTS, asking).await.is_ok() {
             return;

@@ -17,6 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::address;
 use super::client::{IdleTracker, Profile, SERVICE_STAGES, chance, sleep_in_faults};
+use super::login::{self, Login};
 use crate::history::{Observation, RejectReason, SendKey};
 use crate::scenario::{ClientContext, Stage};
 
@@ -40,13 +41,15 @@ pub(super) struct HttpClient {
     pub(super) idempotency_key: Option<String>,
     /// Sent as an `application/octet-stream` body instead of JSON while set.
     raw_body: Option<Bytes>,
+    /// Replaces the login of the client's workloads while set.
+    pub(super) login: Option<Login>,
     /// Servers whose last request failed or returned 503 or 504. They are avoided while others remain.
     unresponsive: BTreeSet<String>,
 }
 
 impl HttpClient {
     pub(super) fn new(ctx: ClientContext) -> Self {
-        Self { ctx, connection: None, idempotency_key: None, raw_body: None, unresponsive: BTreeSet::new() }
+        Self { ctx, connection: None, idempotency_key: None, raw_body: None, login: None, unresponsive: BTreeSet::new() }
     }
 
     /// Retries a request until it gets a response other than 503 or 504.
@@ -73,7 +76,7 @@ impl HttpClient {
             Some(line) => line,
             None => self.connect().await?,
         };
-        let mut request = format!("{method} {target} HTTP/1.1\r\nhost: {}\r\n", address(&server));
+        let mut request = format!("{method} {target} HTTP/1.1\r\n{}", self.headers(&address(&server), target));
         if let Some(key) = &self.idempotency_key {
             request += &format!("idempotency-key: {key}\r\n");
         }
@@ -104,6 +107,14 @@ impl HttpClient {
             self.connection = Some((server, connection, buffer));
         }
         Some(response)
+    }
+
+    /// The headers of every request for `target` at the address `host`.
+    pub(super) fn headers(&self, host: &str, target: &str) -> String {
+        match &self.login {
+            Some(login) => format!("host: {host}\r\n{}", login.headers()),
+            None => login::headers(&self.ctx, host, target),
+        }
     }
 
     /// Closes the current connection, if any.
@@ -177,19 +188,19 @@ pub(super) async fn read_head(connection: &mut Connection, buffer: &mut Vec<u8>)
 }
 
 /// Sends one `GET` and returns the status without reading the body.
-pub(super) async fn get(mut connection: Connection, host: &str, target: &str) -> io::Result<u64> {
-    write_get(&mut connection, host, target).await?;
+pub(super) async fn get(ctx: &ClientContext, mut connection: Connection, host: &str, target: &str) -> io::Result<u64> {
+    write_get(ctx, &mut connection, host, target).await?;
     Ok(read_head(&mut connection, &mut Vec::new()).await?.0)
 }
 
 /// Sends one `GET` and returns the status and JSON body.
-pub(super) async fn get_json(mut connection: Connection, host: &str, target: &str) -> io::Result<Response> {
-    write_get(&mut connection, host, target).await?;
+pub(super) async fn get_json(ctx: &ClientContext, mut connection: Connection, host: &str, target: &str) -> io::Result<Response> {
+    write_get(ctx, &mut connection, host, target).await?;
     Ok(read_response(&mut connection, &mut Vec::new()).await?.0)
 }
 
-async fn write_get(connection: &mut Connection, host: &str, target: &str) -> io::Result<()> {
-    let request = format!("GET {target} HTTP/1.1\r\nhost: {host}\r\n\r\n");
+async fn write_get(ctx: &ClientContext, connection: &mut Connection, host: &str, target: &str) -> io::Result<()> {
+    let request = format!("GET {target} HTTP/1.1\r\n{}\r\n", login::headers(ctx, host, target));
     connection.writer.write_all(request.as_bytes()).await?;
     connection.writer.flush().await
 }

@@ -19,6 +19,7 @@ mod http_v1;
 mod inbox_viewer;
 mod jobs;
 mod keyed_sends;
+mod login;
 mod operator;
 mod presence;
 mod process;
@@ -44,7 +45,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use rand::Rng as _;
-use restante_broker::{BatchLimits, PoolSizes, ServerError, Settings};
+use restante_broker::{AuthSettings, BatchLimits, PoolSizes, ServerError, Settings, hash_token};
 use restante_proto::{Name, Quotas, ServerAddress};
 use restante_runtime::event::{Resources, ServerSet};
 use restante_runtime::{BoxFuture, Disk};
@@ -274,12 +275,18 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
     if plan.mix.slow_clients > 0 {
         settings.batch_limits.pools = PoolSizes::capped_at(slow_clients::POOL_BYTES);
     }
+    settings.auth = plan.mix.authenticates().then(auth_settings);
     settings.scrub_period = Duration::from_millis(plan.mix.scrub_ms);
     settings.backup_idle_timeout = BACKUP_IDLE_TIMEOUT;
     if plan.mix.mismatched_quotas > 0 && plan.servers.iter().any(|other| other.as_str() < name) {
         settings.quotas = Quotas { inbox_messages: 2, producer_max_in_flight: 3, ..settings.quotas };
     }
     Ok(settings)
+}
+
+/// Authentication with the cheapest password hashes, which take no simulated time whatever they cost.
+fn auth_settings() -> AuthSettings {
+    AuthSettings { admin_token_hash: Some(hash_token(&login::admin_token())), ..AuthSettings::default() }
 }
 
 /// All addresses that a server may have during the run. A client that was down while every server moved would otherwise

@@ -6,12 +6,14 @@ use std::time::Duration;
 use futures::future::{Either, select};
 use rand::RngExt;
 use restante_client::{Client, ClientSettings, Error};
+use restante_proto::client::Request;
 use restante_proto::{ErrorCode, Name};
 use restante_runtime as runtime;
 use restante_runtime::BoxFuture;
 use serde_json::json;
 
 use super::http::{HttpClient, SINGLE_ATTEMPT_TIMEOUT};
+use super::login::{Administrator, Login, request_frame};
 use super::{address, addresses};
 use crate::history::Observation;
 use crate::rng::{SeededRng, seeded_rng};
@@ -59,12 +61,18 @@ async fn execute(ctx: OperatorContext, order: AdminTask, until: restante_runtime
 
 /// Retries until the operation succeeds or fails permanently.
 async fn execute_with_retry(ctx: &OperatorContext, action: &AdminAction) -> Result<String, String> {
+    if ctx.plan.mix.authenticates() {
+        // A new cluster rejects the administrator's token until a server has installed it.
+        let mut admin = Administrator::new(&ctx.host, &ctx.plan, &action.to_string());
+        admin.request(None, &request_frame(&Request::Ping(0))).await;
+    }
     let mut rng = seeded_rng(ctx.plan.seed, &format!("operator: {action}"));
     let force = rng.random_bool(FORCED_SHARE);
     if rng.random_bool(HTTP_SHARE) {
         return execute_over_http(ctx, action, force, rng).await;
     }
-    let settings = ClientSettings::new(ctx.plan.server_hosts().iter().flat_map(|server| addresses(&ctx.plan, server)));
+    let mut settings = ClientSettings::new(ctx.plan.server_hosts().iter().flat_map(|server| addresses(&ctx.plan, server)));
+    Login::admin(&ctx.plan).configure(&mut settings);
     let name = Name::new(action.server()).map_err(|error| error.to_string())?;
     let client = loop {
         match Client::start(settings.clone(), ctx.host.clone()).await {
@@ -122,6 +130,7 @@ async fn execute_over_http(
 ) -> Result<String, String> {
     let OperatorContext { process, host, plan, journal, stages, .. } = ctx.clone();
     let mut http = HttpClient::new(ClientContext { process, host, plan, journal, rng, stages });
+    http.login = Some(Login::admin(&ctx.plan));
     let name = action.server();
     loop {
         let (method, target, body) = match action {

@@ -7,7 +7,8 @@ use rand::RngExt;
 use restante_runtime as runtime;
 use restante_runtime::BoxFuture;
 
-use super::client::{IdleTracker, Profile, connect, fork_context};
+use super::client::{IdleTracker, Profile, connect, connect_as, fork_context};
+use super::login::{self, Login};
 use super::{
     backups, consumer, failover, fanout, fuzz, health, http, http_consumer, inbox_viewer, jobs, keyed_sends, presence,
     producer, queries, raw_protocol, read_your_writes, request_reply, reregister, retained, slow_clients,
@@ -22,9 +23,14 @@ pub(super) fn start(ctx: ClientContext) -> BoxFuture<'static, Result<(), String>
 async fn run(mut ctx: ClientContext) -> Result<(), String> {
     let (profile, asked) = Profile::new(&ctx)?;
     let profile = Arc::new(profile);
-    let mix = ctx.plan.mix.clone();
+    let (plan, mix) = (ctx.plan.clone(), ctx.plan.mix.clone());
+    login::set_up(&ctx).await?;
     let client = connect(&mut ctx).await?;
     profile.register(&client).await?;
+    let admin = match mix.auth > 0 && (profile.runs_queries || profile.takes_backups) {
+        true => Some(connect_as(&mut ctx, Login::admin(&plan)).await?),
+        false => None,
+    };
     let checks_read_your_writes = profile.checks_health && mix.read_your_writes > 0;
     let has_slow_clients = profile.checks_health && mix.slow_clients > 0;
     let others = [
@@ -82,7 +88,8 @@ async fn run(mut ctx: ClientContext) -> Result<(), String> {
         tasks.push(boxed(reregister::run(fork_context(&mut ctx), client.clone(), profile.clone())));
     }
     if profile.runs_queries {
-        tasks.push(boxed(queries::run(fork_context(&mut ctx), client.clone(), idle.clone())));
+        let admin = admin.as_ref().unwrap_or(&client).clone();
+        tasks.push(boxed(queries::run(fork_context(&mut ctx), client.clone(), admin, idle.clone())));
     }
     if profile.views_inbox {
         tasks.push(boxed(inbox_viewer::run(fork_context(&mut ctx), profile.clone(), idle.clone())));
@@ -106,7 +113,7 @@ async fn run(mut ctx: ClientContext) -> Result<(), String> {
         tasks.push(boxed(retained::run(fork_context(&mut ctx), client.clone(), idle.clone())));
     }
     if profile.takes_backups {
-        tasks.push(boxed(backups::run(fork_context(&mut ctx), client.clone())));
+        tasks.push(boxed(backups::run(fork_context(&mut ctx), admin.as_ref().unwrap_or(&client).clone())));
     }
     if profile.sends_requests {
         let own = if ctx.rng.random_bool(0.5) { client.clone() } else { connect(&mut ctx).await? };
@@ -122,6 +129,9 @@ async fn run(mut ctx: ClientContext) -> Result<(), String> {
     let ends = |part| async { runtime::spawn(part).await.map_err(|error| error.to_string())? };
     try_join_all(tasks.into_iter().map(ends)).await?;
     client.close().await;
+    if let Some(admin) = admin {
+        admin.close().await;
+    }
     Ok(())
 }
 

@@ -24,7 +24,8 @@ const COMPARE_ATTEMPTS: u32 = 20;
 /// Time between reads during an idle period.
 const IDLE_READ_INTERVAL: Duration = Duration::from_secs(4);
 
-pub(super) async fn run(mut ctx: ClientContext, client: Client, idle: Arc<IdleTracker>) -> Result<(), String> {
+/// `admin` is a client that may see the status.
+pub(super) async fn run(mut ctx: ClientContext, client: Client, admin: Client, idle: Arc<IdleTracker>) -> Result<(), String> {
     let presence = client.presence();
     let mut watcher = Watcher { id: ctx.journal.next_request(), presence, expected: BTreeMap::new() };
     loop {
@@ -36,12 +37,12 @@ pub(super) async fn run(mut ctx: ClientContext, client: Client, idle: Arc<IdleTr
         match ctx.rng.random_range(0..5) {
             0 => watcher.watch(&mut ctx).await?,
             1 | 2 => list_clients(&ctx, &client).await?,
-            _ => query_status(&ctx, &client).await?,
+            _ => query_status(&ctx, &admin).await?,
         }
     }
     for (healing, service) in SERVICE_STAGES {
         let waiting = Box::pin(idle.wait_for_service(&ctx.stages, healing, service));
-        if let Either::Right((Err(error), _)) = select(waiting, Box::pin(watcher.read_while_idle(&ctx, &client))).await
+        if let Either::Right((Err(error), _)) = select(waiting, Box::pin(watcher.read_while_idle(&ctx, &client, &admin))).await
         {
             return Err(error);
         }
@@ -73,14 +74,14 @@ impl Watcher {
     }
 
     /// Keeps reading in a plan with an idle period, because reads must not write. Returns only on an error.
-    async fn read_while_idle(&mut self, ctx: &ClientContext, client: &Client) -> Result<Infallible, String> {
+    async fn read_while_idle(&mut self, ctx: &ClientContext, client: &Client, admin: &Client) -> Result<Infallible, String> {
         if ctx.plan.mix.idle_period_ms == 0 {
             return std::future::pending().await;
         }
         loop {
             while self.next_change(ctx, IDLE_READ_INTERVAL).await? {}
             list_clients(ctx, client).await?;
-            query_status(ctx, client).await?;
+            query_status(ctx, admin).await?;
         }
     }
 

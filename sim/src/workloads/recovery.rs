@@ -19,6 +19,7 @@ use restante_state::{Content, Effect, StateMachine, content_key};
 use restante_storage::{Checkpoint, DataDirectory, OpenError};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::checkers::listings;
 use crate::env::disk::Drive;
 use crate::env::offline::OfflineRuntime;
 use crate::scenario::{Recovery, StateDigest, StoredMessage};
@@ -172,7 +173,7 @@ fn state(store: &StateStore) -> Option<StateDigest> {
 /// Reads every pending message from the checkpoint, as delivery would.
 pub(super) fn contents(state: &StateMachine, checkpoint: &Checkpoint) -> io::Result<Vec<StoredMessage>> {
     let mut found = Vec::new();
-    for client in state.list_clients(None, usize::MAX).0 {
+    for client in state.namespaces().flat_map(|namespace| listings::clients(state, namespace)) {
         for pending in state.backlog(client.registration, Offset(1), usize::MAX, usize::MAX)? {
             let Content::Stored { run, range } = pending.content else { continue };
             let value = checkpoint.get(&content_key(run))?;

@@ -11,7 +11,7 @@ use restante_proto::backup::{Header, Parser, Part};
 use restante_proto::client::{ClientInfo, Delivery};
 use restante_proto::peer::{BootstrapMember, BootstrapRecord};
 use restante_proto::query::{Query, QueueInfo, Scheduled, Stats};
-use restante_proto::{ClusterId, Id, Offset, ServerAddress, Time};
+use restante_proto::{ClusterId, Id, NamespaceId, Offset, ServerAddress, Time};
 use restante_runtime as runtime;
 use restante_runtime::{Disk as _, File, OpenMode};
 use restante_state::{ConsumerKind, MemoryStore, PendingRun, StateMachine};
@@ -152,7 +152,6 @@ fn compare(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
     expect_equal("quotas", before.quotas(), after.quotas())?;
     let totals = |state: &StateMachine| restante_state::Totals { unflushed_bytes: 0, ..state.totals() };
     expect_equal("state totals", &totals(before), &totals(after))?;
-    expect_equal("topics", &before.list_topics(None, usize::MAX), &after.list_topics(None, usize::MAX))?;
     if after.applied() < before.applied() + ID_GAP {
         return Err(format!(
             "message ids may be reused: the restored cluster continues at entry {}, too close to {}",
@@ -164,33 +163,41 @@ fn compare(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
     if listed != 1 {
         return Err(format!("a restored single-server cluster lists {listed} servers"));
     }
+    let namespaces = |state: &StateMachine| Vec::from_iter(state.namespaces().map(|id| (id, state.namespace_info(id))));
+    expect_equal("namespaces", &namespaces(before), &namespaces(after))?;
+    before.namespaces().try_for_each(|namespace| compare_namespace(namespace, before, after))
+}
+
+fn compare_namespace(namespace: NamespaceId, before: &StateMachine, after: &StateMachine) -> Result<(), String> {
+    expect_equal("users, roles and tokens", &listings::access(before, namespace), &listings::access(after, namespace))?;
+    expect_equal("topics", &listings::topics(before, namespace), &listings::topics(after, namespace))?;
     let rows = |state: &StateMachine| -> Vec<ClientInfo> {
-        let rows = state.list_clients(None, usize::MAX).0.into_iter();
+        let rows = listings::clients(state, namespace).into_iter();
         rows.map(|row| ClientInfo { online: false, registration: renewed(row.registration, state, before), ..row })
             .collect()
     };
     expect_equal("clients", &rows(before), &rows(after))?;
-    compare_queues(before, after)?;
-    compare_retained_topics(before, after)?;
-    let totals = |state| listings::answer(state, &Query::Totals).0;
+    compare_queues(namespace, before, after)?;
+    compare_retained_topics(namespace, before, after)?;
+    let totals = |state| listings::answer(state, namespace, &Query::Totals).0;
     expect_equal("counters and idempotency keys", &totals(before), &totals(after))?;
     let scheduled = |state| {
-        let all = listings::scheduled(state).into_iter();
+        let all = listings::scheduled(state, namespace).into_iter();
         Vec::from_iter(
             all.map(|(item, run)| (Scheduled { id: renewed(item.id, state, before), ..item }, run.deliveries)),
         )
     };
     expect_equal("scheduled messages", &scheduled(before), &scheduled(after))?;
-    rows(before).iter().try_for_each(|client| compare_inboxes(client, before, after))
+    rows(before).iter().try_for_each(|client| compare_inboxes(namespace, client, before, after))
 }
 
-fn compare_queues(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
-    if let Some(queue) = listings::queues(after).iter().find(|queue| queue.stats.consumers > 0) {
+fn compare_queues(namespace: NamespaceId, before: &StateMachine, after: &StateMachine) -> Result<(), String> {
+    if let Some(queue) = listings::queues(after, namespace).iter().find(|queue| queue.stats.consumers > 0) {
         return Err(format!("an old consumer of the queue {} is still connected", queue.name));
     }
     let queues = |state| {
-        Vec::from_iter(listings::queues(state).into_iter().map(|queue| {
-            let messages = single_messages(listings::queued(state, &queue.name));
+        Vec::from_iter(listings::queues(state, namespace).into_iter().map(|queue| {
+            let messages = single_messages(listings::queued(state, namespace, &queue.name));
             let (id, stats) = (renewed(queue.id, state, before), Stats { consumers: 0, ..queue.stats });
             (QueueInfo { id, stats, ..queue }, messages)
         }))
@@ -198,13 +205,13 @@ fn compare_queues(before: &StateMachine, after: &StateMachine) -> Result<(), Str
     expect_equal("queues", &queues(before), &queues(after))
 }
 
-fn compare_retained_topics(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
-    let retained = before.list_topics(None, usize::MAX).0.into_iter().filter(|topic| topic.retained.is_some());
+fn compare_retained_topics(namespace: NamespaceId, before: &StateMachine, after: &StateMachine) -> Result<(), String> {
+    let retained = listings::topics(before, namespace).into_iter().filter(|topic| topic.retained.is_some());
     retained.map(|topic| topic.name).try_for_each(|topic| {
-        let messages = |state| single_messages(listings::retained(state, &topic));
+        let messages = |state| single_messages(listings::retained(state, namespace, &topic));
         expect_equal(&format!("messages of the topic {topic}"), &messages(before), &messages(after))?;
         let cursors = |state| {
-            let all = listings::cursors(state, &topic).into_iter();
+            let all = listings::cursors(state, namespace, &topic).into_iter();
             Vec::from_iter(all.map(|cursor| (cursor.name, cursor.bookmark.after, cursor.missed)))
         };
         expect_equal(&format!("cursors of the topic {topic}"), &cursors(before), &cursors(after))
@@ -219,7 +226,7 @@ fn single_messages(runs: Vec<PendingRun>) -> Vec<Delivery> {
         .collect()
 }
 
-fn compare_inboxes(client: &ClientInfo, before: &StateMachine, after: &StateMachine) -> Result<(), String> {
+fn compare_inboxes(namespace: NamespaceId, client: &ClientInfo, before: &StateMachine, after: &StateMachine) -> Result<(), String> {
     let (name, id) = (&client.name, client.registration);
     let (Some(old), Some(new)) = (before.consumer(id), after.consumer(renewed(id, before, after))) else {
         return Err(format!("{name} has no inbox"));
@@ -235,12 +242,12 @@ fn compare_inboxes(client: &ClientInfo, before: &StateMachine, after: &StateMach
             new.redelivered_below
         ));
     }
-    let subscriptions = |state: &StateMachine| state.subscriptions(name).map(|(_, topics, filters)| (topics, filters));
+    let subscriptions = |state: &StateMachine| state.subscriptions(namespace, name).map(|(_, topics, filters)| (topics, filters));
     expect_equal(&format!("subscriptions of {name}"), &subscriptions(before), &subscriptions(after))?;
     expect_equal(
         &format!("inbox settings of {name}"),
-        &before.inbox_settings_of(name),
-        &after.inbox_settings_of(name),
+        &before.inbox_settings_of(namespace, name),
+        &after.inbox_settings_of(namespace, name),
     )?;
     let waiting = |state: &StateMachine| -> Result<_, String> {
         let all = state.backlog(renewed(id, before, state), Offset(1), usize::MAX, usize::MAX).map_err(to_message)?;
@@ -258,7 +265,7 @@ fn compare_inboxes(client: &ClientInfo, before: &StateMachine, after: &StateMach
         expect_equal(&format!("last sequence of producer {producer}"), &last(before), &last(after))?;
     }
     let retained = |state: &StateMachine| -> Result<_, String> {
-        Ok(state.retained(name, Offset(1), usize::MAX, usize::MAX).map_err(to_message)?.map(|page| page.1))
+        Ok(state.retained(namespace, name, Offset(1), usize::MAX, usize::MAX).map_err(to_message)?.map(|page| page.1))
     };
     expect_equal(&format!("retained messages of {name}"), &retained(before)?, &retained(after)?)
 }

@@ -19,6 +19,7 @@ use tokio::io::AsyncWriteExt;
 use super::address;
 use super::client::{IdleTracker, SERVICE_STAGES, fork_context};
 use super::http::{HttpClient, REQUEST_TIMEOUT, Response, get, read_response};
+use super::login::Login;
 use super::raw_connection::RawConnection;
 use super::violation::report_violation;
 use crate::checkers::isolated::{self, Attempt};
@@ -165,7 +166,7 @@ impl Server<'_> {
 
     async fn is_ready(&self) -> bool {
         let at = address(self.name);
-        let status = async { get(self.ctx.host.network.connect(&at).await?, &at, "/health/ready").await };
+        let status = async { get(self.ctx, self.ctx.host.network.connect(&at).await?, &at, "/health/ready").await };
         matches!(runtime::timeout(REQUEST_TIMEOUT, status).await, Ok(Ok(200)))
     }
 
@@ -179,7 +180,7 @@ impl Server<'_> {
     async fn request(&self, line: &str, headers: &str, body: &[u8]) -> io::Result<Connection> {
         let at = address(self.name);
         let mut connection = self.ctx.host.network.connect(&at).await?;
-        let head = format!("{line} HTTP/1.1\r\nhost: {at}\r\n{headers}\r\n");
+        let head = format!("{line} HTTP/1.1\r\nhost: {at}\r\n{}{headers}\r\n", Login::of(self.ctx).headers());
         connection.writer.write_all(&[head.as_bytes(), body].concat()).await?;
         connection.writer.flush().await?;
         Ok(connection)

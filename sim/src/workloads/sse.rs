@@ -7,6 +7,8 @@ use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 
 use super::http::{fill, read_head};
+use super::login;
+use crate::scenario::ClientContext;
 
 /// An open event stream.
 pub(super) struct EventSource {
@@ -20,6 +22,7 @@ impl EventSource {
     /// Opens a stream, resuming after event id `last`. The inner error is the HTTP status if the server rejects the
     /// request.
     pub async fn open(
+        ctx: &ClientContext,
         mut connection: Connection,
         host: &str,
         target: &str,
@@ -27,7 +30,7 @@ impl EventSource {
     ) -> io::Result<Result<Self, u64>> {
         let seen = last.as_ref().map(|last| format!("last-event-id: {last}\r\n")).unwrap_or_default();
         // HTTP/1.0 avoids chunked encoding: the body ends when the connection closes.
-        let request = format!("GET {target} HTTP/1.0\r\nhost: {host}\r\n{seen}\r\n");
+        let request = format!("GET {target} HTTP/1.0\r\n{}{seen}\r\n", login::headers(ctx, host, target));
         connection.writer.write_all(request.as_bytes()).await?;
         connection.writer.flush().await?;
         let mut buffer = Vec::new();

@@ -16,6 +16,8 @@ use tungstenite::protocol::frame::FrameHeader;
 use tungstenite::protocol::frame::coding::{Control, Data, OpCode};
 
 use super::http::{fill, read_head};
+use super::login;
+use crate::scenario::ClientContext;
 
 /// The `Sec-WebSocket-Key`: any 16 bytes in base64.
 const KEY: &str = "AAAAAAAAAAAAAAAAAAAAAA==";
@@ -43,10 +45,11 @@ pub(super) enum Incoming {
 
 impl WebSocket {
     /// Upgrades `connection` to a WebSocket. The inner error is the HTTP status if the server rejects the upgrade.
-    pub async fn open(mut connection: Connection, host: &str, target: &str) -> io::Result<Result<Self, u64>> {
+    pub async fn open(ctx: &ClientContext, mut connection: Connection, host: &str, target: &str) -> io::Result<Result<Self, u64>> {
         let request = format!(
-            "GET {target} HTTP/1.1\r\nhost: {host}\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
-             sec-websocket-version: 13\r\nsec-websocket-key: {KEY}\r\n\r\n"
+            "GET {target} HTTP/1.1\r\n{}connection: upgrade\r\nupgrade: websocket\r\n\
+             sec-websocket-version: 13\r\nsec-websocket-key: {KEY}\r\n\r\n",
+            login::headers(ctx, host, target)
         );
         connection.writer.write_all(request.as_bytes()).await?;
         connection.writer.flush().await?;

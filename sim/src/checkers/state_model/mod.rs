@@ -5,7 +5,9 @@
 //! effect as soon as the first server applies the entry, and attributes a mismatch to the guarantee that the effect
 //! serves. It also checks the servers' counters ([`counts`]) and pooled producers.
 //!
-//! The model has no queues or retained topics, so the check ends at the first command that concerns them.
+//! The model has no queues or retained topics, so the check ends at the first command that concerns them. It has
+//! no users or namespaces either. Workloads that share a namespace and use only their own ids must therefore see the
+//! effects that they would see without authentication.
 
 mod claims;
 mod counts;
@@ -28,6 +30,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use restante_proto::batch::{Batch, decode_entry};
 use restante_proto::command::Command;
+use restante_proto::operation::Operation;
 use restante_proto::{Id, Quotas, RegistrationId, frame};
 use restante_runtime::event::{EntryEffects, Event};
 use restante_state::{BatchOutcome, Effect, check_command};
@@ -228,7 +231,9 @@ impl ModelChecker {
         }
         let expected: Vec<String> = effects.iter().map(|effect| format!("{effect:?}")).collect();
         let expected = comparable(expected.iter().map(String::as_str));
-        let seen = comparable(applied.effects.iter().map(String::as_str));
+        let access = access_requests(&entry);
+        let is_about_access = |effect: &str| effect == "AccessChanged" || access.iter().any(|id| effect.contains(id));
+        let seen = comparable(applied.effects.iter().map(String::as_str).filter(|effect| !is_about_access(effect)));
         let Some(at) = (0..expected.len().max(seen.len())).find(|at| expected.get(*at) != seen.get(*at)) else {
             let checks_counters = applied.index.is_multiple_of(COUNTER_CHECK_INTERVAL);
             return if checks_counters { counts::verify(host, applied, model) } else { Ok(()) };
@@ -246,13 +251,34 @@ impl ModelChecker {
     }
 }
 
+/// Calls `visit` with every well-formed command of an entry.
+fn for_each_command(entry: &Bytes, mut visit: impl FnMut(&Command<'_>)) {
+    for Batch { mut frames, .. } in decode_entry(entry).map(|(_, batches)| batches).unwrap_or_default() {
+        while let Ok(Some(frame)) = frame::split_bytes(&mut frames) {
+            check_command(frame.kind, &frame.payload).iter().for_each(|(command, _)| visit(command));
+        }
+    }
+}
+
+/// Whether a command only concerns users, which the model passes over.
+fn is_about_users(command: &Command<'_>) -> bool {
+    matches!(command, Command::ActAs(_) | Command::Operate { operation: Operation::Access(_), .. })
+}
+
 /// Whether the model covers every well-formed command of an entry.
 fn is_covered(entry: &Bytes) -> bool {
-    let batches = decode_entry(entry).map(|(_, batches)| batches).unwrap_or_default();
-    batches.into_iter().all(|Batch { mut frames, .. }| {
-        let mut frames = std::iter::from_fn(|| frame::split_bytes(&mut frames).ok().flatten());
-        frames.all(|frame| check_command(frame.kind, &frame.payload).ok().is_none_or(|(it, _)| Model::covers(&it)))
-    })
+    let mut is_covered = true;
+    for_each_command(entry, |command| is_covered &= is_about_users(command) || Model::covers(command));
+    is_covered
+}
+
+/// The text by which to recognize the response to each of an entry's access changes.
+fn access_requests(entry: &Bytes) -> Vec<String> {
+    let mut found = Vec::new();
+    for_each_command(entry, |command| {
+        found.extend(command.request_id().filter(|_| is_about_users(command)).map(|id| format!("request_id: {id},")));
+    });
+    found
 }
 
 /// Applies an entry to the model and returns its effects, or `None` if it cannot be decoded. Calls `before` ahead of
@@ -282,6 +308,7 @@ fn apply_to_model(
             let command = next.as_ref().and_then(|next| check_command(next.kind, &next.payload).ok());
             let ids = command.as_ref().map_or(1, |(command, _)| command.id_count());
             match (command, u16::try_from(at)) {
+                (Some((command, _)), _) if is_about_users(&command) => {}
                 (Some((command, content)), Ok(ordinal)) if at - place + ids <= header.commands => {
                     before(model, &command);
                     model.command(origin, Id::at(index, ordinal), &command, content, &mut effects);
@@ -301,8 +328,9 @@ fn apply_to_model(
     Some(effects)
 }
 
-/// Normalizes effects for comparison. Presence is checked separately ([`PresenceView`]), the reason for a skipped
-/// command is ignored, a run counts as its single messages, and producers closed by one tick may come in any order.
+/// Normalizes effects for comparison. Presence is checked separately ([`PresenceView`]), principals and the reason for a
+/// skipped command are ignored, a run counts as its single messages, and producers closed by one tick may come in any
+/// order.
 fn comparable<'a>(effects: impl Iterator<Item = &'a str>) -> Vec<String> {
     let is_closed = |effect: &String| effect.starts_with("ProducerClosed");
     let effects = effects.filter(|effect| !effect.starts_with("Presence"));
@@ -310,6 +338,13 @@ fn comparable<'a>(effects: impl Iterator<Item = &'a str>) -> Vec<String> {
         Some((skipped, _)) if effect.starts_with("Skipped") => skipped,
         _ => effect,
     }));
+    for effect in &mut effects {
+        if let Some((before, (_, after))) =
+            effect.split_once("principal: ").and_then(|(before, rest)| Some((before, rest.split_once(", ")?)))
+        {
+            *effect = format!("{before}{after}");
+        }
+    }
     effects.chunk_by_mut(|a, b| is_closed(a) && is_closed(b)).for_each(|run| run.sort_unstable());
     effects
 }

@@ -4,6 +4,7 @@
 //! draws determine the plan of every seed; do not change them.
 
 mod aborted_joins;
+mod access;
 mod api_tour;
 mod faults;
 mod queues;
@@ -90,6 +91,8 @@ impl Plan {
         plan.mix.fuzz_queues = (plan.mix.fuzz > 0 && seeded_rng(seed, "plan: fuzz queues").random_bool(0.4)).into();
         plan.draw_api_tour(&mut seeded_rng(seed, "plan: tour"));
         plan.draw_queues(&mut seeded_rng(seed, "plan: queues"));
+        plan.draw_logins(&mut seeded_rng(seed, "plan: logins"));
+        plan.draw_tenants(&mut seeded_rng(seed, "plan: tenants"));
         plan.draw_message_segments(&mut seeded_rng(seed, "plan: message segments"));
         plan.limit_majority_clock_jumps();
         plan

@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use rand::RngExt;
 use restante_proto::client::{REQUEST_KIND, Reply, Request, SendFailure};
 use restante_proto::command::Command;
-use restante_proto::{ErrorCode, Name, RequestId, frame};
+use restante_proto::{ErrorCode, RequestId, frame};
 use restante_runtime as runtime;
 use restante_runtime::Connection;
 use serde_json::{Value, json};
@@ -19,6 +19,7 @@ use tokio::io::AsyncWriteExt;
 use crate::scenario::ClientContext;
 use crate::workloads::address;
 use crate::workloads::http::{HttpClient, RETRY_INTERVAL, SINGLE_ATTEMPT_TIMEOUT, fill, read_head};
+pub(super) use crate::workloads::login::name;
 use crate::workloads::raw_connection::RawConnection;
 use crate::workloads::sse::EventSource;
 use crate::workloads::websocket::{Incoming, WebSocket};
@@ -127,7 +128,8 @@ impl Episode {
             };
             let (Call { method, target, headers, body }, host) = (call, address(&server));
             let head = format!(
-                "{method} {target} HTTP/1.1\r\nhost: {host}\r\n{headers}content-length: {}\r\n\r\n",
+                "{method} {target} HTTP/1.1\r\n{}{headers}content-length: {}\r\n\r\n",
+                self.http.headers(&host, target),
                 body.len()
             );
             let exchange = async {
@@ -198,7 +200,7 @@ impl Episode {
         for _ in 0..ATTEMPTS_MAX {
             let (server, connection, _) = self.connect().await?;
             let host = address(&server);
-            match within(target, EventSource::open(connection, &host, target, last_event_id.clone())).await {
+            match within(target, EventSource::open(&self.http.ctx, connection, &host, target, last_event_id.clone())).await {
                 Ok(Err(429 | 503 | 504)) | Err(_) => self.http.avoid(&server),
                 Ok(opened) => return Ok(opened),
             }
@@ -223,7 +225,7 @@ impl Episode {
         let target = format!("/v1/clients/{client}/inbox/socket?{query}");
         for _ in 0..ATTEMPTS_MAX {
             let (server, connection, _) = self.connect().await?;
-            match within(&target, WebSocket::open(connection, &address(&server), &target)).await? {
+            match within(&target, WebSocket::open(&self.http.ctx, connection, &address(&server), &target)).await? {
                 Ok(socket) => return Ok(socket),
                 Err(429 | 503) => self.http.avoid(&server),
                 Err(504) => break,
@@ -295,11 +297,6 @@ impl Episode {
         verify(what, &reply, &expected)?;
         Ok(reply)
     }
-}
-
-/// Converts a name that the tour made up.
-pub(super) fn name(text: &str) -> Name {
-    Name::new(text).expect("the tour's names are valid")
 }
 
 /// The name of the enum variant with this `Debug` text.

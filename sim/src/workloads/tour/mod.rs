@@ -18,7 +18,7 @@ mod sending;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, join_all, select};
+use futures::future::{BoxFuture, Either, join_all, select};
 use parking_lot::Mutex;
 use rand::RngExt;
 use rand::seq::SliceRandom;
@@ -27,6 +27,7 @@ use restante_runtime as runtime;
 use self::episode::{Episode, Step, Stop};
 use self::sending::Route;
 use super::client::{IdleTracker, SERVICE_STAGES, fork_context};
+use super::login;
 use super::violation::report_violation;
 use crate::env::runtime::trace;
 use crate::guarantee::Guarantee;
@@ -128,10 +129,18 @@ pub(super) async fn run(mut ctx: ClientContext) -> Result<(), String> {
     shuffled.make_contiguous().shuffle(&mut ctx.rng);
     let pending = Mutex::new(shuffled);
     // Clients must be silent while the cluster heals, so the running episodes are cancelled.
-    select(Box::pin(run_all(&mut ctx, &pending, CONCURRENCY)), Box::pin(stages.reached(Stage::Core))).await;
+    let during_faults = async {
+        login::set_up(&ctx).await?;
+        run_all(&mut ctx, &pending, CONCURRENCY).await;
+        Ok::<_, String>(())
+    };
+    if let Either::Left((result, _)) = select(Box::pin(during_faults), Box::pin(stages.reached(Stage::Core))).await {
+        result?;
+    }
     for (healing, service) in SERVICE_STAGES {
         idle.wait_for_service(&stages, healing, service).await;
         if service == Stage::Service {
+            login::set_up(&ctx).await?;
             run_all(&mut ctx, &pending, CONCURRENCY).await;
             run_all(&mut ctx, &Mutex::new(last.clone()), 1).await;
         }

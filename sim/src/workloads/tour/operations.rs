@@ -13,11 +13,13 @@ use crate::options::command_samples;
 /// The commands that only servers may propose.
 const INTERNAL_COMMANDS: &[&str] = &[
     "AckSessionless",
+    "ActAs",
     "AddServer",
     "AssignServer",
     "AttachSessionless",
     "ConsumerLost",
     "DeclareFeatureLevel",
+    "DenySends",
     "Join",
     "QueueConsumerLost",
     "RaiseFeatureLevel",
