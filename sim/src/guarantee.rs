@@ -21,11 +21,13 @@ pub enum Guarantee {
     Bounded,
     /// P9: timers and timestamps follow true time.
     OnTime,
+    /// P10: nothing is delivered, shown or changed without a permission, and namespaces are isolated.
+    Authorized,
 }
 
 impl Guarantee {
     /// All guarantees, in order.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Durable,
         Self::Deduplicated,
         Self::Ordered,
@@ -34,6 +36,7 @@ impl Guarantee {
         Self::Available,
         Self::Bounded,
         Self::OnTime,
+        Self::Authorized,
     ];
 }
 
@@ -48,6 +51,7 @@ impl fmt::Display for Guarantee {
             Self::Available => "available",
             Self::Bounded => "bounded",
             Self::OnTime => "on-time",
+            Self::Authorized => "authorized",
         })
     }
 }

@@ -58,7 +58,8 @@ impl Held {
             lease_a_message(state, producer);
         }
         let readers = open_cursors(state);
-        let queues: Vec<_> = listings::queues(state, NAMESPACE).into_iter().map(|queue| (queue.name, queue.id)).collect();
+        let queues: Vec<_> =
+            listings::queues(state, NAMESPACE).into_iter().map(|queue| (queue.name, queue.id)).collect();
         let consumers = queues.iter().flat_map(|(name, _)| listings::consumers(state, NAMESPACE, name));
         let leases = consumers.map(|consumer| (consumer.id, Tag(consumer.delivered.max(1)))).collect();
         let mut cursors = Vec::new();

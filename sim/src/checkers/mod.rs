@@ -9,6 +9,7 @@
 //! linearizable reads, elapsed time, the effects of each entry, backups, cursors, resource limits, and the
 //! preconditions of promotion and quarantine.
 
+mod authorized;
 mod available;
 mod backups;
 mod bounded;
@@ -63,6 +64,7 @@ impl Guarantee {
             Self::Bounded => bounded::check(history, plan.mix.inbox_messages),
             // The timing checker below covers it.
             Self::OnTime => Vec::new(),
+            Self::Authorized => authorized::check(history),
         };
         texts.extend(fanout::check(history, self, plan.mix.producers_expire()));
         texts.extend(timing::check(history, self, tolerance::Tolerance::of(plan)));

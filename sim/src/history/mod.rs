@@ -4,6 +4,7 @@
 //! when a message is delivered. All clients share one journal, so entries are in real-time order and survive client
 //! crashes.
 
+mod access;
 mod backup;
 mod call;
 mod exchange;
@@ -20,6 +21,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+pub use self::access::{AccessEvent, AccessOutcome, Attempt, Change, EVERYONE, Resource, VICTIM};
 pub use self::backup::Backup;
 pub use self::call::CallOutcome;
 pub use self::exchange::Exchange;
@@ -329,6 +331,8 @@ pub enum Observation {
     Job(JobEvent),
     /// A step of the retained-topic workload.
     Topic(TopicEvent),
+    /// A step of the tenants workload.
+    Access(AccessEvent),
     /// The client requested the list of clients.
     Listing {
         /// Identifies this request.
@@ -434,6 +438,7 @@ impl Observation {
             Self::Resent { .. } => "client.resent",
             Self::Exchange(exchange) => exchange.kind(),
             Self::Job(_) => "client.job",
+            Self::Access(_) => "client.access",
             Self::Topic(_) => "client.topic",
             Self::CallStarted { .. } => "client.waiting",
             Self::CallFinished { .. } => "client.waited",

@@ -172,6 +172,17 @@ pub const PROBES: &[Probe] = &[
     explicit(Explicit::HttpBatchRemainderResent).rare(),
     explicit(Explicit::ServerDrained),
     explicit(Explicit::DrainedLeaderServes).rare(),
+    // Authentication, permissions and namespaces.
+    inferred("LoginRejected", "client.access", "verdict: Unauthenticated"),
+    inferred("AttemptDenied", "client.access", "verdict: Denied"),
+    inferred("NamespaceQuotaReached", "client.access", "verdict: Limited"),
+    inferred("TenantShownMessage", "client.access", "Shown {"),
+    inferred("RevocableConnectionChecked", "client.access", "Stay(Some("),
+    inferred("ForeignProducerUsed", "client.access", "UseForeign(\"a producer\")"),
+    inferred("ForeignLeaseUsed", "client.access", "UseForeign(\"a lease\")"),
+    inferred("ForeignInboxUsed", "client.access", "UseForeign(\"an inbox\")"),
+    inferred("ForeignCursorUsed", "client.access", "UseForeign(\"a cursor\")"),
+    inferred("NamespaceEmptied", "client.access", "Emptied {"),
     // Environment faults.
     inferred("ProcessKilled", "host.killed", ""),
     inferred("PowerCut", "host.power_cut", ""),

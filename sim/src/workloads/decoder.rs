@@ -197,7 +197,11 @@ impl FrameInterpreter {
                 format!("Consumer {consumer} lost its connection {connection}")
             }
             Command::ActAs(Actor { namespace, subject }) => {
-                format!("As {} in namespace {}", subject.as_ref().map_or("no user", |subject| &subject.name), namespace.0)
+                format!(
+                    "As {} in namespace {}",
+                    subject.as_ref().map_or("no user", |subject| &subject.name),
+                    namespace.0
+                )
             }
             Command::DenySends { sequence, count, .. } => format!("Deny {count} sends from #{sequence}"),
             Command::SetQuotas(_) => "Set quotas".to_owned(),
@@ -245,8 +249,12 @@ impl FrameInterpreter {
                 FrameSummary::new(Traffic::Client, format!("Transfer leadership to {server}"))
             }
             Request::Query { query, .. } => FrameSummary::new(Traffic::Client, format!("Query {query:?}")),
-            Request::SetPassword { user, .. } => FrameSummary::new(Traffic::Client, format!("Set the password of {user}")),
-            Request::CreateToken { user, .. } => FrameSummary::new(Traffic::Client, format!("Create a token for {user}")),
+            Request::SetPassword { user, .. } => {
+                FrameSummary::new(Traffic::Client, format!("Set the password of {user}"))
+            }
+            Request::CreateToken { user, .. } => {
+                FrameSummary::new(Traffic::Client, format!("Create a token for {user}"))
+            }
             Request::Backup { .. } => FrameSummary::new(Traffic::Client, "Start a backup"),
             Request::ReadBackup { offset, .. } => {
                 FrameSummary::new(Traffic::Client, format!("Read the backup from byte {offset}"))

@@ -49,7 +49,14 @@ pub(super) struct HttpClient {
 
 impl HttpClient {
     pub(super) fn new(ctx: ClientContext) -> Self {
-        Self { ctx, connection: None, idempotency_key: None, raw_body: None, login: None, unresponsive: BTreeSet::new() }
+        Self {
+            ctx,
+            connection: None,
+            idempotency_key: None,
+            raw_body: None,
+            login: None,
+            unresponsive: BTreeSet::new(),
+        }
     }
 
     /// Retries a request until it gets a response other than 503 or 504.
@@ -194,7 +201,12 @@ pub(super) async fn get(ctx: &ClientContext, mut connection: Connection, host: &
 }
 
 /// Sends one `GET` and returns the status and JSON body.
-pub(super) async fn get_json(ctx: &ClientContext, mut connection: Connection, host: &str, target: &str) -> io::Result<Response> {
+pub(super) async fn get_json(
+    ctx: &ClientContext,
+    mut connection: Connection,
+    host: &str,
+    target: &str,
+) -> io::Result<Response> {
     write_get(ctx, &mut connection, host, target).await?;
     Ok(read_response(&mut connection, &mut Vec::new()).await?.0)
 }
@@ -208,10 +220,20 @@ async fn write_get(ctx: &ClientContext, connection: &mut Connection, host: &str,
 /// Reads one response. Also returns whether the server will close the connection.
 pub(super) async fn read_response(connection: &mut Connection, buffer: &mut Vec<u8>) -> io::Result<(Response, bool)> {
     let (status, head) = read_head(connection, buffer).await?;
+    let closes = head.lines().any(|line| line == "connection: close");
+    Ok(((status, read_body(connection, buffer, status, &head).await?), closes))
+}
+
+/// Reads the JSON body of the response with this status and head.
+pub(super) async fn read_body(
+    connection: &mut Connection,
+    buffer: &mut Vec<u8>,
+    status: u64,
+    head: &str,
+) -> io::Result<Value> {
     let header = |name: &str| head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
-    let closes = header("connection") == Some("close");
     if status == 204 {
-        return Ok(((status, Value::Null), closes));
+        return Ok(Value::Null);
     }
     let length: usize = header("content-length")
         .and_then(|text| text.parse().ok())
@@ -224,7 +246,7 @@ pub(super) async fn read_response(connection: &mut Connection, buffer: &mut Vec<
     if let Some(offset) = header("restante-position").and_then(|text| text.parse::<u64>().ok()) {
         value["offset"] = offset.into();
     }
-    Ok(((status, value), closes))
+    Ok(value)
 }
 
 /// Runs the HTTP sending workload.

@@ -244,7 +244,7 @@ impl HttpConsumer {
                     (self.name(), self.registration, self.epoch, self.last_offset);
                 let target = format!("/v1/clients/{inbox}/inbox/events?consumer={registration}:{epoch}&after={after}");
                 let host = address(&server);
-                runtime::timeout(REQUEST_TIMEOUT, EventSource::open(connection, &host, &target, None))
+                runtime::timeout(REQUEST_TIMEOUT, EventSource::open(&self.http.ctx, connection, &host, &target, None))
                     .await
                     .ok()?
                     .ok()?

@@ -115,7 +115,11 @@ impl InboxViewer {
         let (server, connection, _) = self.http.connect().await?;
         let (host, target) = (address(&server), format!("/v1/clients/{}/inbox/events", self.name));
         let last = self.last_seen.map(|(registration, offset)| format!("{registration}:{offset}"));
-        runtime::timeout(REQUEST_TIMEOUT, EventSource::open(connection, &host, &target, last)).await.ok()?.ok()?.ok()
+        runtime::timeout(REQUEST_TIMEOUT, EventSource::open(&self.http.ctx, connection, &host, &target, last))
+            .await
+            .ok()?
+            .ok()?
+            .ok()
     }
 
     /// Checks that the message with this event id directly follows the previous one.

@@ -35,6 +35,7 @@ mod restore;
 mod retained;
 mod slow_clients;
 mod sse;
+mod tenants;
 mod tour;
 mod violation;
 mod websocket;
@@ -82,7 +83,11 @@ impl Scenario for Cluster {
 
     fn client(&self, mut ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
         options::tap(&mut ctx.host);
-        if ctx.plan.mix.api_tour > 0 { Box::pin(tour::run(ctx)) } else { process::start(ctx) }
+        match (ctx.plan.mix.tenants, ctx.plan.mix.api_tour) {
+            (1.., _) => Box::pin(tenants::run(ctx)),
+            (_, 1..) => Box::pin(tour::run(ctx)),
+            _ => process::start(ctx),
+        }
     }
 
     fn decoder(&self) -> Box<dyn FrameDecoder> {

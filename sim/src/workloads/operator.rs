@@ -71,7 +71,8 @@ async fn execute_with_retry(ctx: &OperatorContext, action: &AdminAction) -> Resu
     if rng.random_bool(HTTP_SHARE) {
         return execute_over_http(ctx, action, force, rng).await;
     }
-    let mut settings = ClientSettings::new(ctx.plan.server_hosts().iter().flat_map(|server| addresses(&ctx.plan, server)));
+    let mut settings =
+        ClientSettings::new(ctx.plan.server_hosts().iter().flat_map(|server| addresses(&ctx.plan, server)));
     Login::admin(&ctx.plan).configure(&mut settings);
     let name = Name::new(action.server()).map_err(|error| error.to_string())?;
     let client = loop {

@@ -25,7 +25,12 @@ const COMPARE_ATTEMPTS: u32 = 20;
 const IDLE_READ_INTERVAL: Duration = Duration::from_secs(4);
 
 /// `admin` is a client that may see the status.
-pub(super) async fn run(mut ctx: ClientContext, client: Client, admin: Client, idle: Arc<IdleTracker>) -> Result<(), String> {
+pub(super) async fn run(
+    mut ctx: ClientContext,
+    client: Client,
+    admin: Client,
+    idle: Arc<IdleTracker>,
+) -> Result<(), String> {
     let presence = client.presence();
     let mut watcher = Watcher { id: ctx.journal.next_request(), presence, expected: BTreeMap::new() };
     loop {
@@ -42,7 +47,8 @@ pub(super) async fn run(mut ctx: ClientContext, client: Client, admin: Client, i
     }
     for (healing, service) in SERVICE_STAGES {
         let waiting = Box::pin(idle.wait_for_service(&ctx.stages, healing, service));
-        if let Either::Right((Err(error), _)) = select(waiting, Box::pin(watcher.read_while_idle(&ctx, &client, &admin))).await
+        if let Either::Right((Err(error), _)) =
+            select(waiting, Box::pin(watcher.read_while_idle(&ctx, &client, &admin))).await
         {
             return Err(error);
         }
@@ -74,7 +80,12 @@ impl Watcher {
     }
 
     /// Keeps reading in a plan with an idle period, because reads must not write. Returns only on an error.
-    async fn read_while_idle(&mut self, ctx: &ClientContext, client: &Client, admin: &Client) -> Result<Infallible, String> {
+    async fn read_while_idle(
+        &mut self,
+        ctx: &ClientContext,
+        client: &Client,
+        admin: &Client,
+    ) -> Result<Infallible, String> {
         if ctx.plan.mix.idle_period_ms == 0 {
             return std::future::pending().await;
         }

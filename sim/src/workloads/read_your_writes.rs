@@ -174,22 +174,22 @@ impl PrivateInbox {
         let target = format!("{inbox}?{cursor}&wait=60");
         let due = Duration::from_millis(delay);
         let timeout = due + Duration::from(self.http.ctx.plan.service_timeout);
-        let network = self.http.ctx.host.network.clone();
+        let (ctx, network) = (&self.http.ctx, &self.http.ctx.host.network);
         let peek = async {
             runtime::sleep(due / 2).await;
-            let request = async { get(network.connect(&at).await?, &at, &inbox).await };
+            let request = async { get(ctx, network.connect(&at).await?, &at, &inbox).await };
             // Only the side effects of the peek matter.
             drop(runtime::timeout(REQUEST_TIMEOUT, request).await);
         };
         let events = format!("{inbox}/events?{cursor}");
         let listening = async {
-            if let Ok(mut feed) = EventSource::open(network.connect(&at).await?, &at, &events, None).await? {
+            if let Ok(mut feed) = EventSource::open(ctx, network.connect(&at).await?, &at, &events, None).await? {
                 // Skip the initial event that describes the inbox.
                 while feed.next().await?.0 == "inbox" {}
             }
             io::Result::Ok(())
         };
-        let asking = runtime::timeout(timeout, get(connection, &at, &target));
+        let asking = runtime::timeout(timeout, get(ctx, connection, &at, &target));
         let (polled, streamed, ()) = join3(asking, runtime::timeout(timeout, listening), peek).await;
         // Any response counts. Only a timeout is a failure.
         if polled.is_err() || streamed.is_err() {
@@ -232,7 +232,7 @@ impl PrivateInbox {
         let attached = self.http.request("POST", &format!("{inbox}/consumer"), Some(&consumer), REQUEST_TIMEOUT).await;
         let Some((200, _)) = attached else { return };
         let Some((server, connection)) = self.connect().await else { return };
-        let attempt = try_ack(connection, address(&server), format!("{inbox}/socket"));
+        let attempt = try_ack(&self.http.ctx, connection, address(&server), format!("{inbox}/socket"));
         if let Ok(Ok(true)) = runtime::timeout(REQUEST_TIMEOUT, attempt).await {
             let what = format!("an observer's ack was accepted while {} has an HTTP consumer", self.name);
             report_violation(Guarantee::Exclusive, &what);
@@ -241,8 +241,8 @@ impl PrivateInbox {
 }
 
 /// Opens an observing WebSocket and tries to ack the first message. Returns whether the ack was accepted.
-async fn try_ack(connection: Connection, host: String, target: String) -> io::Result<bool> {
-    let Ok(mut socket) = WebSocket::open(connection, &host, &target).await? else { return Ok(false) };
+async fn try_ack(ctx: &ClientContext, connection: Connection, host: String, target: String) -> io::Result<bool> {
+    let Ok(mut socket) = WebSocket::open(ctx, connection, &host, &target).await? else { return Ok(false) };
     socket.send_json(&json!({ "type": "ack", "up_to": 1 })).map_err(io::Error::other)?;
     loop {
         match socket.receive().await? {

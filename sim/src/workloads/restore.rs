@@ -226,7 +226,12 @@ fn single_messages(runs: Vec<PendingRun>) -> Vec<Delivery> {
         .collect()
 }
 
-fn compare_inboxes(namespace: NamespaceId, client: &ClientInfo, before: &StateMachine, after: &StateMachine) -> Result<(), String> {
+fn compare_inboxes(
+    namespace: NamespaceId,
+    client: &ClientInfo,
+    before: &StateMachine,
+    after: &StateMachine,
+) -> Result<(), String> {
     let (name, id) = (&client.name, client.registration);
     let (Some(old), Some(new)) = (before.consumer(id), after.consumer(renewed(id, before, after))) else {
         return Err(format!("{name} has no inbox"));
@@ -242,7 +247,8 @@ fn compare_inboxes(namespace: NamespaceId, client: &ClientInfo, before: &StateMa
             new.redelivered_below
         ));
     }
-    let subscriptions = |state: &StateMachine| state.subscriptions(namespace, name).map(|(_, topics, filters)| (topics, filters));
+    let subscriptions =
+        |state: &StateMachine| state.subscriptions(namespace, name).map(|(_, topics, filters)| (topics, filters));
     expect_equal(&format!("subscriptions of {name}"), &subscriptions(before), &subscriptions(after))?;
     expect_equal(
         &format!("inbox settings of {name}"),

@@ -23,14 +23,24 @@ impl EventSource {
     /// request.
     pub async fn open(
         ctx: &ClientContext,
-        mut connection: Connection,
+        connection: Connection,
         host: &str,
+        target: &str,
+        last: Option<String>,
+    ) -> io::Result<Result<Self, u64>> {
+        Self::open_with(connection, &login::headers(ctx, host, target), target, last).await
+    }
+
+    /// Like [`Self::open`], with these headers instead of those of the client's workloads.
+    pub async fn open_with(
+        mut connection: Connection,
+        headers: &str,
         target: &str,
         last: Option<String>,
     ) -> io::Result<Result<Self, u64>> {
         let seen = last.as_ref().map(|last| format!("last-event-id: {last}\r\n")).unwrap_or_default();
         // HTTP/1.0 avoids chunked encoding: the body ends when the connection closes.
-        let request = format!("GET {target} HTTP/1.0\r\n{}{seen}\r\n", login::headers(ctx, host, target));
+        let request = format!("GET {target} HTTP/1.0\r\n{headers}{seen}\r\n");
         connection.writer.write_all(request.as_bytes()).await?;
         connection.writer.flush().await?;
         let mut buffer = Vec::new();

@@ -45,7 +45,12 @@ pub(super) enum Incoming {
 
 impl WebSocket {
     /// Upgrades `connection` to a WebSocket. The inner error is the HTTP status if the server rejects the upgrade.
-    pub async fn open(ctx: &ClientContext, mut connection: Connection, host: &str, target: &str) -> io::Result<Result<Self, u64>> {
+    pub async fn open(
+        ctx: &ClientContext,
+        mut connection: Connection,
+        host: &str,
+        target: &str,
+    ) -> io::Result<Result<Self, u64>> {
         let request = format!(
             "GET {target} HTTP/1.1\r\n{}connection: upgrade\r\nupgrade: websocket\r\n\
              sec-websocket-version: 13\r\nsec-websocket-key: {KEY}\r\n\r\n",

@@ -195,7 +195,12 @@ impl Queues {
         let ack = match random.random_range(0..4) {
             0 => {
                 let offset = Offset(random.random_range(0..=known.offset + 1));
-                Delivered::Inbox { client: name(known.name), registration: known.registration, epoch: Epoch(known.epoch), offset }
+                Delivered::Inbox {
+                    client: named(random, &[known.name]),
+                    registration: known.registration,
+                    epoch: Epoch(known.epoch),
+                    offset,
+                }
             }
             1 => Delivered::Cursor { cursor: self.cursor(random), offset: offset(random) },
             _ => {

@@ -200,7 +200,9 @@ impl Episode {
         for _ in 0..ATTEMPTS_MAX {
             let (server, connection, _) = self.connect().await?;
             let host = address(&server);
-            match within(target, EventSource::open(&self.http.ctx, connection, &host, target, last_event_id.clone())).await {
+            match within(target, EventSource::open(&self.http.ctx, connection, &host, target, last_event_id.clone()))
+                .await
+            {
                 Ok(Err(429 | 503 | 504)) | Err(_) => self.http.avoid(&server),
                 Ok(opened) => return Ok(opened),
             }

@@ -6,6 +6,7 @@
 //!
 //! The tour keeps no journal, and it broadcasts to every inbox. It therefore replaces all other workloads of a run.
 
+mod access;
 mod catalog;
 mod episode;
 mod native;
@@ -92,6 +93,10 @@ const SCRIPTS: &[Script] = &[
     ("presence", |episode| Box::pin(catalog::presence(episode))),
     ("topics", |episode| Box::pin(catalog::topics(episode))),
     ("wide names", |episode| Box::pin(catalog::wide_names(episode))),
+    ("users and roles", |episode| Box::pin(access::users_and_roles(episode))),
+    ("credentials", |episode| Box::pin(access::credentials(episode))),
+    ("logins", |episode| Box::pin(access::logins(episode))),
+    ("namespaces", |episode| Box::pin(access::namespaces(episode))),
     ("status", |episode| Box::pin(operations::status(episode))),
     ("common headers", |episode| Box::pin(operations::common_headers(episode))),
     ("internal commands", |episode| Box::pin(operations::internal_commands(episode))),

@@ -1,0 +1,245 @@
+//! A victim sends, consumes and commits, while an intruder repeats its ids and request ids in frames of its own.
+
+use std::time::Duration;
+
+use bytes::BytesMut;
+use futures::future::join;
+use rand::RngExt;
+use restante_proto::client::{Reply, Request};
+use restante_proto::command::{Command, encode_content};
+use restante_proto::internal::ANONYMOUS;
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::permission::Kind;
+use restante_proto::queue::{LeaseStatus, Nack, Settlement};
+use restante_proto::retention::{OpenCursor, Start};
+use restante_proto::sharing::{AckAndSend, Delivered, SendOptions, Target};
+use restante_proto::{Offset, ProducerId, RequestId, SendOutcome, Sequence};
+use restante_runtime as runtime;
+
+use super::native::{Session, consume_command, outcome, settle_frame};
+use super::{BOSS, NAMESPACES, Tenant, VICTIM_QUEUE, VICTIM_TOPIC, elapsed, pick};
+use crate::history::{AccessOutcome, Attempt, Resource, VICTIM};
+use crate::workloads::login::{command_frame, name, operation_frame, request_frame};
+
+/// How long the intruder reads replies after its frames.
+const LISTEN_DURATION: Duration = Duration::from_millis(150);
+/// A lease is certain to run for this long, even if its consumer is lost at once.
+const LEASE_CERTAINTY: Duration = Duration::from_secs(5);
+
+struct Party<'a> {
+    tenant: &'a Tenant,
+    session: Session,
+}
+
+pub(super) async fn run(intruder: &mut Tenant) -> Option<()> {
+    let rng = &mut intruder.ctx.rng;
+    let namespace = if rng.random_bool(0.6) { intruder.namespace } else { pick(rng, &NAMESPACES) };
+    // An administrator may delete whatever is in its own namespace.
+    if intruder.user == BOSS && namespace == intruder.namespace {
+        return None;
+    }
+    let (shares_server, target) = (rng.random_bool(0.6), rng.random_range(0..3));
+    let mut victim = Tenant::draw(&mut intruder.ctx, namespace, VICTIM);
+    if shares_server {
+        victim.use_server(intruder.server.clone());
+    }
+    let (own, other) = join(Session::open(&victim, None), Session::open(intruder, None)).await;
+    let (victim, intruder) = (Party { tenant: &victim, session: own? }, Party { tenant: intruder, session: other? });
+    let mut scene = Scene { victim, intruder };
+    match target {
+        0 => scene.lease().await,
+        1 => scene.inbox().await,
+        _ => scene.cursor().await,
+    }
+}
+
+impl Party<'_> {
+    fn request_id(&self) -> RequestId {
+        self.tenant.next_number().into()
+    }
+
+    /// Makes a call with the party's own ids. It fails unless its reply `is_right`.
+    async fn expect(
+        &mut self,
+        what: &'static str,
+        frame: BytesMut,
+        is_right: impl Fn(&Reply) -> bool,
+    ) -> Option<Reply> {
+        let call = self.tenant.begin(Attempt::UseOwn(what));
+        let (reply, _) = self.session.exchange(self.tenant, frame).await?;
+        let is_right = is_right(&reply);
+        let outcome = outcome(&reply).map(|outcome| match outcome {
+            AccessOutcome::Allowed if !is_right => AccessOutcome::Failed(format!("{reply:?}")),
+            outcome => outcome,
+        });
+        self.tenant.end(call, outcome);
+        is_right.then_some(reply)
+    }
+
+    /// Sends frames with another user's ids. The attempt has succeeded if a reply `reveals` that they exist.
+    async fn forge(&mut self, what: &'static str, frames: &[BytesMut], reveals: impl Fn(&Reply) -> bool) {
+        let (call, connection) = (self.tenant.begin(Attempt::UseForeign(what)), &mut self.session.connection);
+        let listen = async {
+            connection.writer.send(&mut BytesMut::from(&frames.concat()[..])).await.ok()?;
+            loop {
+                let reply = connection.next().await.ok()?;
+                if reveals(&reply) {
+                    return Some(AccessOutcome::Failed(format!("{reply:?}")));
+                }
+            }
+        };
+        self.tenant.end(call, runtime::timeout(LISTEN_DURATION, listen).await.ok().flatten());
+    }
+}
+
+struct Scene<'a> {
+    victim: Party<'a>,
+    intruder: Party<'a>,
+}
+
+impl Scene<'_> {
+    /// Opens a producer for each party under one request id. Returns the victim's and the intruder's.
+    async fn open_producers(&mut self) -> Option<(ProducerId, Option<ProducerId>)> {
+        let open = command_frame(&Command::OpenProducer { request_id: self.victim.request_id(), name: ANONYMOUS }, &[]);
+        let opened =
+            |reply| if let Some(Reply::ProducerOpened { producer, .. }) = reply { Some(producer) } else { None };
+        let is_open = |reply: &Reply| matches!(reply, Reply::ProducerOpened { .. });
+        let theirs = self.intruder.session.exchange(self.intruder.tenant, open.clone());
+        let (own, theirs) = join(self.victim.expect("open a producer", open, is_open), theirs).await;
+        let (own, theirs) = (opened(own)?, opened(theirs.map(|(reply, _)| reply)));
+        if theirs == Some(own) {
+            let call = self.intruder.tenant.begin(Attempt::UseForeign("a request id"));
+            self.intruder.tenant.end(call, Some(AccessOutcome::Allowed));
+        }
+        Some((own, theirs))
+    }
+
+    /// Sends two messages while the intruder uses the same producer. Returns the last one's offset.
+    async fn send(&mut self, producer: ProducerId, to: Resource) -> Option<Offset> {
+        let mut offset = None;
+        for sequence in 1..=2 {
+            let (next, confirmed, request_id) = (Sequence(sequence + 1), Sequence(sequence), self.victim.request_id());
+            let forged = |sequence| Command::Send { producer, sequence, confirmed, to: self.intruder.tenant.user };
+            let frames = [
+                command_frame(&forged(confirmed), &encode_content(&Vec::new(), b"forged")),
+                command_frame(&forged(next), &encode_content(&Vec::new(), b"forged")),
+                command_frame(&Command::Confirm { producer, confirmed }, &[]),
+                command_frame(&Command::CollectReceipts { producer, up_to: 0 }, &[]),
+                command_frame(&Command::CloseProducer { request_id, producer }, &[]),
+            ];
+            let attempt = Attempt::Send { from: ANONYMOUS.to_owned(), to: to.clone(), reply_to: None };
+            let sending = self.victim.session.send(self.victim.tenant, attempt, producer, sequence);
+            let forging =
+                self.intruder.forge("a producer", &frames, |reply| matches!(reply, Reply::PublishAcks { .. }));
+            let Reply::PublishAcks { outcomes, .. } = join(sending, forging).await.0? else { return None };
+            offset = if let SendOutcome::Accepted(offset) = outcomes.first()?.first { Some(offset) } else { None };
+        }
+        offset
+    }
+
+    async fn lease(&mut self) -> Option<()> {
+        let ((producer, theirs), queue) =
+            (self.open_producers().await?, Resource(Kind::Queue, VICTIM_QUEUE.to_owned()));
+        self.send(producer, queue.clone()).await?;
+        let (started, request_id) = (elapsed(), self.victim.request_id());
+        self.victim.session.consume(self.victim.tenant, queue, request_id).await?;
+        let (consumer, tag) = self.victim.session.wait_for_lease(self.victim.tenant, LISTEN_DURATION).await?;
+        let mut frames = vec![
+            settle_frame(request_id + 1, consumer, tag, Settlement::Nack(Nack::Release)),
+            command_frame(
+                &consume_command(request_id, VICTIM_QUEUE, &self.intruder.tenant.server, Some(consumer)),
+                &[],
+            ),
+            command_frame(&Command::CloseConsumer { request_id: request_id + 2, consumer, started: tag }, &[]),
+        ];
+        frames.extend(theirs.map(|producer| ack_and_send_frame(producer, Delivered::Lease { consumer, tag })));
+        let is_unknown = |status| matches!(status, LeaseStatus::NotGranted | LeaseStatus::Forgotten);
+        let reveals = |reply: &Reply| match reply {
+            Reply::Consuming { consumer: found, .. } | Reply::Leased { consumer: found, .. } => *found == consumer,
+            Reply::Settled { statuses, .. } => !statuses.iter().all(|(_, status)| is_unknown(*status)),
+            _ => false,
+        };
+        self.intruder.forge("a lease", &frames, reveals).await;
+        for settlement in [Settlement::Extend { lease_ms: None }, Settlement::Ack] {
+            let frame = settle_frame(self.victim.request_id(), consumer, tag, settlement.clone());
+            let has_worked = |reply: &Reply| match reply {
+                Reply::Settled { statuses, .. } => statuses.iter().all(|(_, status)| settlement.leads_to(*status)),
+                _ => false,
+            };
+            let is_right = |reply: &Reply| has_worked(reply) || elapsed() > started + LEASE_CERTAINTY;
+            self.victim.expect("settle a lease", frame, is_right).await?;
+        }
+        let close = Command::CloseConsumer { request_id: self.victim.request_id(), consumer, started: tag };
+        self.victim.session.exchange(self.victim.tenant, command_frame(&close, &[])).await.map(drop)
+    }
+
+    async fn inbox(&mut self) -> Option<()> {
+        let client = format!("{VICTIM}/{}", self.victim.tenant.ctx.journal.next_request());
+        let inbox = Resource(Kind::Client, client.clone());
+        let Reply::Registered { .. } =
+            self.victim.session.attempt(self.victim.tenant, Attempt::Create(inbox.clone())).await?
+        else {
+            return None;
+        };
+        let (producer, theirs) = self.open_producers().await?;
+        let (offset, request_id) = (self.send(producer, inbox.clone()).await?, self.victim.request_id());
+        let attached = self.victim.session.consume(self.victim.tenant, inbox, request_id).await?;
+        let Reply::Attached { registration, epoch, .. } = attached else { return None };
+        let detach =
+            |request_id| command_frame(&Command::Detach { request_id, registration, epoch, delivered: None }, &[]);
+        let deregister = |name| Command::Deregister { request_id, name, registration: Some(registration) };
+        let mut frames = vec![
+            command_frame(&Command::Ack { registration, epoch, up_to: offset, ranges: Vec::new() }, &[]),
+            detach(request_id + 1),
+            command_frame(&deregister(self.intruder.tenant.user), &[]),
+            command_frame(&deregister(&client), &[]),
+        ];
+        let claimed = name(if request_id % 2 == 0 { &client } else { self.intruder.tenant.user });
+        let delivered = Delivered::Inbox { client: claimed, registration, epoch, offset };
+        frames.extend(theirs.map(|producer| ack_and_send_frame(producer, delivered)));
+        let reveals =
+            |reply: &Reply| matches!(reply, Reply::Acked { .. } | Reply::Detached { .. } | Reply::Deliver { .. });
+        self.intruder.forge("an inbox", &frames, reveals).await;
+        let peek =
+            Request::Peek { request_id: self.victim.request_id(), client: name(&client), after: Offset(0), limit: 9 };
+        let is_kept = |reply: &Reply| match reply {
+            Reply::Peeked { messages, .. } => messages.iter().any(|message| message.offset == offset),
+            _ => false,
+        };
+        self.victim.expect("find an unacked message", request_frame(&peek), is_kept).await?;
+        let frame = detach(self.victim.request_id());
+        self.victim.expect("detach", frame, |reply| matches!(reply, Reply::Detached { .. })).await?;
+        let delete = Attempt::Delete(Resource(Kind::Client, client));
+        self.victim.session.attempt(self.victim.tenant, delete).await.map(drop)
+    }
+
+    async fn cursor(&mut self) -> Option<()> {
+        let (topic, name) =
+            (name(VICTIM_TOPIC), name(&format!("cursor{}", self.victim.tenant.ctx.journal.next_request())));
+        let open = Operation::OpenCursor { topic: topic.clone(), name: name.clone(), start: Start::Earliest };
+        let (request_id, is_operated) =
+            (self.victim.request_id(), |reply: &Reply| matches!(reply, Reply::Operated { .. }));
+        let opened =
+            self.victim.expect("open a cursor", operation_frame(request_id, open.clone()), is_operated).await?;
+        let Reply::Operated { outcome: Outcome::Cursor { epoch, bookmark }, .. } = opened else { return None };
+        let cursor = OpenCursor { topic: topic.clone(), name: name.clone(), epoch };
+        let commit = Operation::CommitCursor { cursor, up_to: bookmark.after, close: false };
+        let delete = Operation::DeleteCursor { topic: topic.clone(), name: name.clone() };
+        let forged = [commit.clone(), Operation::MoveCursor { topic, name, to: Start::Latest }, open, delete.clone()];
+        let frames = forged.map(|operation| operation_frame(self.intruder.request_id(), operation));
+        // In another namespace, the same name is another cursor.
+        let is_shared = self.intruder.tenant.namespace == self.victim.tenant.namespace;
+        self.intruder.forge("a cursor", &frames, |reply| is_shared && is_operated(reply)).await;
+        for (what, operation) in [("commit a cursor", commit), ("delete a cursor", delete)] {
+            self.victim.expect(what, operation_frame(self.victim.request_id(), operation), is_operated).await?;
+        }
+        Some(())
+    }
+}
+
+/// An ack-and-send without results, as the first send of `producer`.
+fn ack_and_send_frame(producer: ProducerId, ack: Delivered) -> BytesMut {
+    let (to, options) = (Target::AckAndSend(AckAndSend { ack, results: Vec::new() }.into()), SendOptions::default());
+    let (sequence, confirmed) = (Sequence(1), Sequence(0));
+    command_frame(&Command::SendWithOptions { producer, sequence, confirmed, to, options }, &[])
+}
