@@ -88,7 +88,8 @@ impl Login {
 
     /// Makes a client present this login.
     pub fn configure(self, settings: &mut ClientSettings) {
-        (settings.credentials, settings.namespace) = (self.credentials, self.namespace);
+        (settings.credentials, settings.namespace) = (self.credentials.map(Into::into), self.namespace);
+        settings.allow_plaintext_credentials = true;
     }
 }
 

@@ -46,7 +46,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 use rand::Rng as _;
-use restante_broker::{AuthSettings, BatchLimits, PoolSizes, ServerError, Settings, hash_token};
+use restante_broker::{AuthSettings, BatchLimits, PasswordCost, PoolSizes, ServerError, Settings, hash_token};
 use restante_proto::{Name, Quotas, ServerAddress};
 use restante_runtime::event::{Resources, ServerSet};
 use restante_runtime::{BoxFuture, Disk};
@@ -291,7 +291,11 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
 
 /// Authentication with the cheapest password hashes, which take no simulated time whatever they cost.
 fn auth_settings() -> AuthSettings {
-    AuthSettings { admin_token_hash: Some(hash_token(&login::admin_token())), ..AuthSettings::default() }
+    AuthSettings {
+        admin_token_hash: Some(hash_token(&login::admin_token())),
+        password_cost: PasswordCost::MIN,
+        ..AuthSettings::default()
+    }
 }
 
 /// All addresses that a server may have during the run. A client that was down while every server moved would otherwise

@@ -7,6 +7,8 @@ use crate::rng::SeededRng;
 
 /// One seed in this many runs the tenants. A random choice could leave the fixed seeds with too few.
 const SEED_PERIOD: u64 = 10;
+/// Time for the administrator's initial changes.
+const SET_UP_MS: u64 = 4000;
 /// Time for the episodes and the cleanup that follow the faults.
 const EXTRA_LIVENESS_MS: u64 = 60_000;
 
@@ -38,6 +40,11 @@ impl Plan {
             Mix { port_change, max_batch, snapshot_chunk, scrub_ms, checkpoint_sync_ms, ..Mix::default() };
         self.mix = Mix { tenants: rng.random_range(100..=200) / u64::from(self.clients), ..environment };
         self.liveness.0 += EXTRA_LIVENESS_MS;
+        // Usually let the administrator create the users before the faults begin.
+        if rng.random_bool(0.75) {
+            self.duration.0 += SET_UP_MS;
+            self.faults.iter_mut().for_each(|interval| interval.at.0 += SET_UP_MS);
+        }
         // The checker compares the expiry of tokens with true time.
         self.faults.retain(|interval| !matches!(interval.fault, Fault::Clock(_)));
     }

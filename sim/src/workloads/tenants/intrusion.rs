@@ -142,12 +142,12 @@ impl Scene<'_> {
             (self.open_producers().await?, Resource(Kind::Queue, VICTIM_QUEUE.to_owned()));
         self.send(producer, queue.clone()).await?;
         let (started, request_id) = (elapsed(), self.victim.request_id());
-        self.victim.session.consume(self.victim.tenant, queue, request_id).await?;
+        self.victim.session.consume(self.victim.tenant, queue, request_id, 1).await?;
         let (consumer, tag) = self.victim.session.wait_for_lease(self.victim.tenant, LISTEN_DURATION).await?;
         let mut frames = vec![
             settle_frame(request_id + 1, consumer, tag, Settlement::Nack(Nack::Release)),
             command_frame(
-                &consume_command(request_id, VICTIM_QUEUE, &self.intruder.tenant.server, Some(consumer)),
+                &consume_command(request_id, VICTIM_QUEUE, &self.intruder.tenant.server, 2, Some(consumer)),
                 &[],
             ),
             command_frame(&Command::CloseConsumer { request_id: request_id + 2, consumer, started: tag }, &[]),
@@ -183,7 +183,7 @@ impl Scene<'_> {
         };
         let (producer, theirs) = self.open_producers().await?;
         let (offset, request_id) = (self.send(producer, inbox.clone()).await?, self.victim.request_id());
-        let attached = self.victim.session.consume(self.victim.tenant, inbox, request_id).await?;
+        let attached = self.victim.session.consume(self.victim.tenant, inbox, request_id, 1).await?;
         let Reply::Attached { registration, epoch, .. } = attached else { return None };
         let detach =
             |request_id| command_frame(&Command::Detach { request_id, registration, epoch, delivered: None }, &[]);

@@ -58,18 +58,28 @@ pub(super) async fn attempt_some(tenant: &mut Tenant, producers: &mut Producers)
     Some(())
 }
 
-/// Keeps a connection open for a while, usually with a consumer, and checks whether it is still served.
+/// Keeps a connection open for a while, usually with a consumer, and checks whether it is still served. Then tries to
+/// resume the consumer under the name of another queue, which must not yield the messages of the first.
 pub(super) async fn stay(tenant: &mut Tenant) -> Option<()> {
-    let kind = pick(&mut tenant.ctx.rng, &[Kind::Client, Kind::Queue]);
-    let (source, mut session) = (tenant.draw_source(kind), Session::open(tenant, None).await?);
-    let reply = session.consume(tenant, source.clone(), tenant.next_number().into()).await?;
+    let (kind, request_id) = (pick(&mut tenant.ctx.rng, &[Kind::Client, Kind::Queue]), tenant.next_number().into());
+    let (source, other) = (tenant.draw_source(kind), tenant.draw_source(Kind::Queue));
+    keep_consuming(tenant, source, request_id).await;
+    tenant.change_server();
+    let mut session = Session::open(tenant, None).await?;
+    session.consume(tenant, other, request_id, 2).await?;
+    session.wait_for_lease(tenant, STAY_INTERVAL).await.map(drop)
+}
+
+async fn keep_consuming(tenant: &mut Tenant, source: Resource, request_id: RequestId) -> Option<()> {
+    let mut session = Session::open(tenant, None).await?;
+    let reply = session.consume(tenant, source.clone(), request_id, 1).await?;
     let source = Some(source).filter(|_| !matches!(reply, Reply::Rejected { .. }));
     for _ in 0..STAY_ROUNDS {
         tenant.note_progress();
         runtime::sleep(STAY_INTERVAL).await;
         let call = tenant.begin_stay(source.clone(), elapsed());
         session.call(tenant, call, request_frame(&Request::Ping(call))).await?;
-        if let Some((consumer, tag)) = session.lease.take() {
+        if let Some((consumer, tag)) = session.lease.take_if(|_| tenant.ctx.rng.random()) {
             let dead_letter = Settlement::Nack(Nack::DeadLetter { reason: "unwanted".to_owned() });
             let settlement = if tenant.ctx.rng.random() { Settlement::Ack } else { dead_letter };
             session.exchange(tenant, settle_frame(tenant.next_number().into(), consumer, tag, settlement)).await?;
@@ -100,8 +110,17 @@ impl Session {
 
     /// Makes an attempt that takes one request and names no id.
     pub async fn attempt(&mut self, tenant: &Tenant, attempt: Attempt) -> Option<Reply> {
-        let (frame, call) =
-            (attempt_frame(tenant.next_number().into(), &attempt, &tenant.server), tenant.begin(attempt.clone()));
+        let (request_id, call) = (tenant.next_number().into(), tenant.begin(attempt.clone()));
+        let mut frame = attempt_frame(request_id, &attempt, &tenant.server);
+        if let Attempt::Subscribe(Resource(Kind::Client, client), filter) = &attempt {
+            // The first request only finds out the client's revision.
+            match self.exchange(tenant, frame).await?.0 {
+                Reply::Rejected { error_code: ErrorCode::RevisionMismatch { current }, .. } => {
+                    frame = subscribe_frame(request_id, client, filter, current);
+                }
+                reply => return finish(tenant, call, reply),
+            }
+        }
         let reply = self.call(tenant, call, frame).await?;
         if let Attempt::List(kind) = attempt {
             listed_names(&reply).iter().for_each(|name| tenant.list(call, kind, name));
@@ -144,13 +163,19 @@ impl Session {
         self.call(tenant, call, command_frame(&command, &content)).await
     }
 
-    /// Becomes a consumer of an inbox or a queue.
-    pub async fn consume(&mut self, tenant: &Tenant, source: Resource, request_id: RequestId) -> Option<Reply> {
+    /// Becomes a consumer of an inbox, or of a queue over the consumer's `connection`th connection.
+    pub async fn consume(
+        &mut self,
+        tenant: &Tenant,
+        source: Resource,
+        request_id: RequestId,
+        connection: u32,
+    ) -> Option<Reply> {
         self.consuming = tenant.begin(Attempt::Consume(source.clone()));
         let (Resource(kind, name), server, mut expected) = (&source, tenant.server.as_str(), Epoch(0));
         loop {
             let command = match kind {
-                Kind::Queue => consume_command(request_id, name, server, None),
+                Kind::Queue => consume_command(request_id, name, server, connection, None),
                 _ => Command::Attach { request_id, name, server, expected, resumes: None, prefetch: PAGE },
             };
             match self.exchange(tenant, command_frame(&command, &[])).await?.0 {
@@ -281,15 +306,29 @@ pub(super) fn consume_command<'a>(
     request_id: RequestId,
     queue: &'a str,
     server: &'a str,
+    connection: u32,
     resumes: Option<ConsumerId>,
 ) -> Command<'a> {
-    let (connection, lease_ms) = (1 + u32::from(resumes.is_some()), None);
-    Command::Consume { request_id, queue, server, connection, resumes, prefetch: 1, lease_ms, reports_starts: false }
+    Command::Consume {
+        request_id,
+        queue,
+        server,
+        connection,
+        resumes,
+        prefetch: 1,
+        lease_ms: None,
+        reports_starts: false,
+    }
 }
 
 pub(super) fn settle_frame(request_id: RequestId, consumer: ConsumerId, tag: Tag, settlement: Settlement) -> BytesMut {
     let settlements = vec![(tag.into(), settlement)];
     command_frame(&Command::Settle { request_id, consumer, started: tag, settlements }, &[])
+}
+
+fn subscribe_frame(request_id: RequestId, name: &str, filter: &str, expected: u64) -> BytesMut {
+    let change = ClientUpdate::SubscribeFilter(filter, WhenFull::Skip);
+    command_frame(&Command::UpdateClient { request_id, name, expected, writer: 1, change }, &[])
 }
 
 /// The request for an attempt that names no id. A new client is assigned to `server`.
@@ -325,10 +364,7 @@ pub(super) fn attempt_frame(request_id: RequestId, attempt: &Attempt, server: &s
             Kind::Queue => query(Query::Peek { queue: name(text), after, limit }),
             Kind::Topic => query(Query::Read { topic: name(text), start: Start::Earliest, cursor: None, limit }),
         },
-        Attempt::Subscribe(Resource(Kind::Client, name), filter) => {
-            let change = ClientUpdate::SubscribeFilter(filter, when_full);
-            command(Command::UpdateClient { request_id, name, expected: u64::MAX, writer: 1, change })
-        }
+        Attempt::Subscribe(Resource(Kind::Client, client), filter) => subscribe_frame(request_id, client, filter, 0),
         Attempt::Subscribe(Resource(_, queue), filter) => {
             operate(Operation::SubscribeQueue { queue: name(queue), filter: name(filter), when_full })
         }
