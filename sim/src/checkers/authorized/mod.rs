@@ -2,7 +2,8 @@
 //!
 //! The administrator's changes form a sequence of states. A server judges a call by one of them: none older than what
 //! it had applied when the call started, and none that was requested after the call returned. A call without an outcome
-//! may have been judged by any later state. Only what none of those states explains is a violation.
+//! may have been judged by any later state. Only what none of those states explains is a violation. A denial must
+//! also reflect every change that was acked before the call started, however far its server lags.
 
 mod model;
 #[cfg(test)]
@@ -29,6 +30,8 @@ struct Call<'a> {
     attempt: &'a Attempt,
     opened: u64,
     applied: u64,
+    /// The log index of the last change that had a result when the call started.
+    acked: u64,
     started: Duration,
     /// The outcome, its time, and the number of states by then.
     returned: Option<(&'a AccessOutcome, Duration, usize)>,
@@ -76,7 +79,7 @@ pub(crate) fn check(history: &History) -> Vec<String> {
 impl<'a> Checker<'a> {
     fn new(events: impl Iterator<Item = (Duration, &'a AccessEvent)>) -> Self {
         let mut checker = Self { states: vec![(Model::default(), 0)], ..Self::default() };
-        let (mut changes, mut current) = (Vec::new(), Model::default());
+        let (mut changes, mut current, mut acked) = (Vec::new(), Model::default(), 0);
         for (at, event) in events {
             match event {
                 AccessEvent::Changing { namespace, change } => {
@@ -91,6 +94,7 @@ impl<'a> Checker<'a> {
                 // A retry may be rejected after the first copy was applied, such as that of a token that has expired.
                 AccessEvent::Changed { is_applied: false, index } => checker.states.push((current.clone(), *index)),
                 AccessEvent::Changed { is_applied: true, index } => {
+                    acked = *index;
                     if let Some((state, since)) = checker.states.last_mut() {
                         (current, *since) = (state.clone(), *index);
                     }
@@ -103,7 +107,7 @@ impl<'a> Checker<'a> {
                     let user = (namespace, change.credential_of().unwrap_or_default());
                     let expiry = if let Change::CreateToken(_, at) = change { *at } else { None };
                     let (expiry, returned) = (expiry.map(Duration::from_millis), None);
-                    let new = Call { user, credential, expiry, attempt, opened, applied, started: at, returned };
+                    let new = Call { user, credential, expiry, attempt, opened, applied, acked, started: at, returned };
                     checker.calls.insert(call, new);
                 }
                 AccessEvent::Returned { call, verdict } => {
@@ -145,7 +149,8 @@ impl<'a> Checker<'a> {
         let mut since_opened = self.possible(call, call.opened);
         let problem = match (outcome, call.attempt) {
             (AccessOutcome::Denied, _) => {
-                since_opened.all(|state| state.permits(call.user, call.attempt)).then_some("with every permission")
+                let mut current = self.possible(call, call.acked);
+                current.all(|state| state.permits(call.user, call.attempt)).then_some("with every permission")
             }
             (AccessOutcome::Unauthenticated, _) => {
                 let has_expired = call.expiry.is_some_and(|at| returned_at + EXPIRY_TOLERANCE > at);

@@ -137,6 +137,13 @@ fn revocation_counts_once_the_server_has_applied_it() {
 }
 
 #[test]
+fn grant_counts_at_every_server_once_it_is_acked() {
+    let mut script = Script::new();
+    script.change(Change::Grant("role", "consume queue:jobs")).lag = 1;
+    assert!(script.after(ANN, Attempt::Read(queue("jobs")), Denied).contains("with every permission"));
+}
+
+#[test]
 fn credential_is_accepted_until_it_expires_or_is_replaced() {
     let mut script = Script::new();
     script.change(Change::CreateToken("ann", Some(1000))).change(Change::CreateToken("ann", Some(1_000_000)));
