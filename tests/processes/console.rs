@@ -255,10 +255,6 @@ fn console_fits_its_window_and_pages_through_ten_thousand_clients() {
     browser.evaluate(&page, "new Promise((done) => setTimeout(done, 2500))");
     let jumps = browser.evaluate(&page, "jumps");
     assert!(jumps.as_f64() < Some(0.01), "the layout shifts by {jumps}");
-    // The API reference is rendered from the OpenAPI document.
-    let page = browser.open(&url(&cluster, 0, "v1/docs"), (1440, 900), false);
-    browser.wait(&page, "the operations", "document.querySelectorAll('.operation').length > 30");
-    save_screenshot(&mut browser, &page, "docs");
     assert_eq!(browser.errors, Vec::<String>::new());
 }
 

@@ -99,6 +99,13 @@ impl Api {
         expect_status(&call(&self.0, "POST", target, Some(body)), status)
     }
 
+    /// Posts a text payload to a target that names the destination.
+    #[track_caller]
+    pub(super) fn post_text(&self, target: &str, payload: &str, status: u16) -> Value {
+        let (target, headers) = (format!("/v1{target}"), [("Content-Type", "text/plain")]);
+        expect_status(&request(&self.0, "POST", &target, &headers, Some(payload.as_bytes())), status)
+    }
+
     #[track_caller]
     pub(super) fn put(&self, target: &str, body: Value, status: u16) -> Value {
         expect_status(&call(&self.0, "PUT", target, Some(body)), status)
@@ -150,9 +157,9 @@ fn text_and_binary_payloads_round_trip() {
     assert_eq!(expect_status(&raw, 201)["offset"], 3);
     let seen = expect_status(&call(&b, "GET", "/clients/bob/inbox", None), 200);
     assert_eq!(payloads(&seen), ["grüße", "as it is"]);
-    assert_eq!(seen["messages"][0]["headers"], json!([["thread", "7"]]));
+    assert_eq!(seen["messages"][0]["headers"], json!({ "thread": "7" }));
     assert_eq!(seen["messages"][1]["payload_base64"], "/wA=");
-    assert_eq!(seen["messages"][2]["headers"], json!([["content-type", "text/x-raw"]]));
+    assert_eq!(seen["messages"][2]["headers"], json!({ "content-type": "text/x-raw" }));
     let raw_payload = |offset| format!("/clients/bob/messages/{offset}?registration={}", seen["registration"]);
     let third = call(&b, "GET", &raw_payload(3), None);
     assert_eq!(
@@ -228,7 +235,7 @@ fn idempotency_key_deduplicates_across_failover() {
     assert_eq!(expect_status(&send(&cluster.address(leader), "k-1", "one"), 201)["offset"], 1);
     assert_eq!(expect_status(&send(&cluster.address((leader + 1) % 3), "k-1", "one"), 201)["offset"], 1);
     assert_eq!(expect_status(&send(&cluster.address(leader), "k-2", "two"), 201)["offset"], 2);
-    assert_eq!(expect_status(&send(&cluster.address(leader), "k-1", "another"), 409)["code"], "key_reused");
+    assert_eq!(expect_status(&send(&cluster.address(leader), "k-1", "another"), 422)["code"], "key_reused");
     cluster.kill(leader);
     for sequence in [1, 2] {
         let address = cluster.address((leader + sequence) % 3);

@@ -15,7 +15,7 @@ fn with_queue(settings: Value) -> (Cluster, Api) {
 
 #[track_caller]
 fn send(api: &Api, payload: &str) {
-    api.post("/queues/jobs/messages", json!({ "payload": payload }), 201);
+    api.post_text("/queues/jobs/messages", payload, 201);
 }
 
 /// Waits for one message of `jobs`.
@@ -48,7 +48,7 @@ fn queues_are_managed_with_typed_errors() {
     assert_eq!(field(&api.get("/queues?after=jobs")["queues"], "name"), json!(["other"]));
 
     send(&api, "one");
-    assert_eq!(api.post("/queues/jobs/messages", json!({ "payload": "two" }), 409)["code"], "queue_full");
+    assert_eq!(api.post_text("/queues/jobs/messages", "two", 409)["code"], "queue_full");
     let settings = &api.patch("/queues/jobs", json!({ "max_messages": null, "paused": true }), 200)["settings"];
     assert_eq!((&settings["max_messages"], &settings["max_attempts"]), (&Value::Null, &json!(5)));
     assert_eq!(&api.patch("/queues/jobs", settings.clone(), 200)["settings"], settings, "settings round-trip");
@@ -69,7 +69,7 @@ fn queues_are_managed_with_typed_errors() {
 
     assert_eq!(api.bodiless("DELETE", "/queues/jobs", 200)["removed"], 1);
     assert_eq!(api.bodiless("POST", "/queues/jobs/receive", 404)["code"], "no_such_queue");
-    assert_eq!(api.post("/queues/jobs/messages", json!({ "payload": "x" }), 404)["code"], "no_such_queue");
+    assert_eq!(api.post_text("/queues/jobs/messages", "x", 404)["code"], "no_such_queue");
 }
 
 #[test]
@@ -85,7 +85,6 @@ fn every_send_route_takes_a_queue_a_key_and_a_priority() {
     expect_status(&raw("POST", "/v1/messages?queue=jobs&key=e&priority=2"), 201);
     expect_status(&raw("POST", "/v1/queues/jobs/messages?key=f&priority=2"), 201);
     expect_status(&raw("POST", "/v1/messages?queue=jobs&to=alice"), 400);
-    api.post("/queues/jobs/messages", part("g"), 400);
     let messages = &api.get("/queues/jobs/messages")["messages"];
     assert_eq!(field(messages, "key"), json!(["a", "b", "c", "d", "e", "f"]));
     assert_eq!(field(messages, "priority"), json!([2, 2, 2, 2, 2, 2]));
@@ -95,7 +94,7 @@ fn every_send_route_takes_a_queue_a_key_and_a_priority() {
 fn priority_does_not_reorder_a_key() {
     let (_cluster, api) = with_queue(json!({}));
     for (payload, key, priority) in [("a1", "a", 0), ("a2", "a", 3), ("b1", "b", 1)] {
-        api.post("/queues/jobs/messages", json!({ "payload": payload, "key": key, "priority": priority }), 201);
+        api.post_text(&format!("/queues/jobs/messages?key={key}&priority={priority}"), payload, 201);
     }
     let received = api.post("/queues/jobs/receive", json!({ "max_messages": 10 }), 200);
     assert_eq!(payloads(&received), ["b1", "a1"]);
@@ -193,8 +192,7 @@ fn queue_of_responders_answers_a_request() {
         let question = json!({ "to": { "queue": "jobs" }, "payload": "ping" });
         let asking = scope.spawn(|| api.post("/requests?wait=25", question, 200));
         let job = receive(&api);
-        let headers = job["headers"].as_array().expect("a list");
-        let header = |name: &str| &headers.iter().find(|pair| pair[0] == name).expect("the header")[1];
+        let header = |name: &str| &job["headers"][name];
         let headers = json!({ "correlation-id": header("correlation-id") });
         let reply = json!({ "to": header("reply-to"), "payload": "pong", "headers": headers });
         api.post(&lease(&job, "ack"), json!({ "send": [reply] }), 200);
@@ -206,7 +204,7 @@ fn queue_of_responders_answers_a_request() {
 #[test]
 fn delivery_receipt_reports_dead_lettering() {
     let (_cluster, api) = with_queue(json!({}));
-    api.post("/queues/jobs/messages?receipt=delivered", json!({ "from": "alice", "payload": "x" }), 201);
+    api.post_text("/queues/jobs/messages?from=alice&receipt=delivered", "x", 201);
     api.post(&lease(&receive(&api), "nack"), json!({ "action": "dead_letter" }), 200);
     let outcome = &api.get("/clients/alice/inbox?wait=25")["messages"][0]["receipt"]["outcome"];
     assert_eq!((&outcome["dead_lettered"], &outcome["delivered"]), (&json!(1), &json!(false)));
@@ -215,7 +213,7 @@ fn delivery_receipt_reports_dead_lettering() {
 #[test]
 fn undeclared_query_parameters_are_rejected_and_change_nothing() {
     let (_cluster, api) = with_queue(json!({}));
-    api.post("/queues/jobs/messages", json!({ "payload": "kept" }), 201);
+    api.post_text("/queues/jobs/messages", "kept", 201);
     for (method, target, expected) in [
         ("DELETE", "/queues/jobs/messages?offset=2", "`offset`: this route accepts none"),
         ("DELETE", "/scheduled?queue=jobs&ids=5", "`ids`: this route accepts `to`, "),
@@ -224,7 +222,7 @@ fn undeclared_query_parameters_are_rejected_and_change_nothing() {
         let problem = api.bodiless(method, target, 400);
         assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains(expected)), "{problem}");
     }
-    api.post("/queues/jobs/messages?delay_ms=100000", json!({ "payload": "late" }), 400);
+    api.post("/messages?delay_ms=100000", json!({ "to": { "queue": "jobs" }, "payload": "late" }), 400);
     assert_eq!(field(&api.get("/queues/jobs/messages?unknown=1")["messages"], "payload"), json!(["kept"]));
 }
 

@@ -8,7 +8,7 @@ use crate::support::wait_for;
 
 #[track_caller]
 fn publish(api: &Api, payload: &str) -> Value {
-    api.post("/topics/news/messages", json!({ "payload": payload }), 201)
+    api.post_text("/topics/news/messages", payload, 201)
 }
 
 fn text(value: &Value) -> &str {
@@ -20,17 +20,17 @@ fn publish_reports_matches_and_follows_each_subscriptions_policy() {
     let cluster = ready_cluster(1, &["bob"], &[]);
     let api = Api(cluster.address(0));
     assert_eq!(publish(&api, "unheard"), json!({ "inboxes": 0, "matched": 0, "full": 0 }));
-    let mandatory = json!({ "payload": "x", "mandatory": true });
-    assert_eq!(api.post("/topics/news/messages", mandatory.clone(), 409)["code"], "no_subscribers");
+    let mandatory = "/topics/news/messages?mandatory=true";
+    assert_eq!(api.post_text(mandatory, "x", 409)["code"], "no_subscribers");
 
     api.bodiless("PUT", "/topics/news/subscribers/bob?when_full=reject", 204);
     api.put("/queues/group", json!({ "max_messages": 1 }), 201);
     api.bodiless("PUT", "/queues/group/subscriptions/*", 204);
-    assert_eq!(api.post("/topics/news/messages", mandatory, 201), json!({ "inboxes": 2, "matched": 2, "full": 0 }));
+    assert_eq!(api.post_text(mandatory, "x", 201), json!({ "inboxes": 2, "matched": 2, "full": 0 }));
     assert_eq!(publish(&api, "skipped"), json!({ "inboxes": 1, "matched": 2, "full": 1 }));
     assert_eq!(api.get("/queues/group")["stats"]["counters"]["skipped"], 1);
     api.bodiless("PUT", "/queues/group/subscriptions/*?when_full=reject", 204);
-    assert_eq!(api.post("/topics/news/messages", json!({ "payload": "x" }), 409)["code"], "subscriber_full");
+    assert_eq!(api.post_text("/topics/news/messages", "x", 409)["code"], "subscriber_full");
     assert_eq!(api.get("/clients/bob")["backlog"], 2);
 
     let of_queue = json!([{ "subscriber": { "queue": "group" }, "filter": "*", "when_full": "reject" }]);
@@ -92,7 +92,7 @@ fn topic_keeps_the_last_message_of_each_key() {
     let api = Api(cluster.address(0));
     api.put("/topics/news/retention", json!({ "last_per_key": true }), 200);
     for (key, payload) in [("a", "a1"), ("b", "b1"), ("a", "a2")] {
-        api.post("/topics/news/messages", json!({ "key": key, "payload": payload }), 201);
+        api.post_text(&format!("/topics/news/messages?key={key}"), payload, 201);
     }
     assert_eq!(payloads(&api.get("/topics/news/messages")), ["b1", "a2"]);
 }

@@ -206,7 +206,7 @@ fn console_assets_are_embedded() {
         "/console/picture.js",
         "/console/clients.js",
         "/console/client.js",
-        "/console/docs.js",
+        "/v1/docs/main.js",
     ]) {
         let file = ask(&address, "GET", path, None);
         assert_eq!(file.status, 200, "{path}");

@@ -1,7 +1,7 @@
-//! The embedded console, the API reference page, metrics and health checks.
+//! The embedded console, the API browser, metrics and health checks.
 
 use axum::http::StatusCode;
-use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY};
+use axum::http::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, REFERRER_POLICY};
 use axum::routing::{any, get};
 use axum::{Extension, Router};
 use restante_broker::Caller;
@@ -18,12 +18,11 @@ const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src http: https:; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The console's files: path, content type and contents.
-const FILES: [(&str, &str, &str); 15] = [
+/// The files of the console and the API browser: path, content type and contents.
+const FILES: [(&str, &str, &str); 17] = [
     ("/", "text/html; charset=utf-8", include_str!("console/index.html")),
     // A service worker's scope is limited to its own directory, so it is served from the root.
     ("/worker.js", "text/javascript; charset=utf-8", include_str!("console/worker.js")),
-    ("/v1/docs", "text/html; charset=utf-8", include_str!("console/docs.html")),
     ("/console/style.css", "text/css; charset=utf-8", include_str!("console/style.css")),
     ("/console/main.js", "text/javascript; charset=utf-8", include_str!("console/main.js")),
     ("/console/login.js", "text/javascript; charset=utf-8", include_str!("console/login.js")),
@@ -34,13 +33,30 @@ const FILES: [(&str, &str, &str); 15] = [
     ("/console/topics.js", "text/javascript; charset=utf-8", include_str!("console/topics.js")),
     ("/console/clients.js", "text/javascript; charset=utf-8", include_str!("console/clients.js")),
     ("/console/client.js", "text/javascript; charset=utf-8", include_str!("console/client.js")),
-    ("/console/docs.js", "text/javascript; charset=utf-8", include_str!("console/docs.js")),
     ("/console/icon.svg", "image/svg+xml", include_str!("console/icon.svg")),
+    ("/v1/docs", "text/html; charset=utf-8", include_str!("docs/index.html")),
+    ("/v1/docs/main.js", "text/javascript; charset=utf-8", include_str!("docs/main.js")),
+    ("/v1/docs/style.css", "text/css; charset=utf-8", include_str!("docs/style.css")),
+    ("/v1/docs/swagger-ui-licenses.txt", PLAIN_TEXT, include_str!("../vendor/swagger-ui/LICENSES.txt")),
+];
+
+/// Swagger UI. It is stored and served compressed, which every browser accepts, at a quarter of its size.
+const GZIPPED_FILES: [(&str, &str, &[u8]); 2] = [
+    (
+        "/v1/docs/swagger-ui.js",
+        "text/javascript; charset=utf-8",
+        include_bytes!("../vendor/swagger-ui/swagger-ui-bundle.js.gz"),
+    ),
+    ("/v1/docs/swagger-ui.css", "text/css; charset=utf-8", include_bytes!("../vendor/swagger-ui/swagger-ui.css.gz")),
 ];
 
 pub(crate) fn routes() -> Router {
     let files = FILES.into_iter().fold(Router::new(), |router, (path, content_type, contents)| {
-        router.route(path, get(move || async move { file(content_type, contents) }))
+        router.route(path, get(move || async move { file(content_type, contents.as_bytes()) }))
+    });
+    let files = GZIPPED_FILES.into_iter().fold(files, |router, (path, content_type, contents)| {
+        router
+            .route(path, get(move || async move { file(content_type, contents).with_header(CONTENT_ENCODING, "gzip") }))
     });
     files
         .route("/metrics", get(metrics))
@@ -63,7 +79,7 @@ async fn readiness(Extension(context): Extension<Context>) -> Reply {
     }
 }
 
-fn file(content_type: &str, contents: &'static str) -> Reply {
+fn file(content_type: &str, contents: &'static [u8]) -> Reply {
     Reply::bytes(StatusCode::OK, content_type, contents)
         .with_header(CONTENT_SECURITY_POLICY, POLICY)
         .with_header(REFERRER_POLICY, "no-referrer")

@@ -30,7 +30,10 @@ impl Response {
     /// Asserts a JSON content type and parses the body.
     #[track_caller]
     pub fn json(&self) -> Value {
-        assert_eq!(self.header("content-type"), Some("application/json"), "{self:?}");
+        assert!(
+            matches!(self.header("content-type"), Some("application/json" | "application/problem+json")),
+            "{self:?}"
+        );
         serde_json::from_str(&self.text).unwrap_or_else(|error| panic!("{error} in {self:?}"))
     }
 

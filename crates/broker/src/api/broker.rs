@@ -148,6 +148,11 @@ impl Broker {
         usage
     }
 
+    /// The time of the last applied entry, which relates elapsed time to UTC. Zero before there is one.
+    pub fn stamp(&self) -> restante_proto::Stamp {
+        self.0.process.node().map(|node| node.replica.store.state_machine.lock().stamp()).unwrap_or_default()
+    }
+
     /// Whether `authority` (`host:port`) is the address of one of the cluster's servers. All loopback names are
     /// equivalent.
     pub fn is_cluster_authority(&self, authority: &str) -> bool {

@@ -34,6 +34,8 @@ pub struct Settings {
     pub tls: Option<ServerTls>,
     /// Whether clients reach the server through a proxy that terminates TLS.
     pub tls_by_proxy: bool,
+    /// The origins, as `scheme://host[:port]`, whose web pages may use `/v1` while authentication is off.
+    pub allowed_origins: Vec<String>,
     /// A separate port for other servers. The listen address then refuses them.
     pub peer_port: Option<PeerPort>,
     /// Whether anybody may use the peer protocol if `tls` has no certificate for it. Otherwise nobody may.
@@ -163,6 +165,7 @@ impl Settings {
             cluster,
             tls: None,
             tls_by_proxy: false,
+            allowed_origins: Vec::new(),
             peer_port: None,
             accepts_plain_peers: true,
             auth: None,

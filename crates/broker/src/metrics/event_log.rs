@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use restante_proto::Timestamp;
 use serde::Serialize;
 use tokio::sync::Notify;
 use utoipa::ToSchema;
@@ -18,8 +19,9 @@ pub struct ServerEvent {
     /// Increasing event id. The first id of a run is its Unix time in milliseconds, so ids keep increasing across
     /// restarts.
     pub id: u64,
-    /// Time of the event by the server's clock, in Unix milliseconds.
-    pub unix_ms: u64,
+    /// Time of the event by the server's clock, in RFC 3339.
+    #[schema(format = DateTime)]
+    pub time: String,
     /// The category: `election`, `service`, `servers`, `disk`, `damage`, `clients` or `start`.
     #[schema(value_type = String)]
     pub kind: &'static str,
@@ -49,7 +51,13 @@ impl EventLog {
         // Start ids at the current time so that a reader holding an id from an earlier run misses nothing.
         let id = if ring.last_id == 0 { unix_ms.max(1) } else { ring.last_id + 1 };
         ring.last_id = id;
-        ring.events.push_back(ServerEvent { id, unix_ms, kind, serious, text: text.into() });
+        ring.events.push_back(ServerEvent {
+            id,
+            time: Timestamp(unix_ms).to_string(),
+            kind,
+            serious,
+            text: text.into(),
+        });
         if ring.events.len() > CAPACITY {
             ring.events.pop_front();
         }

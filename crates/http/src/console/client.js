@@ -85,7 +85,7 @@ function describeSubscriptions({ topics, filters }) {
 
 /** Formats a message's headers, truncated to 200 characters. */
 function formatHeaders(headers) {
-  const text = headers.map(([name, value]) => `${name}=${value}`).join(" ");
+  const text = Object.entries(headers).map(([name, value]) => `${name}=${value}`).join(" ");
   return text && ` · ${text.length > 200 ? `${text.slice(0, 200)}…` : text}`;
 }
 

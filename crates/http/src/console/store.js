@@ -259,7 +259,7 @@ function nameOf(feed) {
 
 function onLogEvent(feed, logged) {
   feed.seen = logged.id;
-  const entry = { at: logged.unix_ms, text: logged.text, serious: logged.serious, kind: logged.kind, server: nameOf(feed) };
+  const entry = { at: Date.parse(logged.time), text: logged.text, serious: logged.serious, kind: logged.kind, server: nameOf(feed) };
   // Every server reports the same election; keep one entry.
   const same = state.log.find((known) => known.text === entry.text && Math.abs(known.at - entry.at) < 5000);
   if (same) return;

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use restante_broker::ServerSelector;
 use restante_proto::limits;
-use restante_proto::{Name, Offset};
+use restante_proto::{Name, NameKind, Offset};
 use serde::Deserialize;
 use serde::de::{Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
@@ -95,7 +95,7 @@ impl Fields {
     /// # Errors
     /// If the field is missing or not a valid name.
     pub fn client(&self) -> Result<Name, FieldError> {
-        name("client_id", &self.client_id)
+        name(NameKind::Client, "client_id", &self.client_id)
     }
 
     /// Returns `sender_id`.
@@ -103,7 +103,7 @@ impl Fields {
     /// # Errors
     /// If the field is missing or not a valid name.
     pub fn sender(&self) -> Result<Name, FieldError> {
-        name("sender_id", &self.sender_id)
+        name(NameKind::Client, "sender_id", &self.sender_id)
     }
 
     /// Returns `receiver_id`.
@@ -111,13 +111,13 @@ impl Fields {
     /// # Errors
     /// If the field is missing or not a valid name.
     pub fn receiver(&self) -> Result<Name, FieldError> {
-        name("receiver_id", &self.receiver_id)
+        name(NameKind::Client, "receiver_id", &self.receiver_id)
     }
 
     /// Returns the payload: `message`, or the decoded `message_base64`.
     ///
     /// # Errors
-    /// Unless exactly one of the two is present, valid and within the size limit.
+    /// Unless exactly one of the two is present, valid, non-empty and within the size limit.
     pub fn message(&self) -> Result<Bytes, FieldError> {
         let bytes: Bytes = match (&self.message, &self.message_base64) {
             (Scalar::Text(text) | Scalar::Number(text), Scalar::Missing) => text.clone().into(),
@@ -134,6 +134,9 @@ impl Fields {
                 return Err(FieldError::Field { field: "message", what: "omitted when `message_base64` is given" });
             }
         };
+        if bytes.is_empty() {
+            return Err(FieldError::Field { field: "message", what: "non-empty" });
+        }
         if bytes.len() > limits::PAYLOAD_BYTES_MAX {
             return Err(FieldError::TooLarge { bytes: bytes.len() });
         }
@@ -158,7 +161,7 @@ impl Fields {
 
     fn selector(&self, field: &'static str, port: &Scalar) -> Result<ServerSelector, FieldError> {
         if let (Scalar::Missing, Scalar::Text(_)) = (port, &self.server) {
-            return Ok(ServerSelector::Server(name("server", &self.server)?));
+            return Ok(ServerSelector::Server(name(NameKind::Server, "server", &self.server)?));
         }
         let port = integer(field, port)?.ok_or(FieldError::Missing(field))?;
         match u16::try_from(port) {
@@ -209,13 +212,10 @@ impl Fields {
     }
 }
 
-fn name(field: &'static str, value: &Scalar) -> Result<Name, FieldError> {
+fn name(kind: NameKind, field: &'static str, value: &Scalar) -> Result<Name, FieldError> {
     match value {
         Scalar::Missing => Err(FieldError::Missing(field)),
-        Scalar::Text(text) | Scalar::Number(text) => {
-            // The frozen routes keep the narrow rule for client names, which is that of server names.
-            Name::server(text).map_err(|reason| FieldError::Name { field, why: reason })
-        }
+        Scalar::Text(text) | Scalar::Number(text) => kind.parse(text).map_err(|why| FieldError::Name { field, why }),
         Scalar::Other => Err(FieldError::Field { field, what: "a string or a number of at most 19 digits" }),
     }
 }
@@ -315,7 +315,10 @@ mod tests {
         for invalid in [r#"{"client_id": true}"#, r#"{"client_id": ["a"]}"#, r#"{"client_id": {"a": 1}}"#] {
             assert!(matches!(client(invalid), Err(FieldError::Field { .. })), "{invalid}");
         }
-        for invalid in [r#"{"client_id": ""}"#, r#"{"client_id": "a b"}"#, r#"{"client_id": "ü"}"#] {
+        for id in ["John Doe", "josé", "a@b.c"] {
+            assert_eq!(client(&format!(r#"{{"client_id": "{id}"}}"#)), Ok(id.to_owned()));
+        }
+        for invalid in [r#"{"client_id": ""}"#, r#"{"client_id": "a\nb"}"#] {
             assert!(matches!(client(invalid), Err(FieldError::Name { .. })), "{invalid}");
         }
     }
@@ -337,11 +340,11 @@ mod tests {
     fn message_is_text_or_base64() {
         let message = |text: &str| parse(text).message();
         assert_eq!(message(r#"{"message": "hä\u20ac\ud83d\ude00"}"#), Ok(Bytes::from("hä€😀")));
-        assert_eq!(message(r#"{"message": ""}"#), Ok(Bytes::new()));
         assert_eq!(message(r#"{"message": 7}"#), Ok(Bytes::from("7")));
         assert_eq!(message(r#"{"message_base64": "/wA="}"#), Ok(Bytes::from_static(b"\xff\0")));
         assert_eq!(message("{}"), Err(FieldError::Missing("message")));
         for invalid in [
+            r#"{"message": ""}"#,
             r#"{"message": {}}"#,
             r#"{"message": 123456789012345678901234567890}"#,
             r#"{"message_base64": "?"}"#,

@@ -118,6 +118,11 @@ impl<S> MeteredStream<S> {
         Self { broker, stream, bytes: 0, permit: None, pending_permit: None, deadline: None }
     }
 
+    /// Returns the transport, and gives back the budget.
+    pub fn into_inner(self) -> S {
+        self.stream
+    }
+
     /// Marks the incoming message as complete.
     pub fn mark_received(&mut self) {
         // The message is in memory whether or not it got a permit, and nothing would poll for one meanwhile.

@@ -168,14 +168,18 @@ fn with_body(bytes: &[u8]) -> Option<Bytes> {
     let is_single_head = text.starts_with(b"HTTP/1.") && !text.windows(4).any(|window| window == b"\r\n\r\n");
     let status = text.get(9..12).filter(|status| is_single_head && status[0] == b'4')?;
     let status: u16 = std::str::from_utf8(status).ok()?.parse().ok()?;
-    let (message, detail) = if status == 431 {
-        ("Request header fields too large", "the request head is too large or has too many headers")
+    let (message, code, detail) = if status == 431 {
+        ("Request header fields too large", "too_large", "the request head is too large or has too many headers")
     } else {
-        ("Invalid data", "not a valid HTTP request")
+        ("Invalid data", "invalid", "not a valid HTTP/1.1 request")
     };
-    let mut body = serde_json::json!({ "message": message, "detail": detail }).to_string();
-    body.push('\n');
-    let rest = format!("content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    // The route is unknown, so the problem also has the `message` that clients of the legacy routes read.
+    let problem = serde_json::json!({
+        "type": format!("/v1/docs#problem-{code}"), "title": message, "status": status, "detail": detail, "code": code,
+        "outcome": "nothing_done", "message": message,
+    });
+    let body = format!("{problem}\n");
+    let rest = format!("content-type: application/problem+json\r\ncontent-length: {}\r\n\r\n{body}", body.len());
     Some([text, rest.as_bytes()].concat().into())
 }
 

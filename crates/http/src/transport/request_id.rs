@@ -15,7 +15,7 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> Option<String> {
 }
 
 /// Extracts the trace id from a W3C Trace Context header: `VERSION-TRACE-PARENT-FLAGS`.
-fn trace_of(value: &HeaderValue) -> Option<String> {
+pub(crate) fn trace_of(value: &HeaderValue) -> Option<String> {
     let mut parts = value.to_str().ok()?.split('-');
     let (version, trace) = (parts.next()?, parts.next()?);
     let hex = |text: &str| text.bytes().all(|byte| byte.is_ascii_hexdigit());

@@ -13,6 +13,7 @@ use restante_broker::Caller;
 
 use super::problem::{Outcome, Problem};
 use super::query::Query;
+use super::reply::{KEEPALIVE, RETRY_FIELD};
 use super::routes::events::write_event;
 use crate::auth;
 use crate::transport::context::Context;
@@ -97,9 +98,9 @@ fn until_revoked(events: Body, caller: Caller) -> Body {
     }))
 }
 
-/// Whether a chunk ends with a blank line, is the last byte of one, or is a keepalive comment.
+/// Whether a chunk ends with a blank line, is the last byte of one, or is a line that needs none.
 fn completes_event(chunk: &[u8]) -> bool {
-    chunk.ends_with(b"\n\n") || matches!(chunk, b"\n" | b":\n")
+    chunk.ends_with(b"\n\n") || matches!(chunk, b"\n" | KEEPALIVE | RETRY_FIELD)
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ macro_rules! path_extractor {
                 let parameters = RawPathParams::from_request_parts(parts, state).await.map_err(invalid_name)?;
                 let (_, text) =
                     parameters.iter().find(|(name, _)| *name == $parameter).ok_or_else(Problem::no_such_path)?;
-                $parse(text).map(Self)
+                $parse(text).map(Self).map_err(|problem: Problem| problem.at($parameter))
             }
         }
     };
@@ -69,7 +69,10 @@ fn parse_integer(text: &str, what: &str) -> Result<u64, Problem> {
     let is_digits = text.bytes().all(|byte| byte.is_ascii_digit());
     let integer = text.parse().ok().filter(|integer| is_digits && *integer <= INTEGER_MAX);
     integer.ok_or_else(|| {
-        Problem::invalid(format!("{:?} is not a valid {what}", text.chars().take(80).collect::<String>()))
+        Problem::invalid(format!(
+            "{:?} is not a valid {what}; write a non-negative integer",
+            text.chars().take(80).collect::<String>()
+        ))
     })
 }
 
@@ -123,17 +126,47 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for OptionalJson<T> {
 
 /// Parses a JSON request body.
 pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
-    // serde would also accept an array, taking its elements as the fields in order.
-    if body.iter().find(|byte| !byte.is_ascii_whitespace()) != Some(&b'{') {
-        return Err(Problem::invalid("the request body must be a JSON object"));
-    }
     if !has_few_values(body, limits::JSON_VALUES_MAX) {
         return Err(Problem::invalid(format!(
-            "the request body has more than {} JSON values",
+            "the request body has more than {} JSON values; send a large payload as the body itself",
             limits::JSON_VALUES_MAX
         )));
     }
-    serde_json::from_slice(body).map_err(|error| Problem::invalid(format!("invalid request body: {error}")))
+    parse_object(body)
+}
+
+/// Parses a JSON object, and names the field at fault. The caller limits the number of values that `T` keeps.
+pub(super) fn parse_object<T: DeserializeOwned>(json: &[u8]) -> Result<T, Problem> {
+    // serde would also accept an array, taking its elements as the fields in order.
+    if json.iter().find(|byte| !byte.is_ascii_whitespace()) != Some(&b'{') {
+        return Err(Problem::invalid("the request body must be a JSON object"));
+    }
+    // Tracking the path costs time, so only a failure is parsed again with it.
+    serde_json::from_slice(json).map_err(|error| {
+        let tracked = serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(json));
+        match tracked.err().filter(|_| error.is_data()) {
+            Some(tracked) => field_problem(tracked.path(), &error),
+            None => Problem::invalid(format!("the request body is not valid JSON: {error}")),
+        }
+    })
+}
+
+fn field_problem(path: &serde_path_to_error::Path, error: &serde_json::Error) -> Problem {
+    let text = error.to_string();
+    let reason = text.rsplit_once(" at line ").map_or(text.as_str(), |(reason, _)| reason);
+    // For these errors, serde has the field's name only in its text.
+    let prefixes = ["missing field `", "unknown field `", "duplicate field `"];
+    let named = prefixes.iter().find_map(|prefix| reason.strip_prefix(prefix)?.split('`').next());
+    let field = match (path.iter().next_back(), named) {
+        (None, named) => named.unwrap_or_default().to_owned(),
+        (Some(last), Some(name)) if last.to_string() != name => format!("{path}.{name}"),
+        (Some(_), _) => path.to_string(),
+    };
+    if field.is_empty() {
+        Problem::invalid(reason)
+    } else {
+        Problem::invalid(format!("`{field}`: {reason}")).at(&field)
+    }
 }
 
 /// Returns whether `json` has at most about `max` values. A three-byte value can take a hundred times that once parsed.
@@ -165,6 +198,21 @@ mod tests {
             assert_eq!(parse_sequence(invalid).unwrap_err().status, 400, "{invalid}");
         }
         assert_eq!(parse_sequence("7"), Ok(Sequence(7)));
+    }
+
+    #[test]
+    fn problem_names_the_field_at_fault() {
+        for (json, field) in [
+            (r#"{}"#, Some("messages")),
+            (r#"{"messages": [], "form": "a"}"#, Some("form")),
+            (r#"{"messages": [{}, {"ttl_ms": "1"}]}"#, Some("messages[1].ttl_ms")),
+            (r#"{"messages": [{"text": "a"}]}"#, Some("messages[0].text")),
+            (r#"{"messages": [{"headers": {"a": 1}}]}"#, Some("messages[0].headers.a")),
+            (r#"{"messages": ["#, None),
+        ] {
+            let problem = parse_json::<crate::v1::model::Batch>(json.as_bytes()).unwrap_err();
+            assert_eq!((problem.status, problem.field.as_deref()), (400, field), "{json}: {}", problem.detail);
+        }
     }
 
     #[test]

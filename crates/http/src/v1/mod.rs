@@ -4,6 +4,7 @@
 
 mod authentication;
 mod extract;
+mod headers;
 mod middleware;
 mod model;
 pub(crate) mod problem;

@@ -1,12 +1,14 @@
 //! Error responses in the `application/problem+json` format (RFC 9457).
 
+use std::fmt::Display;
+
 use axum::http::StatusCode;
 use restante_broker::RequestError;
 use restante_proto::client::SendFailure;
 use restante_proto::queue;
 use restante_proto::sharing::Recipients;
 use restante_proto::{BadName, ErrorCode, Name, NameKind, SendRejection, limits};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use utoipa::ToSchema;
 
 use super::model::LeaseStatus;
@@ -27,8 +29,9 @@ pub struct Problem {
     #[schema(value_type = String)]
     pub kind: Box<str>,
     /// The HTTP status text.
+    #[serde(serialize_with = "reason_phrase")]
     #[schema(value_type = String)]
-    pub title: &'static str,
+    pub title: StatusCode,
     /// The HTTP status code.
     pub status: u16,
     /// What failed and what to do about it, for humans.
@@ -39,6 +42,10 @@ pub struct Problem {
     pub code: Box<str>,
     /// Whether the request took effect.
     pub outcome: Outcome,
+    /// The field of the body, parameter or header at fault, such as `messages[2].ttl_ms`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub field: Option<Box<str>>,
     /// For `gap`: the expected sequence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expected: Option<u64>,
@@ -57,6 +64,10 @@ pub struct Problem {
     /// The `Retry-After` header of a transient error, in seconds.
     #[serde(skip)]
     pub retry_after: u64,
+}
+
+fn reason_phrase<S: Serializer>(status: &StatusCode, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(status.canonical_reason().unwrap_or("Error"))
 }
 
 /// A recipient that caused a send to several clients to be rejected.
@@ -88,11 +99,12 @@ impl Problem {
     pub fn new(status: StatusCode, code: &str, detail: impl ToString) -> Self {
         Self {
             kind: format!("/v1/docs#problem-{code}").into(),
-            title: status.canonical_reason().unwrap_or("Error"),
+            title: status,
             status: status.as_u16(),
             detail: truncate_detail(detail).into(),
             code: code.into(),
             outcome: Outcome::NothingDone,
+            field: None,
             expected: None,
             epoch: None,
             lease_status: None,
@@ -105,6 +117,23 @@ impl Problem {
     /// 400: the request is malformed.
     pub fn invalid(detail: impl ToString) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "invalid", detail)
+    }
+
+    /// 400: `field` breaks `rule`, which continues a sentence that starts with the field's name.
+    pub fn invalid_field(field: &str, rule: impl Display) -> Self {
+        Self::invalid(format!("`{field}` {rule}")).at(field)
+    }
+
+    /// Names the field, parameter or header at fault.
+    pub fn at(self, field: &str) -> Self {
+        Self { field: Some(truncate_detail(field).into()), ..self }
+    }
+
+    /// Adjusts a problem with the element at `index` of the array `list`.
+    pub fn in_element(self, list: &str, index: usize) -> Self {
+        let element = format!("{list}[{index}]");
+        let field = self.field.as_ref().map_or_else(|| element.clone(), |field| format!("{element}.{field}"));
+        Self { detail: format!("in `{element}`: {}", self.detail).into(), ..self }.at(&field)
     }
 
     /// 400 for an invalid name, or 413 if only its size in bytes is wrong, which its schema cannot state.
@@ -264,6 +293,8 @@ impl From<SendRejection> for Problem {
             SendRejection::NoSuchClient | SendRejection::NoSuchQueue => StatusCode::NOT_FOUND,
             SendRejection::PermissionDenied => StatusCode::FORBIDDEN,
             SendRejection::TooManyKeys { .. } => StatusCode::TOO_MANY_REQUESTS,
+            // The IETF draft on `Idempotency-Key` reserves 409 for a retry that may succeed later.
+            SendRejection::KeyReused => StatusCode::UNPROCESSABLE_ENTITY,
             _ => StatusCode::CONFLICT,
         };
         let detail = match error_code {
@@ -292,7 +323,12 @@ impl From<SendFailure> for Problem {
             SendFailure::AlreadyConfirmed => (StatusCode::CONFLICT, Outcome::AnsweredBefore),
             _ => (StatusCode::CONFLICT, Outcome::NothingDone),
         };
-        let mut problem = Self::new(status, &code_of(&failure), &failure).outcome(outcome);
+        let fix = match &failure {
+            SendFailure::ProducerClosed => "; open another with POST /v1/producers",
+            SendFailure::TooManyInFlight { .. } => "; raise `confirmed`, or omit it",
+            _ => "",
+        };
+        let mut problem = Self::new(status, &code_of(&failure), format!("{failure}{fix}")).outcome(outcome);
         if let SendFailure::Gap { expected } = failure {
             problem.expected = Some(expected.0);
         }
@@ -345,7 +381,7 @@ impl From<HeaderError> for Problem {
             HeaderError::Origin(_) => Self::new(StatusCode::FORBIDDEN, "foreign_origin", error),
             HeaderError::Host(_) => Self::new(StatusCode::FORBIDDEN, "foreign_host", error),
             HeaderError::ContentType(_) => {
-                Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", error)
+                Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", error).at("Content-Type")
             }
         }
     }
@@ -364,10 +400,11 @@ impl From<BodyError> for Problem {
 
 impl From<QueryError> for Problem {
     fn from(error: QueryError) -> Self {
-        match &error {
+        let problem = match &error {
             QueryError::Name { why, .. } => Self::bad_name(why, &error),
-            _ => Self::invalid(error),
-        }
+            _ => Self::invalid(&error),
+        };
+        problem.at(error.parameter())
     }
 }
 

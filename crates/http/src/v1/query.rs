@@ -18,9 +18,9 @@ const INTEGER_DIGITS_MAX: usize = INTEGER_MAX.ilog10() as usize + 1;
 /// The default for `limit`.
 const PAGE_SIZE_DEFAULT: usize = 100;
 
-/// The parameters that hold the sender, the destination and the options of a raw payload.
-const RAW_PARAMETERS: [&str; 10] =
-    ["from", "to", "queue", "topic", "all", "key", "priority", "mandatory", "ttl_ms", "delay_ms"];
+/// The parameters that hold the sender and the options of a raw payload.
+const RAW_PARAMETERS: [&str; 8] =
+    ["from", "key", "priority", "mandatory", "ttl_ms", "delay_ms", "deliver_at", "keep_headers"];
 
 /// An invalid query string.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -42,8 +42,29 @@ pub(super) enum QueryError {
     Name { name: &'static str, why: BadName },
     #[error("unknown query parameter `{name}`: this route accepts {accepted}. /v1/docs lists the fields of its body")]
     Unknown { name: String, accepted: String },
-    #[error("query parameter `{0}` applies only to a raw payload; with a JSON message, set it in the body")]
+    #[error(
+        "query parameter `{0}` applies only if the URL names the destination too, which makes the body the payload; \
+         with a JSON message, set it in the body"
+    )]
     RawOnly(&'static str),
+    #[error("query parameter `{name}` must be between 1 and {max}")]
+    Count { name: &'static str, max: usize },
+    #[error("query parameter `{name}` must be `{}`", words.join("` or `"))]
+    Choice { name: &'static str, words: Vec<&'static str> },
+}
+
+impl QueryError {
+    /// The parameter to add or change.
+    pub fn parameter(&self) -> &str {
+        match self {
+            Self::Missing(name) | Self::Duplicate(name) | Self::RawOnly(name) => name,
+            Self::Value { name, .. } | Self::Name { name, .. } => name,
+            Self::Count { name, .. } | Self::Choice { name, .. } => name,
+            Self::Unknown { name, .. } => name,
+            Self::OffsetWithoutRegistration(_) => "registration",
+            Self::Destination => "to",
+        }
+    }
 }
 
 /// The decoded parameters of a query string.
@@ -134,7 +155,7 @@ impl Query {
         match self.integer(name)?.map(usize::try_from) {
             None => Ok(None),
             Some(Ok(count)) if (1..=max).contains(&count) => Ok(Some(count)),
-            Some(_) => Err(QueryError::Value { name, what: "within the bounds listed at /v1/docs" }),
+            Some(_) => Err(QueryError::Count { name, max }),
         }
     }
 
@@ -165,7 +186,7 @@ impl Query {
     pub fn choice(&self, name: &'static str, words: &[&'static str]) -> Result<Option<&'static str>, QueryError> {
         let Some(text) = self.text(name)? else { return Ok(None) };
         let known = words.iter().copied().find(|word| *word == text);
-        known.map(Some).ok_or(QueryError::Value { name, what: "one of the values listed at /v1/docs" })
+        known.map(Some).ok_or_else(|| QueryError::Choice { name, words: words.to_vec() })
     }
 
     /// Returns `wait`, which is given in seconds.

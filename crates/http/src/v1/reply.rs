@@ -1,6 +1,7 @@
 //! Builds the responses of `/v1` and of the pages.
 
 use std::io;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::StatusCode;
@@ -11,11 +12,20 @@ use axum::http::header::{
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
+use restante_runtime as runtime;
 use serde::Serialize;
 
 use super::problem::Problem;
 use crate::transport::body::ResponseBody;
 use crate::transport::budget::BufferPermit;
+
+/// Tells an `EventSource` to reconnect after one second. No empty line follows it or [`KEEPALIVE`], because some
+/// libraries take every block for an event, even one without data.
+pub(super) const RETRY_FIELD: &[u8] = b"retry: 1000\n";
+/// A comment, by which both ends of an idle event stream see that the connection works.
+pub(super) const KEEPALIVE: &[u8] = b":\n";
+/// Shorter than the default read timeout of httpx, which is 5 seconds.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A response whose body is written in small chunks and can hold a share of the buffer budget.
 pub(crate) struct Reply {
@@ -62,10 +72,16 @@ impl Reply {
         Self::new(status, content_type, ResponseBody::stream(chunks))
     }
 
-    /// A stream of server-sent events.
+    /// A stream of server-sent events. Each item is any number of whole events.
     pub fn events(events: impl Stream<Item = Bytes> + Send + 'static) -> Self {
+        let events = events.filter(|chunk| std::future::ready(!chunk.is_empty())).boxed();
+        let kept_alive = futures::stream::unfold(events, |mut events| async move {
+            let next = runtime::timeout(KEEPALIVE_INTERVAL, events.next()).await;
+            Some((next.unwrap_or(Some(Bytes::from_static(KEEPALIVE)))?, events))
+        });
+        let chunks = futures::stream::iter([Bytes::from_static(RETRY_FIELD)]).chain(kept_alive);
         // `x-accel-buffering` stops nginx from buffering the stream.
-        Self::stream(StatusCode::OK, "text/event-stream", events.map(Ok))
+        Self::stream(StatusCode::OK, "text/event-stream", chunks.map(Ok))
             .with_header(HeaderName::from_static("x-accel-buffering"), "no")
     }
 

@@ -64,6 +64,7 @@ const SCRIPTS: &[Script] = &[
     ("jobs from a commit", |episode| Box::pin(sending::queue_fields(episode, Route::Commit))),
     ("destinations in the path", |episode| Box::pin(sending::path_fields(episode))),
     ("raw options", |episode| Box::pin(sending::raw_options(episode))),
+    ("raw requests", |episode| Box::pin(sending::raw_requests(episode))),
     ("replies", |episode| Box::pin(sending::replies(episode))),
     ("idempotency keys", |episode| Box::pin(sending::idempotency_keys(episode))),
     ("raw payloads", |episode| Box::pin(sending::raw_payloads_and_receipts(episode))),

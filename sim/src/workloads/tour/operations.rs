@@ -197,7 +197,7 @@ pub(super) async fn inbox_quota(episode: &mut Episode) -> Step {
 pub(super) async fn key_limits(episode: &mut Episode) -> Step {
     let (planned, (a, _)) = (episode.http.ctx.plan.quotas(), episode.register("a").await?);
     let window = |window_ms: u64| put("/v1/quotas/idempotency", json!({ "window_ms": window_ms }));
-    let publish = post(format!("/v1/topics/{a}/messages"), json!({ "from": a, "payload": "news" }));
+    let publish = post(format!("/v1/topics/{a}/messages?from={a}"), json!("news"));
     let publish = |key| publish.clone().header("idempotency-key", key);
     let quota = InboxQuota { max_bytes: IDEMPOTENCY_KEY_COST_BYTES, ..planned.inbox() };
     episode.expect(window(planned.idempotency_window_ms), 204, json!({})).await?;

@@ -22,8 +22,9 @@ impl Episode {
     /// Sends a message for each key to the queue or topic at `path`. An empty key stands for none.
     pub(super) async fn send_keys(&mut self, path: &str, keys: &[&str]) -> Step {
         for key in keys {
-            let message = json!({ "payload": "text", "key": Some(key).filter(|key| !key.is_empty()) });
-            self.expect(post(format!("{path}/messages"), message), 201, json!({})).await?;
+            let query = if key.is_empty() { String::new() } else { format!("?key={key}") };
+            let call = post(format!("{path}/messages{query}"), Value::Null).raw_body("text/plain", b"text");
+            self.expect(call, 201, json!({})).await?;
         }
         Ok(())
     }
@@ -77,7 +78,7 @@ pub(super) async fn settings(episode: &mut Episode) -> Step {
     episode.expect_wait(post(format!("{path}/receive?wait=1"), json!({})), page(&[])).await?;
     (all["overflow"], all["paused"], all["grace_ms"]) = ("reject".into(), false.into(), 1.into());
     episode.expect(patch(&path, all.clone()), 200, json!({ "settings": all })).await?;
-    let send = post(format!("{path}/messages"), json!({ "payload": "more" }));
+    let send = post(format!("{path}/messages"), json!("more"));
     episode.expect(send.clone(), 409, json!({ "code": "queue_full" })).await?;
     let smaller = json!({ "overflow": "drop-oldest", "max_messages": 1, "paused": true });
     episode.expect(patch(&path, smaller), 200, json!({ "stats": { "ready": 1 } })).await?;
@@ -208,7 +209,11 @@ pub(super) async fn inbox_nacks(episode: &mut Episode, uses_socket: bool) -> Ste
         verify("a nacked message", &inbox["messages"], &json!([{ "offset": offset, "attempt": attempt }]))?;
         if let Some(socket) = &mut socket {
             (nack["type"], nack["offset"]) = ("nack".into(), offset.into());
-            verify(nack.to_string(), &exchange(socket, nack, "nacked").await?, &json!({ "status": status }))?;
+            if attempt > 1 {
+                nack["id"] = offset.into();
+            }
+            let expected = json!({ "status": status, "id": nack["id"] });
+            verify(nack.to_string(), &exchange(socket, nack, "nacked").await?, &expected)?;
         } else {
             episode
                 .settle(post(format!("{client}/messages/{offset}/nack?consumer={registration}:0"), nack), status)

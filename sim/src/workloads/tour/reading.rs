@@ -102,9 +102,10 @@ pub(super) async fn consumers(episode: &mut Episode) -> Step {
     episode.expect(read(3), 200, page(&[1, 3])).await?;
     for (ack, floor) in [
         (json!({ "type": "ack", "up_to": 0, "ranges": [{ "from": 3, "to": 3 }] }), 0),
-        (json!({ "type": "ack", "up_to": 1 }), 3),
+        (json!({ "type": "ack", "id": 7, "up_to": 1 }), 3),
     ] {
-        verify(ack.to_string(), &exchange(&mut socket, ack, "acked").await?, &json!({ "acked": floor }))?;
+        let expected = json!({ "acked": floor, "id": ack["id"] });
+        verify(ack.to_string(), &exchange(&mut socket, ack, "acked").await?, &expected)?;
     }
     episode.expect(get(&inbox), 200, json!({ "epoch": 3, "messages": [{ "offset": 4 }] })).await.map(drop)
 }

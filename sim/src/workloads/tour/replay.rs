@@ -117,7 +117,7 @@ pub(super) async fn subscriptions(episode: &mut Episode) -> Step {
     let ((a, _), (queue, path)) =
         (episode.register("a").await?, episode.create_queue("a", json!({ "max_messages": 1 })).await?);
     let (topic, filter) = (episode.name("topic"), episode.name("*"));
-    let publish = post(format!("/v1/topics/{topic}/messages"), json!({ "payload": "news" }));
+    let publish = post(format!("/v1/topics/{topic}/messages"), json!("news"));
     episode.send_keys(&path, &[""]).await?;
     episode.expect(put(format!("{path}/subscriptions/{filter}"), Value::Null), 204, json!({})).await?;
     for (policy, status, outcome) in [

@@ -187,8 +187,7 @@ pub(super) async fn message_fields(episode: &mut Episode, route: Route) -> Step 
     if received["ttl_ms"].as_u64().is_none_or(|left| left > TTL_MS) {
         return Err(Stop::Wrong(format!("a message sent with a TTL of {TTL_MS} ms arrived as {received}")));
     }
-    let own_headers = json!([received["headers"][0], received["headers"][1]]);
-    verify("a message's headers", &own_headers, &json!([["content-type", "x/y"], ["colour", "red"]]))?;
+    verify("a message's headers", &received["headers"], &json!({ "content-type": "x/y", "colour": "red" }))?;
 
     let (to_list, to_topic) =
         (json!({ "to": [a, b], "payload": "both" }), json!({ "to": { "topic": topic }, "payload": "news" }));
@@ -198,7 +197,7 @@ pub(super) async fn message_fields(episode: &mut Episode, route: Route) -> Step 
         }
     } else {
         episode.send_by(route, &a, None, to_list, json!({ "inboxes": 2 })).await?;
-        episode.take(&a, json!([{ "payload": "both", "headers": [] }])).await?;
+        episode.take(&a, json!([{ "payload": "both", "headers": { "content-type": null } }])).await?;
         episode.expect(put(format!("/v1/topics/{topic}/subscribers/{b}"), Value::Null), 204, json!({})).await?;
         episode.send_by(route, &a, None, to_topic, stored.clone()).await?;
         episode.take(&b, json!([{ "payload": "both", "topic": null }, { "payload": "news", "topic": topic }])).await?;
@@ -218,11 +217,12 @@ pub(super) async fn message_fields(episode: &mut Episode, route: Route) -> Step 
 pub(super) async fn queue_fields(episode: &mut Episode, route: Route) -> Step {
     let (queue, path) = episode.create_queue("a", json!({})).await?;
     let from = if route == Route::Socket { episode.register("a").await?.0 } else { ANONYMOUS.to_owned() };
-    let job = json!({ "to": { "queue": queue }, "payload": "job", "key": "k", "priority": 2, "mandatory": false });
+    let job = json!({ "to": { "queue": queue }, "payload_json": 17, "key": "k", "priority": 2, "mandatory": false });
     episode.deliver_by(route, &from, &format!("{path}/messages"), job, json!({ "inboxes": 1 })).await?;
     // The results of an inbox's message are from its owner.
     let from_field = if route == Route::AckInbox { json!({}) } else { json!(from) };
-    episode.expect_queued(&path, json!([{ "from": from_field, "key": "k", "priority": 2 }])).await?;
+    let queued = json!({ "from": from_field, "payload": "17", "payload_json": 17, "key": "k", "priority": 2 });
+    episode.expect_queued(&path, json!([queued])).await?;
     let unheard = json!({ "to": { "topic": episode.name("topic") }, "payload": "news", "mandatory": true });
     let code = if route == Route::Request { "not_one_client" } else { "no_subscribers" };
     episode.send_by(route, &from, None, unheard, json!({ "problem": { "code": code } })).await
@@ -235,31 +235,29 @@ async fn subscribed_queue(episode: &mut Episode) -> Step<(String, String, String
     Ok((queue, topic, path))
 }
 
-/// Every field of a message has its effect if the path names a queue or a topic.
+/// If the path names the destination, the body is the payload even if it looks like a message.
 pub(super) async fn path_fields(episode: &mut Episode) -> Step {
-    let ((a, _), (_, topic, path)) = (episode.register("a").await?, subscribed_queue(episode).await?);
-    for (key, target) in [("one", format!("{path}/messages")), ("two", format!("/v1/topics/{topic}/messages"))] {
-        let delayed = json!({ "payload": "late", "delay_ms": WEEK_MS, "mandatory": true });
-        episode.expect(post(format!("{target}?receipt=accepted"), delayed), 201, json!({ "inboxes": 0 })).await?;
-        let scheduled = json!({ "payload": "late", "deliver_at": FAR_OFF.0, "mandatory": false });
-        episode.expect(post(&target, scheduled), 201, json!({ "deliver_at": FAR_OFF.1 })).await?;
-        let typed = json!({
-            "payload_base64": BINARY.1, "content_type": "x/y", "headers": { "colour": "red" }, "key": "k",
-            "priority": 1, "ttl_ms": WEEK_MS,
-        });
-        // All episodes share the keys of the anonymous sender.
-        let key = format!("{a}-{key}");
-        for _ in 0..2 {
-            episode
-                .expect(post(&target, typed.clone()).header("idempotency-key", &key), 201, json!({ "inboxes": 1 }))
-                .await?;
+    let ((a, _), (b, _)) = (episode.register("a").await?, episode.register("b").await?);
+    let (_, topic, path) = subscribed_queue(episode).await?;
+    let (queue, client) = (format!("{path}/messages"), format!("/v1/clients/{b}/messages"));
+    for (key, target, purge, peek) in [
+        ("one", &queue, &queue, &queue),
+        ("two", &format!("/v1/topics/{topic}/messages"), &queue, &queue),
+        ("three", &client, &client, &format!("/v1/clients/{b}/inbox")),
+    ] {
+        let document = json!({ "from": a, "to": a, "payload": "text" });
+        // All episodes share the keys of the anonymous sender. Each attempt has a span of its own.
+        let trace = |span: u64| format!("00-{:032x}-{span:016x}-01", 7);
+        for span in 1..=2 {
+            let call = post(format!("{target}?receipt=accepted"), document.clone());
+            let call = call.header("content-type", "application/json").header("traceparent", &trace(span));
+            episode.expect(call.header("idempotency-key", &format!("{a}-{key}")), 201, json!({ "inboxes": 1 })).await?;
         }
-        let tracked = post(format!("{target}?receipt=delivered"), json!({ "from": a, "payload": "tracked" }));
+        let tracked = post(format!("{target}?from={a}&receipt=delivered"), json!("tracked"));
         episode.expect(tracked, 201, json!({ "sequence": 1 })).await?;
-        let headers = json!([["content-type", "x/y"], ["colour", "red"], ["message-key", "k"]]);
-        let first = json!({ "from": ANONYMOUS, "payload_base64": BINARY.1, "headers": headers, "priority": 1 });
-        episode.expect_queued(&path, json!([first, { "from": a, "ttl_ms": null }])).await?;
-        episode.expect(delete(format!("{path}/messages")), 200, json!({ "removed": 2 })).await?;
+        let first = json!({ "from": ANONYMOUS, "payload_json": document, "headers": { "traceparent": trace(1) } });
+        episode.expect(get(peek), 200, json!({ "messages": [first, { "from": a, "payload_json": null }] })).await?;
+        episode.expect(delete(purge), 200, json!({ "removed": 2 })).await?;
         episode.await_backlog(&a, 1).await?;
         episode.take(&a, json!([{ "receipt": { "outcome": { "dropped": 1 } } }])).await?;
     }
@@ -272,27 +270,57 @@ pub(super) async fn raw_options(episode: &mut Episode) -> Step {
     let opened = episode.expect(post("/v1/producers", json!({ "client": a })), 201, json!({})).await?;
     let (producer, mut sequence) = (format!("/v1/producers/{}", text(&opened["producer"])), 0);
     let (to_queue, to_topic) = (format!("queue={queue}"), format!("topic={topic}"));
+    let (queued, own) = (format!("{path}/messages"), format!("/v1/clients/{a}/messages"));
+    let expected = json!([{ "from": a, "key": "k", "priority": 3, "headers": { "colour": "red" } }]);
     for (target, destination) in [
         (Some("/v1/messages".to_owned()), to_queue.as_str()),
         (Some("/v1/messages".to_owned()), &to_topic),
-        (Some(format!("{path}/messages")), ""),
+        (Some(queued.clone()), ""),
         (Some(format!("/v1/topics/{topic}/messages")), ""),
+        (Some(own.clone()), ""),
         (None, &to_queue),
         (None, &to_topic),
     ] {
         for (options, inboxes) in [
-            (format!("key=k&priority=3&mandatory=true&ttl_ms={WEEK_MS}"), 1),
+            (format!("key=k&priority=3&mandatory=true&keep_headers=colour&ttl_ms={WEEK_MS}"), 1),
             (format!("mandatory=false&delay_ms={WEEK_MS}"), 0),
+            (format!("deliver_at={}", FAR_OFF.1), 0),
         ] {
             sequence += u64::from(target.is_none());
             let (call, status) = match &target {
                 Some(target) => (post(format!("{target}?from={a}&{destination}&{options}"), Value::Null), 201),
                 None => (put(format!("{producer}/{sequence}?{destination}&{options}"), Value::Null), 200),
             };
-            episode.expect(call.raw_body("image/png", BINARY.0), status, json!({ "inboxes": inboxes })).await?;
+            let call = call.header("colour", "red").raw_body("image/png", BINARY.0);
+            episode.expect(call, status, json!({ "inboxes": inboxes })).await?;
         }
-        episode.expect_queued(&path, json!([{ "from": a, "key": "k", "priority": 3 }])).await?;
-        episode.expect(delete(format!("{path}/messages")), 200, json!({ "removed": 1 })).await?;
+        if target.as_ref() == Some(&own) {
+            episode.take(&a, expected.clone()).await?;
+        } else {
+            episode.expect_queued(&path, expected.clone()).await?;
+            episode.expect(delete(&queued), 200, json!({ "removed": 1 })).await?;
+        }
+    }
+    Ok(())
+}
+
+/// A request may have a raw payload too.
+pub(super) async fn raw_requests(episode: &mut Episode) -> Step {
+    let ((a, _), (queue, path)) = (episode.register("a").await?, episode.create_queue("a", json!({})).await?);
+    for (destination, peek) in
+        [(format!("to={a}"), format!("/v1/clients/{a}/inbox")), (format!("queue={queue}"), format!("{path}/messages"))]
+    {
+        let target = format!("/v1/requests?wait=60&{destination}&from={a}&key=k&priority=3&keep_headers=colour");
+        let call = post(target, Value::Null).header("colour", "red").raw_body("image/png", BINARY.0);
+        let mut requester = Episode::new(fork_context(&mut episode.http.ctx));
+        let arrived = episode.poll(get(peek), |page| page["messages"][0].is_object());
+        let page = match select(Box::pin(arrived), Box::pin(requester.call(&call))).await {
+            Either::Left((page, _)) => page?,
+            Either::Right((response, _)) => return Err(Stop::Abandoned(format!("{call} returned {}", response?.json))),
+        };
+        let headers = json!({ "colour": "red" });
+        let expected = json!({ "from": a, "payload_base64": BINARY.1, "key": "k", "priority": 3, "headers": headers });
+        verify(&call, &page["messages"][0], &expected)?;
     }
     Ok(())
 }
@@ -341,8 +369,7 @@ pub(super) async fn replies(episode: &mut Episode) -> Step {
     let reply = async {
         replier.await_backlog(&b, 1).await?;
         let page = replier.expect(get(format!("/v1/clients/{b}/inbox")), 200, json!({})).await?;
-        let headers = page["messages"][0]["headers"].as_array().cloned().unwrap_or_default();
-        let header = |name: &str| headers.iter().find(|pair| pair[0] == name).map(|pair| pair[1].clone());
+        let header = |name: &str| page["messages"][0]["headers"].get(name);
         let (Some(to), Some(id)) = (header("reply-to"), header("correlation-id")) else {
             return Err(Stop::Abandoned(format!("the inbox of {b} holds no request: {page}")));
         };

@@ -97,8 +97,9 @@ impl PasswordRequest {
     pub fn password(&self) -> Result<Secret, Problem> {
         let min = limits::PASSWORD_BYTES_MIN;
         let password = self.password.as_str().filter(|password| password.chars().count() >= min);
-        let password = password
-            .ok_or_else(|| Problem::invalid(format!("`password` must be a string of at least {min} characters")))?;
+        let password = password.ok_or_else(|| {
+            Problem::invalid_field("password", format!("must be a string of at least {min} characters"))
+        })?;
         check_size("password", password, limits::PASSWORD_BYTES_MAX).map(|()| Secret::new(password))
     }
 }
@@ -140,7 +141,7 @@ pub struct PermissionText(String);
 
 /// Parses the permission in `field`.
 pub fn permission(field: &str, text: &str) -> Result<Permission, Problem> {
-    text.parse().map_err(|reason| Problem::invalid(format!("`{field}`: {reason}")))
+    text.parse().map_err(|reason| Problem::invalid(format!("`{field}`: {reason}")).at(field))
 }
 
 /// Parses the field `permissions`.
@@ -230,14 +231,14 @@ pub struct CreateTokenRequest {
 impl CreateTokenRequest {
     pub fn description(&self) -> Result<String, Problem> {
         if self.description.chars().any(char::is_control) {
-            return Err(Problem::invalid("`description` must not have control characters"));
+            return Err(Problem::invalid_field("description", "must not have control characters"));
         }
         check_size("description", &self.description, limits::DESCRIPTION_BYTES_MAX).map(|()| self.description.clone())
     }
 
     pub fn expires_at(&self) -> Result<Option<Timestamp>, Problem> {
         let parsed = self.expires_at.as_deref().map(str::parse::<Timestamp>).transpose();
-        parsed.map_err(|reason| Problem::invalid(format!("`expires_at`: {reason}")))
+        parsed.map_err(|reason| Problem::invalid(format!("`expires_at`: {reason}")).at("expires_at"))
     }
 }
 
@@ -380,7 +381,7 @@ pub fn texts(items: &[impl ToString]) -> Vec<String> {
 }
 
 fn at_most(field: &str, count: usize, max: usize) -> Result<(), Problem> {
-    if count > max { Err(Problem::invalid(format!("`{field}` may have at most {max} items"))) } else { Ok(()) }
+    if count > max { Err(Problem::invalid_field(field, format!("may have at most {max} items"))) } else { Ok(()) }
 }
 
 /// Fails with 413 if only the size in bytes is wrong, which the schema cannot state, and otherwise with 400.
@@ -389,7 +390,7 @@ fn check_size(field: &str, text: &str, bytes_max: usize) -> Result<(), Problem> 
         return Ok(());
     }
     let detail = format!("`{field}` may have at most {bytes_max} bytes");
-    Err(if text.chars().count() > bytes_max { Problem::invalid(detail) } else { Problem::too_large(detail) })
+    Err(if text.chars().count() > bytes_max { Problem::invalid(detail) } else { Problem::too_large(detail) }.at(field))
 }
 
 #[cfg(test)]

@@ -1,20 +1,25 @@
 //! Clients and inboxes.
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use restante_broker::InboxPage;
 use restante_proto::client::{ClientInfo, Delivery};
-use restante_proto::command::{MESSAGE_KEY, decode_content};
-use restante_proto::{Name, Offset};
+use restante_proto::command::{Headers, MESSAGE_KEY, decode_content};
+use restante_proto::{Name, Offset, Stamp};
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
-use super::{DeadLetter, DeliveryReceipt, integer, objects, optional_integer};
+use super::payload::{embeddable, is_json};
+use super::{CONTENT_TYPE, DeadLetter, DeliveryReceipt, instant, integer, objects, optional_integer};
 
 /// A request to register a client.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"name": "alice"})))]
 pub struct RegisterRequest {
     /// The client's name.
     #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "alice")]
@@ -36,8 +41,9 @@ pub struct Client {
     pub server: String,
     /// Whether its consumer is connected: by a native session, a WebSocket or an event stream.
     pub online: bool,
-    /// When it last attached, detached, sent or acked, in milliseconds of elapsed time.
-    pub last_seen: u64,
+    /// When it last attached, detached, sent or acked, in RFC 3339.
+    #[schema(format = DateTime)]
+    pub last_seen: String,
     /// Number of unacked messages in its inbox.
     pub backlog: u64,
     /// Size of those messages in bytes.
@@ -96,14 +102,19 @@ pub struct Message {
     pub message_id: u64,
     /// The sender's name.
     pub from: String,
-    /// The payload, if it is valid UTF-8.
+    /// The exact payload, if it is valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload: Option<String>,
+    /// The payload again as a JSON value, as the sender wrote it. Present if the content type is JSON, and the payload
+    /// is valid JSON with at most 64 levels.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Value, required = false)]
+    pub payload_json: Option<Box<RawValue>>,
     /// The payload in base64, if it is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload_base64: Option<String>,
-    /// Its headers, as name and value pairs.
-    pub headers: Vec<(String, String)>,
+    /// Its headers. If a native client repeated a name, the values are separated by commas.
+    pub headers: BTreeMap<String, String>,
     /// Its key, which is the value of its `message-key` header.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
@@ -146,15 +157,18 @@ impl Message {
         let is_message = delivery.receipt.is_none();
         let text = std::str::from_utf8(&body).ok().filter(|_| is_message).map(str::to_owned);
         let base64 = (is_message && text.is_none()).then(|| STANDARD.encode(&body));
+        let content_type = headers.iter().find(|(name, _)| name.eq_ignore_ascii_case(CONTENT_TYPE));
+        let json = text.as_deref().filter(|_| content_type.is_some_and(|(_, kind)| is_json(kind))).and_then(embeddable);
         let history = delivery.history.as_deref();
         Self {
             offset: delivery.offset.0,
             message_id: delivery.message.0,
             from: delivery.from.to_string(),
             payload: text,
+            payload_json: json,
             payload_base64: base64,
             key: headers.iter().find(|(name, _)| name == MESSAGE_KEY).map(|(_, key)| key.clone()),
-            headers,
+            headers: by_name(headers),
             priority: delivery.priority,
             timestamp: delivery.timestamp.to_string(),
             producer: delivery.producer.0,
@@ -169,6 +183,21 @@ impl Message {
             receipt: delivery.receipt.map(DeliveryReceipt::from),
         }
     }
+}
+
+/// Bytes of any content type.
+#[derive(ToSchema)]
+#[schema(value_type = String, format = Binary)]
+#[allow(dead_code, reason = "only describes the schema")]
+pub struct Binary(Vec<u8>);
+
+/// Combines the values of repeated headers, as HTTP does.
+fn by_name(headers: Headers) -> BTreeMap<String, String> {
+    let mut combined = BTreeMap::<String, String>::new();
+    for (name, value) in headers {
+        combined.entry(name).and_modify(|earlier| earlier.extend([", ", &value])).or_insert(value);
+    }
+    combined
 }
 
 impl Inbox {
@@ -211,6 +240,7 @@ impl Inbox {
 /// Offsets to ack.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"registration": 196608, "epoch": 0, "up_to": 1})))]
 pub struct AckRequest {
     /// The registration in which the messages were received.
     #[serde(deserialize_with = "integer")]
@@ -249,6 +279,7 @@ pub struct AckResponse {
 /// A request to attach as an inbox's consumer.
 #[derive(Debug, Default, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"prefetch": 100})))]
 pub struct AttachRequest {
     /// Attach only if this is the client's registration.
     #[serde(default, deserialize_with = "optional_integer")]
@@ -279,14 +310,14 @@ pub struct AttachResponse {
     pub prefetch: u32,
 }
 
-impl From<ClientInfo> for Client {
-    fn from(row: ClientInfo) -> Self {
+impl Client {
+    pub fn new(row: ClientInfo, now: Stamp) -> Self {
         Self {
             name: row.name.to_string(),
             registration: row.registration.0,
             server: row.server.to_string(),
             online: row.online,
-            last_seen: row.last_seen.0,
+            last_seen: instant(row.last_seen, now),
             backlog: row.backlog,
             backlog_bytes: row.backlog_bytes,
         }

@@ -47,6 +47,7 @@ pub struct LeaseToken(pub String);
 
 /// A request to lease messages.
 #[derive(Debug, Deserialize, ToSchema)]
+#[schema(examples(json!({"max_messages": 10})))]
 #[serde(deny_unknown_fields)]
 pub struct ReceiveRequest {
     /// Maximum number of messages. Defaults to 1. A response holds at most 1 MiB of payloads, or a single message.
@@ -125,6 +126,7 @@ impl From<queue::LeaseStatus> for LeaseStatus {
 /// The results to send with the ack of one delivery.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"send": []})))]
 pub struct AckAndSendRequest {
     /// The sender of the results: a registered client. Defaults to the owner of an inbox, or else to `anonymous`.
     #[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)]
@@ -160,6 +162,7 @@ impl From<queue::LeaseStatus> for Settled {
 /// Leases to ack.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"leases": ["9c41e07b0000-1"]})))]
 pub struct AckLeasesRequest {
     /// The `lease` of each message.
     #[schema(min_items = 1, max_items = 1000)]
@@ -190,6 +193,7 @@ pub enum NackAction {
 /// A nack.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"action": "retry", "reason": "timeout"})))]
 pub struct NackRequest {
     /// What to do with the message. Defaults to `retry`.
     pub action: Option<NackAction>,
@@ -210,7 +214,7 @@ impl NackRequest {
             (NackAction::DeadLetter, None) => {
                 Ok(Nack::DeadLetter { reason: reason.unwrap_or_else(|| "the consumer gave no reason".to_owned()) })
             }
-            (_, Some(_)) => Err(Problem::invalid("`delay_ms` is only allowed with the action `retry`")),
+            (_, Some(_)) => Err(Problem::invalid_field("delay_ms", "is only allowed with the action `retry`")),
         }
     }
 }
@@ -218,6 +222,7 @@ impl NackRequest {
 /// A request to extend a lease.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"lease_ms": 60000})))]
 pub struct ExtendRequest {
     /// The new deadline, in milliseconds from now. Defaults to the duration with which the message was received.
     #[serde(default, deserialize_with = "optional_integer")]

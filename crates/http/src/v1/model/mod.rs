@@ -3,6 +3,7 @@
 pub(super) mod access;
 mod inbox;
 mod leases;
+mod payload;
 mod queues;
 mod retained;
 mod sending;
@@ -16,13 +17,14 @@ use std::marker::PhantomData;
 use std::ops::RangeInclusive;
 
 use restante_proto::internal::ANONYMOUS;
-use restante_proto::{Name, NameKind};
+use restante_proto::{Name, NameKind, Stamp, Time, Timestamp};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 pub use self::inbox::*;
 pub use self::leases::*;
+pub(super) use self::payload::media_type;
 pub use self::queues::*;
 pub use self::retained::*;
 pub use self::sending::*;
@@ -43,7 +45,7 @@ pub(super) fn name(field: &str, text: &str) -> Result<Name, Problem> {
 
 /// Parses the name of this `kind` in the JSON field `field`.
 pub(super) fn name_of(kind: NameKind, field: &str, text: &str) -> Result<Name, Problem> {
-    kind.parse(text).map_err(|reason| Problem::bad_name(&reason, format!("`{field}`: {reason}")))
+    kind.parse(text).map_err(|reason| Problem::bad_name(&reason, format!("`{field}`: {reason}")).at(field))
 }
 
 /// Parses the optional sender in the JSON field `field`. The default is the anonymous sender.
@@ -51,16 +53,21 @@ pub(super) fn sender(field: &str, text: Option<&str>) -> Result<Name, Problem> {
     name(field, text.unwrap_or(ANONYMOUS))
 }
 
+/// Writes a point in the cluster's elapsed time in RFC 3339. `now` relates the two clocks.
+fn instant(time: Time, now: Stamp) -> String {
+    Timestamp(now.utc.0.saturating_add(time.0).saturating_sub(now.elapsed.0)).min(Timestamp::MAX).to_string()
+}
+
 /// Checks that the optional integer in the JSON field `field` is within `range`.
 fn within(field: &str, value: Option<u64>, range: RangeInclusive<u64>) -> Result<Option<u64>, Problem> {
     if value.is_some_and(|value| !range.contains(&value)) {
-        return Err(Problem::invalid(format!("`{field}` must be between {} and {}", range.start(), range.end())));
+        return Err(Problem::invalid_field(field, format!("must be between {} and {}", range.start(), range.end())));
     }
     Ok(value)
 }
 
 /// Deserializes a non-negative `int64`. Accepts `7.0`, because JSON has only one number type.
-fn integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+pub(super) fn integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     as_integer(&serde_json::Number::deserialize(deserializer)?)
 }
 
@@ -84,7 +91,7 @@ fn as_integer<E: Error>(number: &serde_json::Number) -> Result<u64, E> {
 
 /// Deserializes an array of objects. serde alone would also accept an array for an object, taking its elements as the
 /// fields in order.
-fn objects<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
+pub(super) fn objects<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
     Ok(Vec::<Object<T>>::deserialize(deserializer)?.into_iter().map(|object| object.0).collect())
 }
 

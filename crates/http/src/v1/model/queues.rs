@@ -13,6 +13,7 @@ use crate::v1::query::INTEGER_MAX;
 /// Settings for a queue. Omitted ones keep their value, which in a new queue is the default.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"max_attempts": 5})))]
 pub struct QueueSettingsRequest {
     /// How long a lease lasts unless the consumer asks for another duration, in milliseconds.
     #[serde(default, deserialize_with = "optional_integer")]
@@ -78,6 +79,7 @@ impl QueueSettingsRequest {
 /// Changes to an inbox's retry policy. Omitted settings keep their value.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"max_attempts": 5})))]
 pub struct RetryPolicyRequest {
     /// A message is dead-lettered when this many attempts have failed. Null retries without limit.
     #[serde(default, deserialize_with = "nullable_integer")]
@@ -326,6 +328,7 @@ impl From<&queue::DeadLetter> for DeadLetter {
 /// Which messages to move out of a dead-letter queue, and where.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({})))]
 pub struct RedriveRequest {
     /// The queue to move the messages to. By default each returns to its origin.
     #[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)]

@@ -13,6 +13,7 @@ use crate::v1::query::{INTEGER_MAX, Query, parse_pair};
 /// Which messages a retained topic keeps. The oldest are removed first.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"max_age_ms": 86400000})))]
 pub struct Retention {
     /// A message is removed this many milliseconds after it was published. Null or omitted for no limit.
     #[serde(default, deserialize_with = "optional_integer")]
@@ -84,7 +85,7 @@ pub(in crate::v1) fn bookmark_text(bookmark: Bookmark) -> String {
 /// Parses the bookmark in the field, parameter or header `field`.
 pub(in crate::v1) fn parse_bookmark(field: &str, text: &str) -> Result<Bookmark, Problem> {
     let bookmark = parse_pair(text).map(|(log, after)| Bookmark { log: Id(log), after: Offset(after) });
-    bookmark.ok_or_else(|| Problem::invalid(format!("`{field}` must be the bookmark of an earlier response")))
+    bookmark.ok_or_else(|| Problem::invalid_field(field, "must be the bookmark of an earlier response"))
 }
 
 /// One end of a retained topic.
@@ -100,6 +101,7 @@ pub enum TopicEnd {
 /// A place in a retained topic. Give at most one field; the default is the oldest retained message.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"start": "earliest"})))]
 pub struct StartRequest {
     /// One end of the topic.
     pub start: Option<TopicEnd>,
@@ -133,10 +135,13 @@ impl StartRequest {
             (Some(TopicEnd::Latest), None, None, None) => Ok(Start::Latest),
             (None, Some(offset), None, None) => Ok(Start::Offset(Offset(offset))),
             (None, None, Some(time), None) => {
-                time.parse().map(Start::Time).map_err(|error| Problem::invalid(format!("`time`: {error}")))
+                time.parse().map(Start::Time).map_err(|error| Problem::invalid(format!("`time`: {error}")).at("time"))
             }
             (None, None, None, Some(bookmark)) => parse_bookmark("bookmark", bookmark).map(Start::Bookmark),
-            _ => Err(Problem::invalid("`start`, `offset`, `time` and `bookmark` exclude each other; use one")),
+            _ => {
+                Err(Problem::invalid("`start`, `offset`, `time` and `bookmark` exclude each other; use one")
+                    .at("start"))
+            }
         }
     }
 }
@@ -212,6 +217,7 @@ pub struct OpenedCursor {
 /// A request to advance a cursor.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"epoch": 196608, "up_to": 1})))]
 pub struct CommitRequest {
     /// The epoch under which the cursor was opened.
     #[serde(deserialize_with = "integer")]

@@ -2,63 +2,67 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use restante_broker::{OutgoingMessage, Placement};
-use restante_proto::command::{Headers, MESSAGE_KEY, encode_content};
+use restante_proto::command::{Headers, MESSAGE_KEY, TRACE_HEADERS, encode_content};
 use restante_proto::sharing::{Recipients, SendOptions};
 use restante_proto::{Name, Timestamp, limits};
-use serde::{Deserialize, Serialize};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{DeserializeSeed, IgnoredAny, IntoDeserializer as _, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
+use super::payload::is_same_json;
 use super::{CONTENT_TYPE, Destination, objects, optional_integer, present, sender, within};
+use crate::v1::headers::Trace;
 use crate::v1::problem::Problem;
 use crate::v1::query::{INTEGER_MAX, Query};
 
-/// Defines the schema of a message that starts with `$fields` and has either a text or a binary payload. Requests are
-/// parsed as [`SendRequest`], which has better errors than an untagged enum.
+/// The fields of a received message that describe its delivery. A send ignores them, so that a message can be forwarded.
+const DELIVERY_FIELDS: [&str; 15] = [
+    "offset",
+    "message_id",
+    "timestamp",
+    "producer",
+    "sequence",
+    "redelivered",
+    "delivery_count",
+    "attempt",
+    "last_error",
+    "dead_letter",
+    "topic",
+    "lease",
+    "lease_ms",
+    "state",
+    "retry_at",
+];
+
+/// Defines the schema of a message that starts with `$fields`. All of them are parsed as [`SendRequest`].
 macro_rules! message_schema {
-    ($(#[$meta:meta])* $name:ident($text:ident, $base64:ident) { $($fields:tt)* }) => {
-        #[derive(Debug, Deserialize, ToSchema)]
-        $(#[$meta])*
-        #[serde(untagged)]
-        #[allow(dead_code, reason = "only describes the schema")]
-        pub enum $name {
-            /// A text payload.
-            Text($text),
-            /// A binary payload.
-            Base64($base64),
-        }
-
-        message_schema! {
-            /// A message with a text payload.
-            struct $text {
-                $($fields)*
-                /// The payload.
-                #[schema(max_length = 1048576, example = "hello")]
-                payload: String,
-            }
-        }
-
-        message_schema! {
-            /// A message with a binary payload.
-            struct $base64 {
-                $($fields)*
-                /// The payload in base64.
-                #[schema(format = Byte, max_length = 1398104, example = "aGVsbG8=")]
-                payload_base64: String,
-            }
-        }
-    };
     ($(#[$meta:meta])* struct $name:ident { $($fields:tt)* }) => {
-        $(#[$meta])*
         #[derive(Debug, Deserialize, ToSchema)]
+        $(#[$meta])*
         #[serde(deny_unknown_fields)]
         #[allow(dead_code, reason = "only describes the schema")]
         pub struct $name {
             $($fields)*
+            /// The destination.
+            to: Destination,
+            /// A text payload. One of `payload`, `payload_json` and `payload_base64` is required.
+            #[schema(nullable = false, max_length = 1048576)]
+            payload: Option<String>,
+            /// A JSON payload, stored as it is written here. The content type defaults to `application/json`. If
+            /// `payload` is given too, as in a received message, both must have the same value, and that is stored.
+            #[schema(required = false)]
+            payload_json: serde_json::Value,
+            /// A binary payload, in base64.
+            #[schema(nullable = false, format = Byte, max_length = 1398104)]
+            payload_base64: Option<String>,
             /// The payload's media type, such as `text/markdown`. Stored as the `content-type` header.
             #[schema(max_length = 255)]
             content_type: Option<String>,
@@ -86,39 +90,40 @@ macro_rules! message_schema {
 }
 
 message_schema! {
-    /// A message to send, with either `payload` or `payload_base64`.
-    #[schema(as = Message)]
-    MessageSchema(TextMessage, Base64Message) {
+    /// A message to send. A received message can be sent as it is, with `to` added.
+    #[schema(as = Message, examples(json!({"to": {"queue": "jobs"}, "payload_json": {"resize": 17}})))]
+    struct MessageSchema {
         /// The sender: a registered client. Defaults to `anonymous`.
-        #[schema(nullable = false, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255, example = "alice")]
+        #[schema(nullable = false, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)]
         from: Option<String>,
-        /// The destination.
-        to: Destination,
     }
 }
 
 message_schema! {
     /// A message without `from`, for a batch, a producer or an ack-and-send.
-    #[schema(as = Part)]
-    PartSchema(TextPart, Base64Part) {
-        /// The destination.
-        to: Destination,
-    }
+    #[schema(as = Part, examples(json!({"to": {"queue": "jobs"}, "payload": "hello"})))]
+    struct PartSchema {}
 }
 
 message_schema! {
-    /// A message without `to`, for the queue or topic in the path.
-    #[schema(as = Item)]
-    ItemSchema(TextItem, Base64Item) {
-        /// The sender: a registered client. Defaults to `anonymous`.
-        #[schema(nullable = false, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255, example = "alice")]
-        from: Option<String>,
+    /// A WebSocket frame that sends a message as the inbox's client.
+    struct SendFrame {
+        /// `send`
+        #[schema(pattern = "^(send)$")]
+        r#type: String,
+        /// Any JSON value up to 1 KiB, which the response repeats.
+        #[schema(required = false)]
+        id: serde_json::Value,
+        /// Makes a retry safe, like the header `Idempotency-Key`.
+        idempotency_key: Option<String>,
+        /// Whether to request a delivery receipt.
+        receipt: Option<bool>,
     }
 }
 
 /// A message as parsed. Each route checks the fields that it requires.
 #[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(remote = "Self", deny_unknown_fields)]
 pub(crate) struct SendRequest {
     #[serde(default, deserialize_with = "present")]
     pub from: Option<String>,
@@ -126,6 +131,8 @@ pub(crate) struct SendRequest {
     pub to: Option<Destination>,
     #[serde(default, deserialize_with = "present")]
     pub payload: Option<String>,
+    #[serde(default, deserialize_with = "present")]
+    pub payload_json: Option<Box<RawValue>>,
     #[serde(default, deserialize_with = "present")]
     pub payload_base64: Option<String>,
     pub content_type: Option<String>,
@@ -141,18 +148,61 @@ pub(crate) struct SendRequest {
     pub deliver_at: Option<String>,
 }
 
+impl<'de> Deserialize<'de> for SendRequest {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(SendRequestVisitor)
+    }
+}
+
+struct SendRequestVisitor;
+
+impl<'de> Visitor<'de> for SendRequestVisitor {
+    type Value = SendRequest;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a message")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<SendRequest, A::Error> {
+        // This is the inherent function that `remote` derives.
+        SendRequest::deserialize(MapAccessDeserializer::new(WithoutDeliveryFields(fields)))
+    }
+}
+
+/// The fields of an object, except for [`DELIVERY_FIELDS`].
+struct WithoutDeliveryFields<A>(A);
+
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for WithoutDeliveryFields<A> {
+    type Error = A::Error;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, A::Error> {
+        while let Some(name) = self.0.next_key::<String>()? {
+            if !DELIVERY_FIELDS.contains(&name.as_str()) {
+                return seed.deserialize(name.into_deserializer()).map(Some);
+            }
+            self.0.next_value::<IgnoredAny>()?;
+        }
+        Ok(None)
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, A::Error> {
+        self.0.next_value_seed(seed)
+    }
+}
+
 impl SendRequest {
-    /// Reads the options of a raw payload from the query.
+    /// Reads the sender and the options of a raw payload from the query.
     pub(in crate::v1) fn from_query(query: &Query) -> Result<Self, Problem> {
-        let request = Self {
+        Ok(Self {
+            from: query.exact_text("from")?.map(str::to_owned),
             key: query.exact_text("key")?.map(str::to_owned),
             priority: query.integer("priority")?,
             mandatory: Some(query.flag("mandatory")?),
             ttl_ms: query.integer("ttl_ms")?,
             delay_ms: query.integer("delay_ms")?,
+            deliver_at: query.text("deliver_at")?.map(str::to_owned),
             ..Self::default()
-        };
-        request.options().map(|_| request)
+        })
     }
 
     /// Returns the sender.
@@ -160,43 +210,48 @@ impl SendRequest {
         sender("from", self.from.as_deref())
     }
 
-    /// Rejects `from`, for routes where something else determines the sender.
+    /// Validates and encodes a message whose sender is determined by something else than its `from`.
+    pub fn part(&self, trace: &Trace) -> Result<OutgoingMessage, Problem> {
+        self.without_sender()?;
+        self.encode(self.recipients()?, &self.payload()?, trace, Headers::new())
+    }
+
+    /// Rejects `from`.
     pub fn without_sender(&self) -> Result<(), Problem> {
-        match self.from {
-            None => Ok(()),
-            Some(_) => Err(Problem::invalid(
-                "`from` is not allowed here: the batch, ack, producer or WebSocket determines the sender",
-            )),
-        }
+        let rule = "must be omitted here: the batch, ack, producer or WebSocket determines the sender";
+        if self.from.is_none() { Ok(()) } else { Err(Problem::invalid_field("from", rule)) }
     }
 
-    /// Validates and encodes the message.
-    pub fn outgoing(&self) -> Result<OutgoingMessage, Problem> {
-        self.outgoing_with(Headers::new())
+    /// Returns the destination.
+    pub fn recipients(&self) -> Result<Recipients, Problem> {
+        let rule = r#"is required, as in "to": "bob" or "to": {"queue": "jobs"}"#;
+        self.to.as_ref().ok_or_else(|| Problem::invalid_field("to", rule))?.recipients()
     }
 
-    /// Like [`Self::outgoing`], with extra headers that replace any of the same name.
-    pub fn outgoing_with(&self, more: Headers) -> Result<OutgoingMessage, Problem> {
-        let to = self.to.as_ref().ok_or_else(|| Problem::invalid("`to` is missing"))?;
-        self.encode(to.recipients()?, more, &self.payload()?)
-    }
-
-    /// Like [`Self::outgoing`], for routes whose path names the destination.
-    pub fn outgoing_to(&self, to: Recipients) -> Result<OutgoingMessage, Problem> {
-        if self.to.is_some() {
-            return Err(Problem::invalid("`to` is not allowed here: the path names the destination"));
-        }
-        self.encode(to, Headers::new(), &self.payload()?)
-    }
-
-    /// Builds a message for `to` from this request's options and headers, the headers `more`, and `payload`.
-    pub fn encode(&self, to: Recipients, mut more: Headers, payload: &[u8]) -> Result<OutgoingMessage, Problem> {
+    /// Builds a message from this request's options and headers. It gets `trace` unless it has a trace context of its
+    /// own, and the headers `more` in place of any with the same names.
+    pub fn encode(
+        &self,
+        to: Recipients,
+        payload: &[u8],
+        trace: &Trace,
+        mut more: Headers,
+    ) -> Result<OutgoingMessage, Problem> {
         let options = self.options()?;
+        let has_header = |name: &str| self.headers.iter().flatten().any(|(own, _)| own.eq_ignore_ascii_case(name));
+        if !has_header(TRACE_HEADERS[0]) {
+            more.extend(trace.0.clone());
+        }
         more.extend(self.key.clone().map(|key| (MESSAGE_KEY.to_owned(), key)));
         let own = self.headers.iter().flatten().filter(|(name, _)| more.iter().all(|(known, _)| known != *name));
         let mut headers: Headers = own.map(|(name, value)| (name.clone(), value.clone())).collect();
         headers.extend(more);
-        Ok(OutgoingMessage { to, options, content: content(self.content_type.as_deref(), headers, payload)? })
+        let implied = (self.payload_json.is_some() && !has_header(CONTENT_TYPE)).then_some("application/json");
+        Ok(OutgoingMessage {
+            to,
+            options,
+            content: content(self.content_type.as_deref().or(implied), headers, payload)?,
+        })
     }
 
     fn options(&self) -> Result<SendOptions, Problem> {
@@ -204,22 +259,33 @@ impl SendRequest {
         let delay_ms = within("delay_ms", self.delay_ms, 1..=INTEGER_MAX)?.unwrap_or(0);
         let priority = within("priority", self.priority, 0..=limits::PRIORITY_MAX.into())?.unwrap_or(0) as u8;
         let deliver_at = self.deliver_at.as_deref().map(str::parse::<Timestamp>).transpose();
-        let deliver_at = deliver_at.map_err(|error| Problem::invalid(format!("`deliver_at`: {error}")))?;
+        let deliver_at =
+            deliver_at.map_err(|error| Problem::invalid(format!("`deliver_at`: {error}")).at("deliver_at"))?;
         if delay_ms > 0 && deliver_at.is_some() {
-            return Err(Problem::invalid("`delay_ms` and `deliver_at` exclude each other; use one"));
+            return Err(Problem::invalid_field("delay_ms", "and `deliver_at` exclude each other; use one"));
         }
         let mandatory = self.mandatory.unwrap_or(false);
         Ok(SendOptions { ttl_ms, delay_ms, deliver_at, priority, mandatory, ..SendOptions::default() })
     }
 
-    fn payload(&self) -> Result<Cow<'_, [u8]>, Problem> {
-        match (&self.payload, &self.payload_base64) {
-            (Some(text), None) => Ok(text.as_bytes().into()),
-            (None, Some(base64)) => match STANDARD.decode(base64) {
-                Ok(decoded) => Ok(decoded.into()),
-                Err(error) => Err(Problem::invalid(format!("`payload_base64` is not valid base64: {error}"))),
-            },
-            _ => Err(Problem::invalid("exactly one of `payload` and `payload_base64` is required")),
+    /// Returns the payload.
+    pub fn payload(&self) -> Result<Cow<'_, [u8]>, Problem> {
+        match (&self.payload, &self.payload_json, &self.payload_base64) {
+            (Some(text), Some(json), None) if !is_same_json(text, json.get()) => {
+                Err(Problem::invalid_field("payload_json", "differs from `payload`; remove the one that is outdated"))
+            }
+            (Some(text), _, None) => Ok(text.as_bytes().into()),
+            (None, Some(json), None) => Ok(json.get().as_bytes().into()),
+            (None, None, Some(base64)) => STANDARD
+                .decode(base64)
+                .map(Cow::from)
+                .map_err(|error| Problem::invalid_field("payload_base64", format!("must be padded base64: {error}"))),
+            (None, None, None) => {
+                Err(Problem::invalid_field("payload", "is required, or `payload_json` or `payload_base64`"))
+            }
+            (_, _, Some(_)) => {
+                Err(Problem::invalid_field("payload_base64", "excludes `payload` and `payload_json`; use one"))
+            }
         }
     }
 }
@@ -227,7 +293,7 @@ impl SendRequest {
 /// Encodes headers and payload, enforcing their size limits.
 fn content(content_type: Option<&str>, mut headers: Headers, payload: &[u8]) -> Result<Bytes, Problem> {
     if content_type.is_some_and(|text| text.chars().count() > 255) {
-        return Err(Problem::invalid("the content type is longer than 255 characters"));
+        return Err(Problem::invalid_field("content_type", "must have at most 255 characters"));
     }
     if let Some(content_type) = content_type {
         headers.retain(|(name, _)| !name.eq_ignore_ascii_case(CONTENT_TYPE));
@@ -238,14 +304,16 @@ fn content(content_type: Option<&str>, mut headers: Headers, payload: &[u8]) -> 
             "the payload has {} bytes; the limit is {}",
             payload.len(),
             limits::PAYLOAD_BYTES_MAX
-        )));
+        ))
+        .at("payload"));
     }
     let head = encode_content(&headers, &[]).len();
     if head > limits::HEADERS_BYTES_MAX {
         return Err(Problem::too_large(format!(
             "the headers have {head} bytes; the limit is {}",
             limits::HEADERS_BYTES_MAX
-        )));
+        ))
+        .at("headers"));
     }
     Ok(encode_content(&headers, payload))
 }
@@ -293,6 +361,7 @@ impl From<Placement> for PublishAck {
 /// Several messages from one sender, sent in order.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"messages": [{"to": {"queue": "jobs"}, "payload": "one"}, {"to": "alice", "payload": "two"}]})))]
 pub struct Batch {
     /// The sender: a registered client. Defaults to `anonymous`.
     #[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255, example = "alice")]
@@ -339,6 +408,7 @@ pub struct PartOutcome {
 /// A request to open a producer.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"client": "alice"})))]
 pub struct OpenProducerRequest {
     /// The sender: a registered client. Defaults to `anonymous`.
     #[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255, example = "alice")]
@@ -392,7 +462,7 @@ mod tests {
 
     fn message(json: &str) -> Result<OutgoingMessage, Problem> {
         let read: SendRequest = serde_json::from_str(json).map_err(Problem::invalid)?;
-        read.outgoing()
+        read.part(&Trace::default())
     }
 
     #[test]
@@ -425,6 +495,19 @@ mod tests {
             "b".repeat(limits::HEADERS_BYTES_MAX)
         );
         assert_eq!(message(&large).unwrap_err().code.as_ref(), "too_large");
+    }
+
+    #[test]
+    fn json_payload_keeps_its_bytes() {
+        let content = |json: &str| message(json).map(|outgoing| decode_content(&outgoing.content).unwrap());
+        let typed = vec![(CONTENT_TYPE.to_owned(), "application/json".to_owned())];
+        let sent = content(r#"{"to": "bob", "payload_json": {"b": 1.10,  "a": null}}"#);
+        assert_eq!(sent, Ok((typed.clone(), Bytes::from(r#"{"b": 1.10,  "a": null}"#))));
+        assert_eq!(content(r#"{"to": "bob", "payload_json": null}"#), Ok((typed.clone(), Bytes::from("null"))));
+        let forwarded = content(r#"{"to": "bob", "offset": 7, "payload": "[1.10]\n", "payload_json": [1.1]}"#);
+        assert_eq!(forwarded, Ok((typed, Bytes::from("[1.10]\n"))));
+        let edited = content(r#"{"to": "bob", "payload": "[1.10]", "payload_json": [2]}"#);
+        assert_eq!(edited.unwrap_err().field.as_deref(), Some("payload_json"));
     }
 
     #[test]

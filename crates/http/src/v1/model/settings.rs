@@ -1,13 +1,15 @@
 //! Inbox settings, retained messages and presence.
 
+use restante_proto::Stamp;
 use restante_proto::client::{PresenceChange, PresenceEvent};
 use restante_proto::limits::RETAINED_MESSAGES_MAX;
 use restante_proto::sharing::{self, InboxSettings};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Client, Message, integer, optional_integer};
+use super::{Client, Message, integer, optional_integer, within};
 use crate::v1::problem::Problem;
+use crate::v1::query::INTEGER_MAX;
 
 /// What a full inbox or queue does with a new message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -41,6 +43,7 @@ impl From<sharing::Overflow> for Overflow {
 /// retain nothing.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"overflow": "drop-oldest", "retain_messages": 100})))]
 pub struct InboxSettingsRequest {
     /// What the inbox does when it is full.
     pub overflow: Option<Overflow>,
@@ -76,6 +79,7 @@ pub struct InboxSettingsResponse {
 /// The cluster's limits for inboxes.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
+#[schema(examples(json!({"max_bytes": 1073741824})))]
 pub struct InboxQuota {
     /// Maximum size in bytes of the pending messages of an inbox that has no limit of its own. Each message counts 256
     /// bytes more than its content.
@@ -92,9 +96,8 @@ impl InboxQuota {
     /// Validates the limits.
     pub fn quota(&self) -> Result<restante_proto::InboxQuota, Problem> {
         let Self { max_bytes, max_messages } = *self;
-        if max_bytes == 0 || max_messages == Some(0) {
-            return Err(Problem::invalid("`max_bytes` and `max_messages` must be at least 1"));
-        }
+        within("max_bytes", Some(max_bytes), 1..=INTEGER_MAX)?;
+        within("max_messages", max_messages, 1..=INTEGER_MAX)?;
         Ok(restante_proto::InboxQuota { max_bytes, max_messages })
     }
 }
@@ -167,7 +170,7 @@ impl InboxSettingsRequest {
         let retain_messages = self.retain_messages.unwrap_or(0);
         let retain_messages = u32::try_from(retain_messages).ok().filter(|count| *count <= RETAINED_MESSAGES_MAX);
         let retain_messages = retain_messages.ok_or_else(|| {
-            Problem::invalid(format!("`retain_messages` must be between 0 and {RETAINED_MESSAGES_MAX}"))
+            Problem::invalid_field("retain_messages", format!("must be between 0 and {RETAINED_MESSAGES_MAX}"))
         })?;
         let retain_ms = self.retain_ms.unwrap_or(0);
         let overflow = self.overflow.map(sharing::Overflow::from).unwrap_or_default();
@@ -182,8 +185,8 @@ impl InboxSettingsResponse {
     }
 }
 
-impl From<PresenceEvent> for PresenceUpdate {
-    fn from(event: PresenceEvent) -> Self {
+impl PresenceUpdate {
+    pub fn new(event: PresenceEvent, now: Stamp) -> Self {
         let (change, from) = match event.change {
             PresenceChange::Registered => (Change::Registered, None),
             PresenceChange::Online => (Change::Online, None),
@@ -191,6 +194,6 @@ impl From<PresenceEvent> for PresenceUpdate {
             PresenceChange::Moved { from } => (Change::Moved, Some(from.to_string())),
             PresenceChange::Deregistered => (Change::Deregistered, None),
         };
-        Self { index: event.index, change, from, client: event.client.into() }
+        Self { index: event.index, change, from, client: Client::new(event.client, now) }
     }
 }

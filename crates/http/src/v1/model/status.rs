@@ -1,12 +1,11 @@
 //! The JSON types of `/v1/status` and `/v1/events`.
 
-use restante_broker::Usage;
-use restante_broker::metrics::Metrics;
+use restante_broker::Broker;
 use restante_proto::client;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::InboxQuota;
+use super::{InboxQuota, instant};
 
 /// The responding server's view of the cluster, and its counters.
 #[derive(Debug, Serialize, ToSchema)]
@@ -38,8 +37,11 @@ pub struct Status {
     pub applied_index: u64,
     /// Index covered by the last checkpoint.
     pub checkpoint_index: u64,
+    /// The cluster's clock in RFC 3339, or null before the server has applied an entry.
+    #[schema(format = DateTime)]
+    pub time: Option<String>,
     /// Elapsed time: milliseconds since the cluster's first entry, including outages.
-    pub time: u64,
+    pub elapsed_ms: u64,
     /// Number of registered clients.
     pub clients: u64,
     /// Number of unacked messages.
@@ -142,7 +144,8 @@ pub struct Counters {
 }
 
 impl Status {
-    pub fn new(status: client::Status, counts: &Usage, metrics: &Metrics) -> Self {
+    pub fn new(status: client::Status, broker: &Broker) -> Self {
+        let (counts, metrics, now) = (broker.usage(), broker.metrics(), broker.stamp());
         let links = metrics.traffic.opened();
         let server = |row: client::ServerInfo| {
             let link = links.iter().find(|(address, _)| *address == row.server.address).map(|(_, bytes)| bytes);
@@ -181,7 +184,8 @@ impl Status {
             committed_index: status.committed_index,
             applied_index: status.applied_index,
             checkpoint_index: status.checkpoint_index,
-            time: status.time.0,
+            time: (now.utc.0 > 0).then(|| instant(status.time, now)),
+            elapsed_ms: status.time.0,
             clients: status.clients,
             backlog: status.backlog,
             backlog_bytes: counts.totals.backlog_bytes,

@@ -10,19 +10,24 @@ use utoipa::ToSchema;
 use super::{Message, name, name_of};
 use crate::v1::problem::Problem;
 
-/// Where a message goes: a client, a list of clients, a topic, a queue, or all clients.
+/// Where a message goes.
+///
+/// * `"bob"`: one client.
+/// * `["bob", "carol"]`: several clients. Either all receive the message or none does. Duplicates are ignored.
+/// * `{"topic": "orders.new"}`: the inboxes and queues that subscribe to the topic, which need not exist.
+/// * `{"queue": "jobs"}`: a queue.
+/// * `{"all": "clients"}`: every registered client, including the sender.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(untagged)]
+#[serde(
+    expecting = r#"write a client's name, a list of names, {"queue": NAME}, {"topic": NAME} or {"all": "clients"}"#
+)]
+// A variant must have no doc comment: OpenAPI Generator omits the imports for a described member of `oneOf`.
 pub enum Destination {
-    /// One client.
     Client(ClientName),
-    /// Several clients. Either all receive the message or none does. Duplicates are ignored.
     Clients(ClientNames),
-    /// The inboxes and queues that subscribe to the topic, by name or by a filter. The topic need not exist.
     Topic(ToTopic),
-    /// A queue.
     Queue(ToQueue),
-    /// Every registered client, including the sender.
     Broadcast(ToAll),
 }
 
@@ -83,14 +88,14 @@ impl Destination {
             Self::Clients(clients) => {
                 Recipients::Clients(clients.0.iter().map(|client| name("to", client)).collect::<Result<_, _>>()?)
             }
-            Self::Topic(to) => Recipients::Topic(name_of(NameKind::Topic, "topic", &to.topic)?),
-            Self::Queue(to) => Recipients::Queue(name("queue", &to.queue)?),
+            Self::Topic(to) => Recipients::Topic(name_of(NameKind::Topic, "to.topic", &to.topic)?),
+            Self::Queue(to) => Recipients::Queue(name("to.queue", &to.queue)?),
             Self::Broadcast(_) => Recipients::Broadcast,
         };
         if recipients.is_valid() {
             Ok(recipients)
         } else {
-            Err(Problem::invalid(format!("`to` must list 1 to {} clients", limits::RECIPIENTS_MAX)))
+            Err(Problem::invalid_field("to", format!("must list 1 to {} clients", limits::RECIPIENTS_MAX)))
         }
     }
 }

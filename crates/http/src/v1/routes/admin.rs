@@ -218,7 +218,7 @@ async fn administer(caller: &Caller, request: AdminRequest) -> Result<Reply, Pro
 #[utoipa::path(
     post, path = "/v1/backups", tag = "cluster", operation_id = "createBackup",
     responses(
-        (status = 200, description = "The backup file.", content_type = "application/octet-stream"),
+        (status = 200, description = "The backup file.", content_type = "application/octet-stream", body = crate::v1::model::Binary),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_backups`", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),

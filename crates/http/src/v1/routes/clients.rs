@@ -19,7 +19,7 @@ use crate::v1::reply::Reply;
 )]
 pub(super) async fn status(Extension(caller): Extension<Caller>) -> Result<Reply, Problem> {
     let status = caller.status(true).await?;
-    Ok(Reply::json(StatusCode::OK, &Status::new(status, &caller.broker().usage(), caller.broker().metrics())))
+    Ok(Reply::json(StatusCode::OK, &Status::new(status, caller.broker())))
 }
 
 /// Lists registered clients in name order.
@@ -42,7 +42,9 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
     let after = query.name("after")?;
     let limit = query.limit()?;
     let (rows, more) = session.clients(after.as_ref(), limit, query.flag("local")?).await?;
-    Ok(Reply::json(StatusCode::OK, &Clients { clients: rows.into_iter().map(Client::from).collect(), more }))
+    let now = caller.broker().stamp();
+    let clients = rows.into_iter().map(|row| Client::new(row, now)).collect();
+    Ok(Reply::json(StatusCode::OK, &Clients { clients, more }))
 }
 
 /// Registers a client. Idempotent: an existing client keeps its inbox, producers and consumer, and is only reassigned
@@ -72,7 +74,7 @@ pub(super) async fn register(
     let server = body.server.as_deref().map(|server| name_of(NameKind::Server, "server", server)).transpose()?;
     let (row, created) = session.ensure_registered(&client, server.as_ref()).await?;
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
-    Ok(Reply::json(status, &Client::from(row)))
+    Ok(Reply::json(status, &Client::new(row, caller.broker().stamp())))
 }
 
 /// Returns one client.
@@ -87,7 +89,7 @@ pub(super) async fn register(
 )]
 pub(super) async fn get(Extension(caller): Extension<Caller>, ClientPath(name): ClientPath) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    Ok(Reply::json(StatusCode::OK, &Client::from(session.client(&name).await?)))
+    Ok(Reply::json(StatusCode::OK, &Client::new(session.client(&name).await?, caller.broker().stamp())))
 }
 
 /// Deregisters a client, closing its producers and discarding its backlog.

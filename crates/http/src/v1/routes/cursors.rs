@@ -14,6 +14,7 @@ use super::answers::ask;
 use super::deliveries::ack_and_send;
 use super::replay::read_page;
 use crate::v1::extract::{CursorPath, Json, OptionalJson, TopicPath};
+use crate::v1::headers::Trace;
 use crate::v1::model::{
     CommitRequest, Cursor, Cursors, OpenedCursor, Settled, StartRequest, TopicMessages, bookmark_text, parse_bookmark,
     sender,
@@ -228,6 +229,7 @@ pub(super) async fn commit(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
     CursorPath(name): CursorPath,
+    trace: Trace,
     Json(body, _permit): Json<CommitRequest>,
 ) -> Result<Reply, Problem> {
     let (session, from) = (caller.connect()?, sender("from", body.from.as_deref())?);
@@ -237,7 +239,8 @@ pub(super) async fn commit(
         session.operate(commit).await?;
         return Ok(Reply::json(StatusCode::OK, &Settled::from(LeaseStatus::Acked)));
     }
-    let settled = ack_and_send(&session, &from, Delivered::Cursor { cursor, offset: up_to }, &body.send).await?;
+    let settled =
+        ack_and_send(&session, &from, Delivered::Cursor { cursor, offset: up_to }, &body.send, &trace).await?;
     if body.close {
         session.operate(commit).await.map_err(|failure| Problem::from(failure).after_partial_success())?;
     }

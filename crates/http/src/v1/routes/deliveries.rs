@@ -15,6 +15,7 @@ use restante_state::ConsumerKind;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::v1::extract::{ClientPath, OffsetPath, OptionalJson};
+use crate::v1::headers::Trace;
 use crate::v1::model::{AckAndSendRequest, NackRequest, SendRequest, Settled, sender};
 use crate::v1::problem::Problem;
 use crate::v1::query::{Query, QueryError};
@@ -51,11 +52,12 @@ pub(super) async fn ack(
     ClientPath(name): ClientPath,
     OffsetPath(offset): OffsetPath,
     query: Query,
+    trace: Trace,
     OptionalJson(body, _permit): OptionalJson<AckAndSendRequest>,
 ) -> Result<Reply, Problem> {
     let (registration, epoch) = query.consumer()?.ok_or(QueryError::Missing("consumer"))?;
     let from = sender("from", body.from.as_deref().or(Some(&name)))?;
-    let message = encode(Delivered::Inbox { client: name.clone(), registration, epoch, offset }, &body.send)?;
+    let message = encode(Delivered::Inbox { client: name.clone(), registration, epoch, offset }, &body.send, &trace)?;
     let session = caller.connect()?;
     check_consumer(&session, &name, (registration, epoch)).await?;
     Ok(Reply::json(StatusCode::OK, &submit(&session, &from, &message).await?))
@@ -134,26 +136,27 @@ pub(super) async fn ack_and_send(
     from: &Name,
     delivered: Delivered,
     results: &[SendRequest],
+    trace: &Trace,
 ) -> Result<Settled, Problem> {
-    submit(session, from, &encode(delivered, results)?).await
+    submit(session, from, &encode(delivered, results, trace)?).await
 }
 
 /// Validates and encodes an ack-and-send.
-fn encode(ack: Delivered, requests: &[SendRequest]) -> Result<OutgoingMessage, Problem> {
+fn encode(ack: Delivered, requests: &[SendRequest], trace: &Trace) -> Result<OutgoingMessage, Problem> {
     let max = limits::RESULTS_MAX;
     if requests.len() > max {
-        return Err(Problem::invalid(format!("`send` may have at most {max} messages")));
+        return Err(Problem::invalid_field("send", format!("may have at most {max} messages")));
     }
     let (mut results, mut contents) = (Vec::new(), BytesMut::new());
-    for request in requests {
-        request.without_sender()?;
-        let OutgoingMessage { to, options, content } = request.outgoing()?;
+    for (index, request) in requests.iter().enumerate() {
+        let OutgoingMessage { to, options, content } =
+            request.part(trace).map_err(|it| it.in_element("send", index))?;
         for to in addresses(to) {
             if results.len() == max || contents.len() + content.len() > limits::CONTENT_BYTES_MAX {
                 return Err(Problem::too_large(format!(
                     "`send` may have {max} messages with {} bytes in total; one for a list of clients counts once for each",
                     limits::CONTENT_BYTES_MAX
-                )));
+                )).at("send"));
             }
             results.push(ResultHeader { to, options, content_bytes: content.len() as u32 });
             contents.extend_from_slice(&content);

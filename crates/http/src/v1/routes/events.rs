@@ -26,10 +26,8 @@ use crate::v1::reply::Reply;
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// Only every fifth `status` event queries the disk.
 const DISK_CHECK_EVERY: u64 = 5;
-/// An idle stream sends a comment this often, so that a dead connection is detected.
-pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
-/// Tells an `EventSource` to reconnect after one second.
-pub(super) const RETRY_FIELD: &str = "retry: 1000\n\n";
+/// How long an idle stream waits before it reads the state again.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Streams this server's activity. Needs `monitor cluster`.
 ///
@@ -80,9 +78,7 @@ impl ClusterWatcher {
             return None;
         }
         let mut text = String::new();
-        if self.ticks == 0 {
-            text.push_str(RETRY_FIELD);
-        } else {
+        if self.ticks > 0 {
             let changed = self.caller.broker().metrics().events.changed().clone();
             tokio::select! {
                 biased;
@@ -125,7 +121,7 @@ impl ClusterWatcher {
             write_event(text, "traffic", None, &samples);
         }
         let status = self.caller.status(self.ticks.is_multiple_of(DISK_CHECK_EVERY)).await?;
-        let status = Status::new(status, &self.caller.broker().usage(), self.caller.broker().metrics());
+        let status = Status::new(status, self.caller.broker());
         write_event(text, "status", None, &status);
         self.ticks += 1;
         Ok(())
@@ -183,7 +179,7 @@ pub(super) async fn inbox(
         shutdown: caller.broker().stopping(),
         caller: caller.clone(),
         name: name.clone(),
-        options: PeekOptions { wait: KEEPALIVE_INTERVAL, registration: Some(page.registration), ..options },
+        options: PeekOptions { wait: POLL_INTERVAL, registration: Some(page.registration), ..options },
         page: Some(page),
         last_state: None,
         _buffer_permit: None,
@@ -217,10 +213,7 @@ impl InboxWatcher {
         }
         let mut text = String::new();
         let page = match self.page.take() {
-            Some(page) => {
-                text.push_str(RETRY_FIELD);
-                Ok(page)
-            }
+            Some(page) => Ok(page),
             None => tokio::select! {
                 biased;
                 _ = self.shutdown.changed() => Err(Problem::from(ErrorCode::Stopping)),
@@ -252,9 +245,6 @@ impl InboxWatcher {
             let id = format_args!("{}:{}", page.registration.0, delivery.offset.0);
             write_event(text, "message", Some(&id), &Message::new(delivery, content));
         }
-        if text.is_empty() {
-            text.push_str(": quiet\n\n");
-        }
     }
 }
 
@@ -275,7 +265,7 @@ pub(super) fn push_permit(caller: &Caller) -> Result<PushPermit, Problem> {
 
 /// An event stream that ends at once with `problem`.
 pub(crate) fn end(problem: &Problem) -> Reply {
-    let mut text = RETRY_FIELD.to_owned();
+    let mut text = String::new();
     write_event(&mut text, "end", None, problem);
     Reply::events(futures::stream::iter([Bytes::from(text)]))
 }
@@ -291,9 +281,11 @@ fn last_message_id(head: &Parts) -> Option<(RegistrationId, Offset)> {
     Some((Id(registration.parse().ok()?), Offset(offset.parse().ok()?)))
 }
 
-/// Appends one event. Compact JSON has no line breaks, so one `data` line suffices.
+/// Appends one event.
 pub(in crate::v1) fn write_event(text: &mut String, event: &str, id: Option<&dyn Display>, data: &impl Serialize) {
     if let Ok(data) = serde_json::to_string(data) {
+        // Only the whitespace of an embedded JSON payload can have line breaks.
+        let data = if data.contains(['\n', '\r']) { data.replace(['\n', '\r'], " ") } else { data };
         if let Some(id) = id {
             text.push_str(&format!("id: {id}\n"));
         }

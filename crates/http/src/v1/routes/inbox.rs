@@ -15,7 +15,9 @@ use restante_proto::{Epoch, Id, Name, Offset, RegistrationId};
 use super::answers::remove;
 use super::messages::request_id;
 use crate::v1::extract::{ClientPath, Json, OffsetPath, OptionalJson};
-use crate::v1::model::{AckRequest, AckResponse, AttachRequest, AttachResponse, CONTENT_TYPE, Inbox, Range, Removed};
+use crate::v1::model::{
+    AckRequest, AckResponse, AttachRequest, AttachResponse, Binary, CONTENT_TYPE, Inbox, Range, Removed,
+};
 use crate::v1::problem::Problem;
 use crate::v1::query::{Query, QueryError};
 use crate::v1::reply::Reply;
@@ -73,7 +75,7 @@ pub(super) async fn get(
         ("registration" = u64, Query, description = "The registration that the offset belongs to.", minimum = 0),
     ),
     responses(
-        (status = 200, description = "The payload.", content_type = "application/octet-stream", headers(("Restante-From" = String, description = "The sender's name, percent-encoded."))),
+        (status = 200, description = "The payload.", content_type = "application/octet-stream", body = Binary, headers(("Restante-From" = String, description = "The sender's name, percent-encoded."))),
         (status = 400, description = "Invalid offset or registration.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_message`: the message was acked or never existed.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`registration_ended`", body = Problem, content_type = "application/problem+json"),
@@ -134,7 +136,7 @@ pub(super) async fn attach(
     let prefetch = body.prefetch.unwrap_or(u64::from(limits::PREFETCH_DEFAULT));
     let prefetch = u32::try_from(prefetch).ok().filter(|prefetch| (1..=limits::PREFETCH_MAX).contains(prefetch));
     let Some(prefetch) = prefetch else {
-        return Err(Problem::invalid(format!("`prefetch` must be between 1 and {}", limits::PREFETCH_MAX)));
+        return Err(Problem::invalid_field("prefetch", format!("must be between 1 and {}", limits::PREFETCH_MAX)));
     };
     let request_id = request_id("attach", &name, body.request_id.as_deref())?;
     let attached =
@@ -176,7 +178,8 @@ pub(super) async fn detach(
     let Some((registration, epoch)) = query.consumer()? else {
         return Err(Problem::invalid(
             "query parameter `consumer` is required, as in `consumer=65536:1` (registration:epoch)",
-        ));
+        )
+        .at("consumer"));
     };
     let delivered = query.integer("delivered")?.map(Offset);
     session.detach(&name, registration, epoch, delivered).await?;
@@ -232,7 +235,7 @@ pub(super) async fn purge(
 /// Validates and submits an ack. Returns the new ack floor.
 pub(super) async fn submit_ack(session: &Session, name: &Name, body: &AckRequest) -> Result<Offset, Problem> {
     if body.ranges.len() > limits::ACK_RANGES_MAX {
-        return Err(Problem::invalid(format!("`ranges` may have at most {} entries", limits::ACK_RANGES_MAX)));
+        return Err(Problem::invalid_field("ranges", format!("may have at most {} entries", limits::ACK_RANGES_MAX)));
     }
     let ranges = normalize_ranges(body.up_to, &body.ranges);
     let consumer: (RegistrationId, Epoch) = (Id(body.registration), Epoch(body.epoch));

@@ -12,9 +12,10 @@ use restante_proto::{ConsumerId, Tag, limits};
 
 use super::deliveries::ack_and_send;
 use crate::v1::extract::{Json, LeasePath, OptionalJson, QueuePath};
+use crate::v1::headers::Trace;
 use crate::v1::model::{
-    AckAndSendRequest, AckLeasesRequest, AckedLeases, ExtendRequest, Lease, LeasedMessage, LeasedMessages, Message,
-    NackRequest, ReceiveRequest, Settled, sender,
+    AckAndSendRequest, AckLeasesRequest, AckedLeases, ExtendRequest, Lease, LeaseToken, LeasedMessage, LeasedMessages,
+    Message, NackRequest, ReceiveRequest, Settled, sender,
 };
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
@@ -87,6 +88,7 @@ pub(super) async fn receive(
 pub(super) async fn ack(
     Extension(caller): Extension<Caller>,
     LeasePath(lease): LeasePath,
+    trace: Trace,
     OptionalJson(body, _permit): OptionalJson<AckAndSendRequest>,
 ) -> Result<Reply, Problem> {
     let (session, from) = (caller.connect()?, sender("from", body.from.as_deref())?);
@@ -94,7 +96,7 @@ pub(super) async fn ack(
         return settle(&session, lease, Settlement::Ack).await;
     }
     let delivered = Delivered::Lease { consumer: lease.consumer, tag: lease.tag };
-    Ok(Reply::json(StatusCode::OK, &ack_and_send(&session, &from, delivered, &body.send).await?))
+    Ok(Reply::json(StatusCode::OK, &ack_and_send(&session, &from, delivered, &body.send, &trace).await?))
 }
 
 /// Gives a leased message back: releases it, retries it or dead-letters it. A retried request returns the first outcome.
@@ -171,9 +173,11 @@ pub(super) async fn ack_many(
 ) -> Result<Reply, Problem> {
     const { assert!(limits::HTTP_BATCH_MAX <= limits::SETTLEMENTS_MAX, "the acks of one consumer must fit a command") };
     if !(1..=limits::HTTP_BATCH_MAX).contains(&body.leases.len()) {
-        return Err(Problem::invalid(format!("`leases` must have 1 to {} entries", limits::HTTP_BATCH_MAX)));
+        return Err(Problem::invalid_field("leases", format!("must have 1 to {} entries", limits::HTTP_BATCH_MAX)));
     }
-    let leases = body.leases.iter().map(|token| token.0.parse()).collect::<Result<Vec<Lease>, _>>()?;
+    let parse =
+        |(index, token): (usize, &LeaseToken)| token.0.parse().map_err(|it: Problem| it.in_element("leases", index));
+    let leases = body.leases.iter().enumerate().map(parse).collect::<Result<Vec<Lease>, _>>()?;
     let mut by_consumer = BTreeMap::<ConsumerId, BTreeSet<Tag>>::new();
     for lease in &leases {
         by_consumer.entry(lease.consumer).or_default().insert(lease.tag);

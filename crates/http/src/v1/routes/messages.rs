@@ -5,22 +5,24 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use restante_broker::{Caller, OutgoingMessage, RequestError, Sent, Session};
 use restante_proto::client::SendFailure;
+use restante_proto::command::Headers;
 use restante_proto::idempotency::key_hash;
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::sharing::Recipients;
-use restante_proto::{Name, RequestId, Sequence, limits};
+use restante_proto::{Name, RequestId, Sequence};
 use restante_runtime as runtime;
-use utoipa::IntoParams;
+use utoipa::{IntoParams, ToSchema};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::transport::guard::{self, HeaderError};
-use crate::v1::extract::{Json, ProducerPath, QueuePath, RawBody, SequencePath, TopicPath, parse_json};
+use crate::v1::extract::{ClientPath, Json, ProducerPath, QueuePath, RawBody, SequencePath, TopicPath, parse_json};
+use crate::v1::headers::{self, Trace, idempotency_key};
 use crate::v1::model::{
-    Batch, BatchOutcome, CollectedReceipt, CollectedReceipts, ItemSchema, MessageSchema, OpenProducerRequest,
-    PartOutcome, PartSchema, Producer, ProducerAck, PublishAck, SendRequest, sender,
+    Batch, BatchOutcome, CollectedReceipt, CollectedReceipts, MessageSchema, OpenProducerRequest, PartOutcome,
+    PartSchema, Producer, ProducerAck, PublishAck, SendRequest, media_type, sender,
 };
 use crate::v1::problem::{Outcome, Problem};
-use crate::v1::query::{Query, QueryError};
+use crate::v1::query::Query;
 use crate::v1::reply::Reply;
 
 /// The query parameters that name a destination.
@@ -46,16 +48,33 @@ pub(super) struct DestinationParams {
     all: Option<String>,
 }
 
-/// The query parameters that hold the options of a raw payload.
+/// The query parameter that names the sender of a raw payload.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[allow(dead_code, reason = "only describes the parameter; it is parsed by `SendRequest::from_query`")]
+pub(super) struct SenderParams {
+    /// The sender of a raw payload: a registered client. Defaults to `anonymous`.
+    #[param(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)]
+    from: Option<String>,
+}
+
+/// The query parameters that decide when a queue leases a raw payload.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
 #[allow(dead_code, reason = "only describes the parameters; they are parsed by `SendRequest::from_query`")]
-struct RawOptionParams {
+pub(super) struct OrderParams {
     /// The key of a raw payload.
     key: Option<String>,
     /// The priority of a raw payload.
     #[param(minimum = 0, maximum = 3)]
     priority: Option<u32>,
+}
+
+/// The query parameters that decide when and whether a raw payload is delivered.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[allow(dead_code, reason = "only describes the parameters; they are parsed by `SendRequest::from_query`")]
+struct TimingParams {
     /// Whether to reject a raw payload that is published to no subscription and not retained.
     mandatory: Option<bool>,
     /// The time to live of a raw payload, in milliseconds.
@@ -64,25 +83,67 @@ struct RawOptionParams {
     /// The delay of a raw payload, in milliseconds.
     #[param(minimum = 1)]
     delay_ms: Option<u64>,
+    /// When a raw payload is due, in RFC 3339. Excludes `delay_ms`.
+    #[param(format = DateTime)]
+    deliver_at: Option<String>,
 }
 
-/// Sends or publishes a message, and responds once it is durable on a majority of servers.
+/// The query parameter that gives a raw payload its headers.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[allow(dead_code, reason = "only describes the parameter; it is parsed by `headers::kept`")]
+pub(super) struct KeptHeaderParams {
+    /// Request headers to store with a raw payload, separated by commas, such as a webhook's signature.
+    /// `Content-Type`, `traceparent`, `tracestate` and `ce-*` are always stored.
+    #[param(pattern = "^[A-Za-z0-9_-]+(,[A-Za-z0-9_-]+)*$")]
+    keep_headers: Option<String>,
+}
+
+/// The query parameter that requests a delivery receipt without a producer.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+#[allow(dead_code, reason = "only describes the parameter; it is parsed by `wants_receipt`")]
+struct ReceiptParams {
+    /// `delivered` requests a delivery receipt in the sender's inbox. Needs `from`, and cannot be combined with an
+    /// `Idempotency-Key`.
+    #[param(pattern = "^(accepted|delivered)$")]
+    receipt: Option<String>,
+}
+
+/// The header that makes a send safe to retry.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+#[allow(dead_code, reason = "only describes the header; it is parsed by `headers::idempotency_key`")]
+struct IdempotencyParams {
+    /// Makes a retry safe: 1 to 255 printable ASCII characters, such as a UUID, with or without double quotes.
+    #[param(
+        rename = "Idempotency-Key",
+        nullable = false,
+        pattern = r#"^([!#-~]([ -~]{0,253}[!-~])?|"([ !#-\[\]-~]|\\["\\]){1,255}")$"#
+    )]
+    key: Option<String>,
+}
+
+/// The payload, which is stored byte for byte. It may have any content type, not only JSON.
+// Listing more content types would make openapi-python-client generate code that fails at run time.
+#[derive(ToSchema)]
+#[schema(value_type = Value, examples(json!({"resize": 17})))]
+#[allow(dead_code, reason = "only describes the schema")]
+struct RawPayload(Vec<u8>);
+
+/// Sends or publishes a message.
+///
+/// The response comes once the message is durable on a majority of servers. If the query names the destination, the
+/// request body is the payload, whatever its content type, and the sender and the options are in the query too.
+/// Otherwise the body is a JSON message that holds all of these.
 ///
 /// Without an `Idempotency-Key`, a retried request may be stored twice. With one, a retry at any server returns the
 /// first publish ack, for 24 hours by default. Keys belong to the sender. Reusing one for a different message fails with
 /// `key_reused`, and a rejected message leaves its key unused. For deduplication without a time window, use a producer.
-///
-/// If the content type is not `application/json`, the request body is the payload and keeps its content type. The
-/// sender, the destination and the options are then query parameters, which are rejected with a JSON message.
 #[utoipa::path(
     post, path = "/v1/messages", tag = "messages", operation_id = "sendMessage",
     params(
-        ("from" = Option<String>, Query, description = "The sender, if the request body is a raw payload. Defaults to `anonymous`.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
-        DestinationParams,
-        RawOptionParams,
-        ("receipt" = Option<String>, Query, description = "`delivered` requests a delivery receipt in the sender's inbox. Needs `from`, and cannot be \
-             combined with an `Idempotency-Key`.", pattern = "^(accepted|delivered)$"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Makes retries idempotent.", pattern = "^[A-Za-z0-9._:-]{1,255}$", min_length = 1, max_length = 255),
+        DestinationParams, SenderParams, OrderParams, TimingParams, KeptHeaderParams, ReceiptParams, IdempotencyParams,
     ),
     request_body(content = MessageSchema, content_type = "application/json"),
     responses(
@@ -90,12 +151,11 @@ struct RawOptionParams {
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`: unknown sender; `no_such_client`, `no_such_queue`: unknown destination.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`inbox_full`, `queue_full`, `subscriber_full`; `recipients`: a listed recipient is unknown or full, \
-             so none received it; `no_subscribers`; `too_many_inboxes`; `too_many_scheduled`; \
-             `key_reused`: the key was used for a different message; `receipt_with_key`, `receipt_without_sender`, \
-             `no_capacity_for_receipt`.", body = Problem, content_type = "application/problem+json"),
+             so none received it; `no_subscribers`; `too_many_inboxes`; `too_many_scheduled`; `receipt_with_key`, `receipt_without_sender`, `no_capacity_for_receipt`.", body = Problem, content_type = "application/problem+json"),
         (status = 410, description = "`producer_closed`: the sender was deregistered during the request.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Forms and `Content-Encoding` are not supported.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "`unsupported_media_type`", body = Problem, content_type = "application/problem+json"),
+        (status = 422, description = "`key_reused`: the `Idempotency-Key` was used for a different message.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_keys`, `too_many_producers`", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
@@ -110,28 +170,59 @@ pub(super) async fn send(
     send_body(&caller, &head, &query, &body, None).await
 }
 
-/// Sends a message to a queue. Apart from the destination, it is the same as `POST /v1/messages`.
+/// Sends the request body to a client's inbox.
+///
+/// The same as `POST /v1/messages?to={name}`.
+#[utoipa::path(
+    post, path = "/v1/clients/{name}/messages", tag = "inbox", operation_id = "sendToClient",
+    params(
+        ("name" = String, Path, description = "The recipient's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        SenderParams, OrderParams, TimingParams, KeptHeaderParams, ReceiptParams, IdempotencyParams,
+    ),
+    request_body(content = RawPayload, content_type = "application/json"),
+    responses(
+        (status = 201, description = "The message is durable.", body = PublishAck),
+        (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
+        (status = 404, description = "`no_such_client`; `not_registered`: unknown sender.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`inbox_full`; `too_many_scheduled`; `receipt_with_key`, `receipt_without_sender`, `no_capacity_for_receipt`.", body = Problem, content_type = "application/problem+json"),
+        (status = 410, description = "`producer_closed`: the sender was deregistered during the request.", body = Problem, content_type = "application/problem+json"),
+        (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "`unsupported_media_type`", body = Problem, content_type = "application/problem+json"),
+        (status = 422, description = "`key_reused`: the `Idempotency-Key` was used for a different message.", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_keys`, `too_many_producers`", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
+        (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn send_to_client(
+    Extension(caller): Extension<Caller>,
+    ClientPath(client): ClientPath,
+    head: Parts,
+    query: Query,
+    RawBody(body, _permit): RawBody,
+) -> Result<Reply, Problem> {
+    send_body(&caller, &head, &query, &body, Some(Recipients::Client(client))).await
+}
+
+/// Sends the request body to a queue.
+///
+/// The same as `POST /v1/messages?queue={queue}`.
 #[utoipa::path(
     post, path = "/v1/queues/{queue}/messages", tag = "queues", operation_id = "sendToQueue",
     params(
         ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
-        ("from" = Option<String>, Query, description = "The sender, if the request body is a raw payload. Defaults to `anonymous`.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
-        RawOptionParams,
-        ("receipt" = Option<String>, Query, description = "`delivered` requests a delivery receipt in the sender's inbox. Needs `from`, and cannot be \
-             combined with an `Idempotency-Key`.", pattern = "^(accepted|delivered)$"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Makes retries idempotent.", pattern = "^[A-Za-z0-9._:-]{1,255}$", min_length = 1, max_length = 255),
+        SenderParams, OrderParams, TimingParams, KeptHeaderParams, ReceiptParams, IdempotencyParams,
     ),
-    request_body(content = ItemSchema, content_type = "application/json"),
+    request_body(content = RawPayload, content_type = "application/json"),
     responses(
         (status = 201, description = "The message is durable.", body = PublishAck),
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_queue`; `not_registered`: unknown sender.", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "`queue_full`; \
-             `key_reused`: the key was used for a different message; `receipt_with_key`, `receipt_without_sender`, \
-             `no_capacity_for_receipt`.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`queue_full`; `too_many_scheduled`; `receipt_with_key`, `receipt_without_sender`, `no_capacity_for_receipt`.", body = Problem, content_type = "application/problem+json"),
         (status = 410, description = "`producer_closed`: the sender was deregistered during the request.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Forms and `Content-Encoding` are not supported.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "`unsupported_media_type`", body = Problem, content_type = "application/problem+json"),
+        (status = 422, description = "`key_reused`: the `Idempotency-Key` was used for a different message.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_keys`, `too_many_producers`", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
@@ -147,28 +238,25 @@ pub(super) async fn send_to_queue(
     send_body(&caller, &head, &query, &body, Some(Recipients::Queue(queue))).await
 }
 
-/// Publishes a message. The topic need not exist. Apart from the destination, it is the same as `POST /v1/messages`.
+/// Publishes the request body to a topic, which need not exist.
+///
+/// The same as `POST /v1/messages?topic={topic}`.
 #[utoipa::path(
     post, path = "/v1/topics/{topic}/messages", tag = "topics", operation_id = "publish",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
-        ("from" = Option<String>, Query, description = "The sender, if the request body is a raw payload. Defaults to `anonymous`.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
-        RawOptionParams,
-        ("receipt" = Option<String>, Query, description = "`delivered` requests a delivery receipt in the sender's inbox. Needs `from`, and cannot be \
-             combined with an `Idempotency-Key`.", pattern = "^(accepted|delivered)$"),
-        ("Idempotency-Key" = Option<String>, Header, description = "Makes retries idempotent.", pattern = "^[A-Za-z0-9._:-]{1,255}$", min_length = 1, max_length = 255),
+        SenderParams, OrderParams, TimingParams, KeptHeaderParams, ReceiptParams, IdempotencyParams,
     ),
-    request_body(content = ItemSchema, content_type = "application/json"),
+    request_body(content = RawPayload, content_type = "application/json"),
     responses(
         (status = 201, description = "The message is durable.", body = PublishAck),
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`: unknown sender.", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "`subscriber_full`; `no_subscribers`; `too_many_inboxes`; `too_many_scheduled`; \
-             `key_reused`: the key was used for a different message; `receipt_with_key`, `receipt_without_sender`, \
-             `no_capacity_for_receipt`.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`subscriber_full`; `no_subscribers`; `too_many_inboxes`; `too_many_scheduled`; `receipt_with_key`, `receipt_without_sender`, `no_capacity_for_receipt`.", body = Problem, content_type = "application/problem+json"),
         (status = 410, description = "`producer_closed`: the sender was deregistered during the request.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Forms and `Content-Encoding` are not supported.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "`unsupported_media_type`", body = Problem, content_type = "application/problem+json"),
+        (status = 422, description = "`key_reused`: the `Idempotency-Key` was used for a different message.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_keys`, `too_many_producers`", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
@@ -192,39 +280,53 @@ async fn send_body(
     body: &[u8],
     to: Option<Recipients>,
 ) -> Result<Reply, Problem> {
-    let session = caller.connect()?;
-    let key = idempotency_key(head)?;
-    let (message, outgoing) = parse_message(head, query, body, to)?;
-    let from = match message {
-        Some(message) => message.from()?,
-        None => query.name("from")?.unwrap_or_else(restante_broker::anonymous),
-    };
-    Ok(Reply::json(StatusCode::CREATED, &send_one(&session, &from, key.as_deref(), outgoing).await?))
+    let key = idempotency_key(&head.headers)?;
+    let posted = Posted::parse(head, query, body, to)?;
+    let mut outgoing = posted.encode(Headers::new())?;
+    outgoing.options.receipt = wants_receipt(query)?;
+    let ack = send_one(&caller.connect()?, &posted.message.from()?, key.as_deref(), outgoing).await?;
+    Ok(Reply::json(StatusCode::CREATED, &ack))
 }
 
-/// Builds a message from a JSON body, which it also returns, or from a raw payload and the query. `to` is the
-/// destination that the path names, if any.
-fn parse_message(
-    head: &Parts,
-    query: &Query,
-    body: &[u8],
-    to: Option<Recipients>,
-) -> Result<(Option<SendRequest>, OutgoingMessage), Problem> {
-    let (message, mut outgoing) = match raw_content_type(head)? {
-        None => {
-            query.without_raw_parameters()?;
-            let message: SendRequest = parse_json(body)?;
-            let outgoing = to.map_or_else(|| message.outgoing(), |to| message.outgoing_to(to))?;
-            (Some(message), outgoing)
+/// The message of a request that sends one.
+pub(super) struct Posted<'a> {
+    /// The JSON message, or else the fields that the query and the headers give to a raw payload.
+    pub message: SendRequest,
+    /// The destination and the raw payload, if the URL names a destination.
+    raw: Option<(Recipients, &'a [u8])>,
+    trace: Trace,
+}
+
+impl<'a> Posted<'a> {
+    /// Only the URL decides whether `body` is a payload or a JSON message, so that no body can redirect itself. `to` is
+    /// the destination that the path names, if any.
+    pub fn parse(head: &Parts, query: &Query, body: &'a [u8], to: Option<Recipients>) -> Result<Self, Problem> {
+        let (content_type, trace) = (headers::content_type(&head.headers)?, Trace::of(&head.headers));
+        if let Some(to) = to.or(query.destination()?.map(Recipients::from)) {
+            headers::check_cloud_event(&head.headers, content_type.as_deref(), body)?;
+            let headers = Some(headers::kept(&head.headers, query.text("keep_headers")?)?);
+            let message = SendRequest { content_type, headers, ..SendRequest::from_query(query)? };
+            return Ok(Self { message, raw: Some((to, body)), trace });
         }
-        content_type => {
-            let raw = SendRequest::from_query(query)?;
-            let to = to.or(query.destination()?.map(Recipients::from)).ok_or(QueryError::Destination)?;
-            (None, SendRequest { content_type, ..raw }.encode(to, Vec::new(), body)?)
+        let is_json = content_type.is_none_or(|text| media_type(&text) == "application/json");
+        if !is_json || head.headers.contains_key("ce-specversion") {
+            let detail = "to send the body as the payload, name the destination in the URL, as in `?queue=jobs` or \
+                          `?to=bob`; to send a JSON message, set `Content-Type: application/json`";
+            let problem = Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", detail);
+            return Err(problem.at("Content-Type"));
         }
-    };
-    outgoing.options.receipt = wants_receipt(query)?;
-    Ok((message, outgoing))
+        query.without_raw_parameters()?;
+        Ok(Self { message: parse_json(body)?, raw: None, trace })
+    }
+
+    /// Validates and encodes the message, with the headers `more` in place of any with the same names.
+    pub fn encode(&self, more: Headers) -> Result<OutgoingMessage, Problem> {
+        let Self { message, raw, trace } = self;
+        match raw {
+            Some((to, payload)) => message.encode(to.clone(), payload, trace, more),
+            None => message.encode(message.recipients()?, &message.payload()?, trace, more),
+        }
+    }
 }
 
 /// Sends through a producer that the server manages for the caller.
@@ -237,11 +339,11 @@ pub(super) async fn send_one(
     if outgoing.options.receipt {
         if key.is_some() {
             let detail = "a delivery receipt cannot be combined with an idempotency key; use a producer instead";
-            return Err(Problem::conflict("receipt_with_key", detail));
+            return Err(Problem::conflict("receipt_with_key", detail).at("receipt"));
         }
         if from.as_str() == ANONYMOUS {
             let detail = "a delivery receipt goes to the sender's inbox; set `from` to a registered client";
-            return Err(Problem::conflict("receipt_without_sender", detail));
+            return Err(Problem::conflict("receipt_without_sender", detail).at("from"));
         }
         let sent = session.send_with_receipt(from, &outgoing).await;
         let (producer, sent) = sent.map_err(|failure| Problem::of_send(failure, &outgoing.to))?;
@@ -269,7 +371,7 @@ fn publish_ack(sent: Result<Sent, RequestError>, to: &Recipients) -> Result<Publ
 /// the messages that were not accepted before. See `POST /v1/messages`.
 #[utoipa::path(
     post, path = "/v1/messages/batch", tag = "messages", operation_id = "sendBatch",
-    params(("Idempotency-Key" = Option<String>, Header, description = "Makes retries idempotent.", pattern = "^[A-Za-z0-9._:-]{1,255}$", min_length = 1, max_length = 255)),
+    params(IdempotencyParams),
     request_body(content = Batch, content_type = "application/json"),
     responses(
         (status = 200, description = "The outcome of each message.", body = BatchOutcome),
@@ -288,18 +390,17 @@ pub(super) async fn send_batch(
     Json(batch, _permit): Json<Batch>,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    let key = idempotency_key(&head)?;
+    let (key, trace) = (idempotency_key(&head.headers)?, Trace::of(&head.headers));
     let from = sender("from", batch.from.as_deref())?;
     let max = session.batch_max();
     if batch.messages.is_empty() || batch.messages.len() > max {
-        let detail = format!("a batch must have 1 to {max} messages, but has {}", batch.messages.len());
-        return Err(Problem::invalid(detail));
+        let rule = format!("must have 1 to {max} messages, but has {}", batch.messages.len());
+        return Err(Problem::invalid_field("messages", rule));
     }
     let encode = |(index, message): (usize, &SendRequest)| {
-        message.without_sender()?;
-        let mut outgoing = message.outgoing()?;
-        // A key has no space, so this cannot equal the key of a single message.
-        outgoing.options.idempotency_key = key.as_ref().map(|key| key_hash(format!("{key} {index}").as_bytes()));
+        let mut outgoing = message.part(&trace).map_err(|problem| problem.in_element("messages", index))?;
+        // A key has no line break, so this cannot equal the key of a single message.
+        outgoing.options.idempotency_key = key.as_ref().map(|key| key_hash(format!("{key}\n{index}").as_bytes()));
         Ok(outgoing)
     };
     let sends = batch.messages.iter().enumerate().map(encode).collect::<Result<Vec<_>, Problem>>()?;
@@ -372,17 +473,18 @@ pub(super) async fn get_producer(
     Ok(Reply::json(StatusCode::OK, &producer))
 }
 
-/// Sends the message with this sequence. A retry, at any server and any time, returns the first outcome and stores
-/// nothing. The request body may be a raw payload, as for `POST /v1/messages`.
+/// Sends the message with this sequence.
+///
+/// A retry at any server stores nothing. It returns the first outcome for at least the last 2048 sequences by default,
+/// and `already_confirmed` for older ones. If the query names the destination, the request body is the payload.
 #[utoipa::path(
     put, path = "/v1/producers/{producer}/{sequence}", tag = "producers", operation_id = "putMessage",
     params(
         ("producer" = u64, Path, description = "The producer's id.", minimum = 0),
         ("sequence" = u64, Path, description = "The message's sequence: the next one, or an earlier one to retry it.", minimum = 1),
-        ("confirmed" = Option<u64>, Query, description = "Confirms the outcomes up to this sequence, so that the cluster can discard them. By default \
-             it keeps at most 4096.", minimum = 0),
-        DestinationParams,
-        RawOptionParams,
+        ("confirmed" = Option<u64>, Query, description = "Confirms the outcomes up to this sequence, so that the cluster can discard them. If given, \
+             it discards no others, and rejects a send beyond 4096 unconfirmed ones by default.", minimum = 0),
+        DestinationParams, OrderParams, TimingParams, KeptHeaderParams,
         ("receipt" = Option<String>, Query, description = "`delivered` requests a delivery receipt, returned by `GET /v1/producers/{producer}/receipts`.", pattern = "^(accepted|delivered)$"),
     ),
     request_body(content = PartSchema, content_type = "application/json"),
@@ -397,8 +499,8 @@ pub(super) async fn get_producer(
         (status = 410, description = "`producer_closed`: the producer is closed or never existed. This attempt was not stored; the \
              outcome of earlier attempts is unknown.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Forms and `Content-Encoding` are not supported.", body = Problem, content_type = "application/problem+json"),
-        (status = 429, description = "`too_many_in_flight`: confirm earlier outcomes with `confirmed`.", body = Problem, content_type = "application/problem+json"),
+        (status = 415, description = "`unsupported_media_type`", body = Problem, content_type = "application/problem+json"),
+        (status = 429, description = "`too_many_in_flight`: raise `confirmed`, or omit it.", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
@@ -412,14 +514,23 @@ pub(super) async fn put(
     RawBody(body, _permit): RawBody,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    let confirmed = Sequence(query.integer("confirmed")?.unwrap_or(0));
+    let given = query.integer("confirmed")?.map(Sequence);
+    let confirmed = given.unwrap_or(Sequence(0));
     if confirmed >= sequence {
         let detail = "`confirmed` must be lower than the sequence being sent";
-        return Err(Problem::new(StatusCode::CONFLICT, "confirmed_too_far", detail));
+        return Err(Problem::conflict("confirmed_too_far", detail).at("confirmed"));
     }
-    let (message, outgoing) = parse_message(&head, &query, &body, None)?;
-    message.iter().try_for_each(SendRequest::without_sender)?;
-    let sent = session.send((producer, sequence, confirmed), &outgoing).await;
+    let posted = Posted::parse(&head, &query, &body, None)?;
+    posted.message.without_sender()?;
+    let mut outgoing = posted.encode(Headers::new())?;
+    outgoing.options.receipt = wants_receipt(&query)?;
+    let mut sent = session.send((producer, sequence, confirmed), &outgoing).await;
+    // For a caller that does not confirm, discard the older half of the outcomes. This waits for the failure, because
+    // only the next sequence gets it: confirming in advance would let a mistyped sequence discard them all.
+    if let (None, Err(RequestError::Producer(SendFailure::TooManyInFlight { max_in_flight }))) = (given, &sent) {
+        let confirmed = Sequence(sequence.0.saturating_sub(1 + u64::from(max_in_flight / 2)));
+        sent = session.send((producer, sequence, confirmed), &outgoing).await;
+    }
     let PublishAck { offset, inboxes, matched, full, deliver_at, .. } = publish_ack(sent, &outgoing.to)?;
     let ack = ProducerAck { producer: producer.0, sequence: sequence.0, offset, inboxes, matched, full, deliver_at };
     Ok(Reply::json(StatusCode::OK, &ack))
@@ -493,52 +604,11 @@ pub(super) fn request_id(operation: &str, client: &Name, given: Option<&str>) ->
     let Some(text) = given else { return Ok(rand::RngExt::random(&mut runtime::rng())) };
     let is_hex = text.len() <= 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let given = RequestId::from_str_radix(text, 16).ok().filter(|_| is_hex);
-    let given = given.ok_or_else(|| Problem::invalid("`request_id` must have 1 to 32 hexadecimal digits"))?;
+    let given = given.ok_or_else(|| Problem::invalid_field("request_id", "must have 1 to 32 hexadecimal digits"))?;
     Ok(xxh3_128(format!("{operation} {client} {given:032x}").as_bytes()))
 }
 
 /// Whether the query asks for a delivery receipt.
 fn wants_receipt(query: &Query) -> Result<bool, Problem> {
     Ok(query.choice("receipt", &["accepted", "delivered"])? == Some("delivered"))
-}
-
-/// Returns the validated `Idempotency-Key` header.
-pub(super) fn idempotency_key(head: &Parts) -> Result<Option<String>, Problem> {
-    let mut given = head.headers.get_all("idempotency-key").iter();
-    let Some(value) = given.next() else { return Ok(None) };
-    if given.next().is_some() {
-        return Err(Problem::invalid("`Idempotency-Key` must appear only once"));
-    }
-    checked_key(value.as_bytes()).map(|key| Some(key.to_owned()))
-}
-
-/// Validates an idempotency key.
-pub(super) fn checked_key(bytes: &[u8]) -> Result<&str, Problem> {
-    let allowed = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-' | b':');
-    let is_valid = (1..=limits::IDEMPOTENCY_KEY_BYTES_MAX).contains(&bytes.len()) && bytes.iter().all(allowed);
-    let key = std::str::from_utf8(bytes).ok().filter(|_| is_valid);
-    key.ok_or_else(|| Problem::invalid("an idempotency key must have 1 to 255 characters from A-Z a-z 0-9 . _ - :"))
-}
-
-/// Returns the content type if the request body is a raw payload, or `None` if it is a JSON message.
-fn raw_content_type(head: &Parts) -> Result<Option<String>, Problem> {
-    // The encoding is not stored, so the recipient would mistake compressed bytes for the payload.
-    if head.headers.get(axum::http::header::CONTENT_ENCODING).is_some_and(|coding| coding != "identity") {
-        let detail = "`Content-Encoding` is not supported; send the body uncompressed";
-        return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", detail));
-    }
-    let Some(given) = head.headers.get(axum::http::header::CONTENT_TYPE) else { return Ok(None) };
-    let text = String::from_utf8_lossy(given.as_bytes()).into_owned();
-    let kind = text.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    match kind.as_str() {
-        "" | "application/json" => Ok(None),
-        // Browsers submit forms across origins without a preflight.
-        "application/x-www-form-urlencoded" | "multipart/form-data" => Err(Problem::new(
-            StatusCode::UNSUPPORTED_MEDIA_TYPE,
-            "unsupported_media_type",
-            format!("{kind} is not supported; send application/json, or a raw payload with any other content type"),
-        )),
-        _ if text.len() > 255 => Err(Problem::invalid("the content type is longer than 255 bytes")),
-        _ => Ok(Some(text)),
-    }
 }

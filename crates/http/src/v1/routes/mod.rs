@@ -7,6 +7,7 @@ mod clients;
 mod cursors;
 mod deliveries;
 pub(super) mod events;
+mod frames;
 mod inbox;
 mod leases;
 mod messages;
@@ -54,7 +55,7 @@ pub(crate) fn routes() -> Router {
         .route("/v1/clients/{name}/inbox/retained", get(retention::retained))
         .route("/v1/clients/{name}/inbox/retry", patch(retention::set_retry))
         .route("/v1/clients/{name}/inbox/stats", get(retention::stats))
-        .route("/v1/clients/{name}/messages", delete(inbox::purge))
+        .route("/v1/clients/{name}/messages", post(messages::send_to_client).delete(inbox::purge))
         .route("/v1/clients/{name}/messages/{offset}", get(inbox::message))
         .route("/v1/clients/{name}/messages/{offset}/ack", post(deliveries::ack))
         .route("/v1/clients/{name}/messages/{offset}/nack", post(deliveries::nack))

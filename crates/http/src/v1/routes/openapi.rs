@@ -7,11 +7,11 @@ use axum::http::{Method, StatusCode};
 use restante_broker::metrics::event_log::ServerEvent;
 use utoipa::OpenApi;
 use utoipa::openapi::RefOr;
-use utoipa::openapi::path::{Operation, ParameterIn};
+use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
 
 use super::{
-    access, admin, clients, cursors, deliveries, events, inbox, leases, messages, presence, queues, replay, requests,
-    retention, scheduled, topics, websocket,
+    access, admin, clients, cursors, deliveries, events, frames, inbox, leases, messages, presence, queues, replay,
+    requests, retention, scheduled, topics, websocket,
 };
 use crate::v1::model;
 use crate::v1::problem::Problem;
@@ -24,7 +24,10 @@ use crate::v1::reply::Reply;
         description = "A durable message broker. Clients register under a name and exchange messages through \
              inboxes, work queues and topics. Any server can serve any client. Names and topic filters \
              have at most 255 bytes of UTF-8, although their schemas can only count characters. Percent-encode them \
-             in paths and queries. POST, PUT, PATCH and DELETE reject query parameters that are not listed.",
+             in paths and queries. POST, PUT, PATCH and DELETE reject query parameters that are not listed.\n\n\
+             To try a work queue, execute these in turn: **queues** `PUT /v1/queues/{queue}`, then \
+             `POST /v1/queues/{queue}/messages`, **leases** `POST /v1/queues/{queue}/receive`, and with the `lease` \
+             of that response `POST /v1/leases/{lease}/ack`.",
     ),
     paths(
         messages::send,
@@ -32,6 +35,7 @@ use crate::v1::reply::Reply;
         requests::request,
         scheduled::list,
         scheduled::cancel,
+        messages::send_to_client,
         inbox::get,
         events::inbox,
         websocket::upgrade,
@@ -106,7 +110,7 @@ use crate::v1::reply::Reply;
         admin::add_server, admin::remove_server, admin::drain, admin::undrain, admin::transfer_leadership,
         admin::set_inbox_quota, admin::set_idempotency_window, admin::totals, admin::backup,
     ),
-    components(schemas(ServerEvent, model::status::TrafficSample, model::Message, websocket::ClientFrame)),
+    components(schemas(ServerEvent, model::status::TrafficSample, model::Message, frames::ClientFrameSchema)),
     tags(
         (name = "messages", description = "Sending."),
         (name = "inbox", description = "Receiving and acking."),
@@ -130,7 +134,41 @@ pub fn openapi_document() -> serde_json::Result<String> {
 }
 
 fn build() -> utoipa::openapi::OpenApi {
-    access::complete_document(Document::openapi())
+    let mut document = access::complete_document(Document::openapi());
+    for item in document.paths.paths.values_mut() {
+        let operations = [&mut item.get, &mut item.post, &mut item.put, &mut item.patch, &mut item.delete];
+        operations.into_iter().flatten().for_each(prepare_for_reading);
+    }
+    document
+}
+
+/// Values for path parameters, which fit the examples of the request bodies. The API browser fills them in.
+const PATH_EXAMPLES: [(&str, &str); 8] = [
+    ("name", "alice"),
+    ("queue", "jobs"),
+    ("topic", "orders.new"),
+    ("filter", "orders.*"),
+    ("cursor", "billing"),
+    ("user", "alice"),
+    ("role", "worker"),
+    ("namespace", "shop"),
+];
+
+/// Shortens an operation's summary to one sentence, and gives its path parameters examples.
+fn prepare_for_reading(operation: &mut Operation) {
+    let paragraph = operation.summary.take().unwrap_or_default().replace('\n', " ");
+    let (first, rest) = paragraph.split_once(". ").unwrap_or((paragraph.trim_end_matches('.'), ""));
+    let description = format!("{rest}\n\n{}", operation.description.take().unwrap_or_default());
+    operation.summary = Some(first.to_owned());
+    operation.description = Some(description.trim().to_owned()).filter(|text| !text.is_empty());
+    for parameter in operation.parameters.iter_mut().flatten() {
+        if let RefOr::T(parameter) = parameter
+            && parameter.parameter_in == ParameterIn::Path
+            && let Some((_, example)) = PATH_EXAMPLES.iter().find(|(name, _)| *name == parameter.name)
+        {
+            *parameter = ParameterBuilder::from(parameter.clone()).example(Some((*example).into())).build();
+        }
+    }
 }
 
 /// The methods of a path that change something, each with the names of its query parameters.
@@ -201,7 +239,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 112, "the number of documented operations changed");
+        assert_eq!(operations, 113, "the number of documented operations changed");
     }
 
     #[test]
@@ -216,6 +254,23 @@ mod tests {
         assert_eq!(query_parameters(&Method::POST, "/v1/queues/{queue}/receive").unwrap(), ["wait"]);
     }
 
+    /// `tests/interop/generated-clients.sh` runs the generators. This catches the known causes without them.
+    #[test]
+    fn document_avoids_what_breaks_client_generators() {
+        fn check(value: &serde_json::Value, path: &str) {
+            assert!(!value["items"].is_boolean(), "{path} is a tuple");
+            let members = value["oneOf"].as_array().into_iter().flatten().filter_map(|member| member.as_object());
+            let references: Vec<_> = members.filter(|member| member.contains_key("$ref")).collect();
+            assert!(references.len() < 2 || references.iter().all(|it| it.len() == 1), "{path} describes a variant");
+            for (kind, content) in value["content"].as_object().into_iter().flatten() {
+                assert!(content["schema"].is_object(), "{path} has no schema for {kind}");
+            }
+            value.as_object().into_iter().flatten().for_each(|(name, inner)| check(inner, &format!("{path}/{name}")));
+            value.as_array().into_iter().flatten().for_each(|inner| check(inner, path));
+        }
+        check(&serde_json::to_value(build()).unwrap(), "#");
+    }
+
     /// The schema attributes take only literals, so a changed limit does not reach the document by itself.
     #[test]
     fn document_states_the_limits() {
@@ -227,8 +282,8 @@ mod tests {
             ("ToTopic/properties/topic/pattern", json!(topic)),
             ("ClientName/maxLength", json!(limits::NAME_BYTES_MAX)),
             ("ClientNames/maxItems", json!(limits::RECIPIENTS_MAX)),
-            ("TextMessage/properties/payload/maxLength", json!(limits::PAYLOAD_BYTES_MAX)),
-            ("TextItem/properties/priority/maximum", json!(limits::PRIORITY_MAX)),
+            ("Message/properties/payload/maxLength", json!(limits::PAYLOAD_BYTES_MAX)),
+            ("Part/properties/priority/maximum", json!(limits::PRIORITY_MAX)),
             ("QueueSettingsRequest/properties/lease_ms/maximum", json!(limits::LEASE_MS_MAX)),
             ("ReceiveRequest/properties/lease_ms/maximum", json!(limits::LEASE_MS_MAX)),
             ("ReceiveRequest/properties/max_messages/maximum", json!(limits::HTTP_INBOX_MESSAGES_MAX)),

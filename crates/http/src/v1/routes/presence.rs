@@ -7,8 +7,9 @@ use bytes::Bytes;
 use restante_broker::{Caller, PresenceChanges, PushPermit};
 use restante_proto::ErrorCode;
 use restante_runtime::WatchReceiver;
+use serde_json::json;
 
-use super::events::{KEEPALIVE_INTERVAL, RETRY_FIELD, last_event_id, push_permit, write_event};
+use super::events::{POLL_INTERVAL, last_event_id, push_permit, write_event};
 use crate::v1::model::{Presence, PresenceUpdate};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
@@ -34,20 +35,16 @@ use crate::v1::reply::Reply;
 pub(super) async fn get(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let session = caller.connect()?;
     let changed = session.presence(query.integer("since")?, query.wait()?).await;
-    Ok(Reply::json(StatusCode::OK, &Presence::from(changed)))
-}
-
-impl From<PresenceChanges> for Presence {
-    fn from(changed: PresenceChanges) -> Self {
-        let events = changed.events.map(|events| events.into_iter().map(PresenceUpdate::from).collect());
-        Self { up_to: changed.up_to, events }
-    }
+    let now = caller.broker().stamp();
+    let events = changed.events.map(|events| events.into_iter().map(|event| PresenceUpdate::new(event, now)).collect());
+    Ok(Reply::json(StatusCode::OK, &Presence { up_to: changed.up_to, events }))
 }
 
 /// Streams presence changes.
 ///
-/// Events: `presence` for each change, where the last change of a log entry has a cursor as its id; `unknown` if
-/// the cursor is too old or from another cluster, in which case list all clients again; `end` when the server stops.
+/// Events: `start` with the current cursor, if none was given; `presence` for each change, where the last change of a
+/// log entry has a cursor as its id; `unknown` if the cursor is too old or from another cluster, in which case list all
+/// clients again; `end` with the reason when the stream ends.
 #[utoipa::path(
     get, path = "/v1/presence/events", tag = "clients", operation_id = "watchPresence",
     params(
@@ -63,14 +60,8 @@ impl From<PresenceChanges> for Presence {
 pub(super) async fn watch(Extension(caller): Extension<Caller>, head: Parts, query: Query) -> Result<Reply, Problem> {
     let since = last_event_id(&head).or(query.integer("since")?);
     let permit = push_permit(&caller)?;
-    let watcher = Watcher {
-        shutdown: caller.broker().stopping(),
-        caller: caller.clone(),
-        since,
-        started: false,
-        ended: false,
-        _permit: permit,
-    };
+    let watcher =
+        Watcher { shutdown: caller.broker().stopping(), caller: caller.clone(), since, ended: false, _permit: permit };
     Ok(Reply::events(futures::stream::unfold(watcher, Watcher::next)))
 }
 
@@ -78,7 +69,6 @@ struct Watcher {
     caller: Caller,
     shutdown: WatchReceiver<bool>,
     since: Option<u64>,
-    started: bool,
     ended: bool,
     _permit: PushPermit,
 }
@@ -89,10 +79,6 @@ impl Watcher {
             return None;
         }
         let mut text = String::new();
-        if !self.started {
-            self.started = true;
-            text.push_str(RETRY_FIELD);
-        }
         let changed = tokio::select! {
             biased;
             _ = self.shutdown.changed() => Err(Problem::from(ErrorCode::Stopping)),
@@ -102,20 +88,24 @@ impl Watcher {
             Ok(PresenceChanges { up_to, events }) => {
                 let is_first = self.since.replace(up_to).is_none();
                 match events {
-                    Some(events) if events.is_empty() => text.push_str(": quiet\n\n"),
                     Some(events) => {
-                        let mut events = events.into_iter().peekable();
+                        let (mut events, now) = (events.into_iter().peekable(), self.caller.broker().stamp());
                         while let Some(event) = events.next() {
                             // One log entry can hold many changes. Only the last carries the id, so a client that
                             // reconnects in between gets the whole entry again.
                             let index = event.index;
                             let is_last = events.peek().is_none_or(|next| next.index != index);
-                            write_event(&mut text, "presence", is_last.then_some(&index), &PresenceUpdate::from(event));
+                            write_event(
+                                &mut text,
+                                "presence",
+                                is_last.then_some(&index),
+                                &PresenceUpdate::new(event, now),
+                            );
                         }
                     }
                     // A new client has missed nothing. Send it the cursor now, in case it reconnects before the first
                     // change.
-                    None if is_first => text.push_str(&format!("id: {up_to}\n: from now on\n\n")),
+                    None if is_first => write_event(&mut text, "start", Some(&up_to), &json!({ "up_to": up_to })),
                     None => write_event(&mut text, "unknown", Some(&up_to), &Presence { up_to, events: None }),
                 }
             }
@@ -129,5 +119,5 @@ impl Watcher {
 }
 
 async fn poll_presence(caller: &Caller, since: Option<u64>) -> Result<PresenceChanges, Problem> {
-    Ok(caller.connect()?.presence(since, KEEPALIVE_INTERVAL).await)
+    Ok(caller.connect()?.presence(since, POLL_INTERVAL).await)
 }

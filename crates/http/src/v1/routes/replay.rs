@@ -17,7 +17,7 @@ use serde_json::json;
 use utoipa::IntoParams;
 
 use super::answers::{ask, remove};
-use super::events::{KEEPALIVE_INTERVAL, RETRY_FIELD, push_permit, write_event};
+use super::events::{POLL_INTERVAL, push_permit, write_event};
 use crate::transport::budget::BufferPermit;
 use crate::v1::extract::{OptionalJson, TopicPath};
 use crate::v1::model::{
@@ -242,14 +242,11 @@ impl TopicWatcher {
         let reported = self.first.is_none().then_some(self.position);
         let (start, limit) = (Start::Bookmark(self.position), limits::HTTP_INBOX_MESSAGES_MAX);
         let page = match self.first.take() {
-            Some(page) => {
-                text.push_str(RETRY_FIELD);
-                Ok(page)
-            }
+            Some(page) => Ok(page),
             None => tokio::select! {
                 biased;
                 _ = self.shutdown.changed() => Err(Problem::from(ErrorCode::Stopping)),
-                page = read_page(&self.caller, &self.topic, start, None, limit, KEEPALIVE_INTERVAL) => page,
+                page = read_page(&self.caller, &self.topic, start, None, limit, POLL_INTERVAL) => page,
             },
         };
         match page {
@@ -278,8 +275,5 @@ fn write_events(page: &Page, mut reported: Option<Bookmark>, text: &mut String) 
     if reported != Some(page.next) {
         let bookmark = bookmark_text(page.next);
         write_event(text, "bookmark", Some(&bookmark), &json!({ "bookmark": bookmark }));
-    }
-    if text.is_empty() {
-        text.push_str(": quiet\n\n");
     }
 }

@@ -12,9 +12,10 @@ use restante_proto::internal::reply_name;
 use restante_proto::sharing::Recipients;
 use restante_runtime as runtime;
 
-use super::messages::idempotency_key;
-use crate::v1::extract::Json;
-use crate::v1::model::{Message, MessageSchema, SendRequest};
+use super::messages::{KeptHeaderParams, OrderParams, Posted, SenderParams};
+use crate::v1::extract::RawBody;
+use crate::v1::headers::idempotency_key;
+use crate::v1::model::{Message, MessageSchema};
 use crate::v1::problem::{Outcome, Problem};
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
@@ -22,15 +23,21 @@ use crate::v1::reply::Reply;
 /// The default for `wait`.
 const REPLY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 
-/// Sends a request and waits for its reply. `to` is one client, or a queue of responders. Fails at once if it does not
-/// exist.
+/// Sends a request and waits for its reply.
+///
+/// The destination is one client, or a queue of responders. If the query names it, the request body is the payload.
 ///
 /// The message carries the headers `reply-to`, `correlation-id` and `deadline-ms`. To reply, send a message to the
 /// client named in `reply-to` with the same `correlation-id`, as `restante reply` does. The request expires when the
 /// wait ends, and is not delivered after that.
 #[utoipa::path(
-    post, path = "/v1/requests", tag = "messages", operation_id = "request",
-    params(("wait" = Option<f64>, Query, description = "Seconds to wait for the reply. Defaults to 10.", minimum = 0, maximum = 60)),
+    post, path = "/v1/requests", tag = "messages", operation_id = "sendRequest",
+    params(
+        ("wait" = Option<f64>, Query, description = "Seconds to wait for the reply. Defaults to 10.", minimum = 0, maximum = 60),
+        ("to" = Option<String>, Query, description = "A client as the destination.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        ("queue" = Option<String>, Query, description = "A queue as the destination.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
+        SenderParams, OrderParams, KeptHeaderParams,
+    ),
     request_body(content = MessageSchema, content_type = "application/json"),
     responses(
         (status = 200, description = "The reply.", body = Message),
@@ -49,21 +56,22 @@ pub(super) async fn request(
     Extension(caller): Extension<Caller>,
     head: Parts,
     query: Query,
-    Json(message, permit): Json<SendRequest>,
+    RawBody(body, permit): RawBody,
 ) -> Result<Reply, Problem> {
     // Ignoring the key would make a retry look safe, although it is a second request.
-    if idempotency_key(&head)?.is_some() {
-        return Err(Problem::invalid("a request cannot have an `Idempotency-Key`"));
+    if idempotency_key(&head.headers)?.is_some() {
+        return Err(Problem::invalid_field("Idempotency-Key", "must be omitted: a retried request is sent again"));
     }
     let session = caller.connect()?;
-    let from = message.from()?;
+    let posted = Posted::parse(&head, &query, &body, None)?;
+    let from = posted.message.from()?;
     let deadline = match query.text("wait")? {
         None => REPLY_TIMEOUT_DEFAULT,
         Some(_) => query.wait()?,
     };
     let until = runtime::now() + deadline;
     let replies = reply_name(&from, runtime::rng().next_u64()).map_err(Problem::invalid)?;
-    let outgoing = message.outgoing_with(request_headers(&replies, deadline))?;
+    let outgoing = posted.encode(request_headers(&replies, deadline))?;
     if !matches!(outgoing.to, Recipients::Client(_) | Recipients::Queue(_)) {
         return Err(Problem::new(
             StatusCode::CONFLICT,
@@ -74,7 +82,8 @@ pub(super) async fn request(
     let sent = session.request(&from, &replies, &outgoing, until).await;
     let inbox = sent.map_err(|failure| Problem::of_send(failure, &outgoing.to))?;
     // Release the request's buffer budget before the wait, which can be long.
-    drop((message, outgoing, permit));
+    drop(posted);
+    drop((body, outgoing, permit));
     let cause = match inbox.reply(until).await {
         RequestOutcome::Replied(delivery, content, permit) => {
             return Ok(Reply::json(StatusCode::OK, &Message::new(&delivery, &content)).with_permit(permit));

@@ -52,7 +52,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
 fn parse_page_token(text: &str) -> Result<(u64, u64), Problem> {
     let is_hex = text.len() == 32 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     let token = u128::from_str_radix(text, 16).ok().filter(|_| is_hex);
-    let token = token.ok_or_else(|| Problem::invalid("`after` must be the `next` of the previous page"))?;
+    let token = token.ok_or_else(|| Problem::invalid_field("after", "must be the `next` of the previous page"))?;
     Ok(((token >> 64) as u64, token as u64))
 }
 

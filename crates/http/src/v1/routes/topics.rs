@@ -335,7 +335,8 @@ pub(super) async fn queue_subscriptions(
 async fn list_subscriptions(caller: &Caller, of: Address, query: &Query) -> Result<Reply, Problem> {
     let parse_after = |text: &str| {
         let parts = text.split_once(':').and_then(|(id, filter)| Some((Id(parse_digits(id)?), filter)));
-        let (id, filter) = parts.ok_or_else(|| Problem::invalid("`after` must be the `next` of the previous page"))?;
+        let (id, filter) =
+            parts.ok_or_else(|| Problem::invalid_field("after", "must be the `next` of the previous page"))?;
         Ok::<_, Problem>((id, name_of(NameKind::Client, "after", filter)?))
     };
     let (after, limit) = (query.exact_text("after")?.map(parse_after).transpose()?, query.listing_limit()?);

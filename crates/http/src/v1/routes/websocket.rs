@@ -11,6 +11,7 @@ use axum::response::{IntoResponse as _, Response};
 use futures::{SinkExt as _, StreamExt as _};
 use hyper::upgrade::Upgraded;
 use hyper_tungstenite::tungstenite::Error;
+use hyper_tungstenite::tungstenite::error::ProtocolError;
 use hyper_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use hyper_tungstenite::tungstenite::protocol::{CloseFrame, Message as Frame, Role, WebSocketConfig};
 use hyper_tungstenite::{HyperWebsocket, WebSocketStream};
@@ -21,18 +22,19 @@ use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId};
 use restante_runtime as runtime;
 use restante_runtime::WatchReceiver;
 use restante_state::ConsumerKind;
-use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt as _;
 use utoipa::ToSchema;
 
 use super::deliveries::submit_nack;
 use super::events::{peek_again, push_permit};
-use super::messages::{checked_key, send_one};
-use crate::transport::budget::MeteredStream;
+use super::frames::{self, Ack, ClientFrame, ServerFrame};
+use super::inbox::submit_ack;
+use super::messages::send_one;
+use crate::transport::budget::{BodyError, MeteredStream};
 use crate::transport::context::Context;
-use crate::v1::extract::{ClientPath, has_few_values};
-use crate::v1::model::{
-    AckRequest, Inbox, LeaseStatus, Message, NackRequest, PartSchema, PublishAck, Range, SendRequest,
-};
+use crate::v1::extract::ClientPath;
+use crate::v1::headers::{Trace, check_key};
+use crate::v1::model::{AckRequest, Inbox, Message};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 
@@ -40,66 +42,14 @@ use crate::v1::query::Query;
 const PING_INTERVAL: Duration = Duration::from_secs(15);
 /// The connection is closed after this many unanswered pings.
 const MISSED_PINGS_MAX: u32 = 3;
+/// How long to wait for the client to disconnect after the server has sent a close frame.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Size of the read buffer, which lives as long as the connection.
 const READ_BUFFER_BYTES: usize = 8 << 10;
 /// Header and mask bytes of a ping or pong from a client.
 const CONTROL_FRAME_OVERHEAD_BYTES: usize = 6;
 
 type Stream = WebSocketStream<MeteredStream<TokioIo<Upgraded>>>;
-
-/// A WebSocket frame from the client.
-#[derive(Debug, Deserialize, ToSchema)]
-#[serde(tag = "type", rename_all = "snake_case")]
-pub(super) enum ClientFrame {
-    /// Acks messages.
-    Ack {
-        up_to: u64,
-        #[serde(default)]
-        ranges: Vec<Range>,
-    },
-    /// Nacks one message.
-    Nack {
-        offset: u64,
-        #[serde(flatten)]
-        nack: NackRequest,
-    },
-    /// Sends a message as this client. The response echoes `id`, any JSON value up to 1 KiB. `receipt` requests a
-    /// delivery receipt.
-    Send {
-        #[serde(default)]
-        id: serde_json::Value,
-        idempotency_key: Option<String>,
-        #[serde(default)]
-        receipt: bool,
-        #[serde(flatten)]
-        #[schema(value_type = PartSchema)]
-        message: Box<SendRequest>,
-    },
-}
-
-/// A frame from the server.
-#[derive(Debug, Serialize)]
-#[serde(tag = "type", rename_all = "snake_case")]
-enum ServerFrame {
-    Inbox(Inbox),
-    Message(Box<Message>),
-    Acked {
-        acked: u64,
-    },
-    Nacked {
-        offset: u64,
-        status: LeaseStatus,
-    },
-    Sent {
-        id: serde_json::Value,
-        #[serde(flatten)]
-        receipt: PublishAck,
-    },
-    Problem {
-        id: serde_json::Value,
-        problem: Problem,
-    },
-}
 
 /// A WebSocket frame.
 #[derive(Debug, ToSchema)]
@@ -114,12 +64,15 @@ pub struct SocketFrames {
 ///
 /// The server sends `inbox` when the inbox's state changes, `message` for each message, and `acked`, `nacked`, `sent` or
 /// `problem` in response to the client. The client sends `{"type": "ack", "up_to": 7}`, `{"type": "nack", "offset": 8}`
-/// or `{"type": "send", "id": 1, "to": "bob", "payload": "hello"}`. The response to a send echoes `id`, any JSON value
-/// up to 1 KiB. Add an `idempotency_key` to make a send safe to retry, or `"receipt": true` to get a delivery receipt
+/// or `{"type": "send", "id": 1, "to": "bob", "payload": "hello"}`. A response repeats the frame's `id`, any JSON
+/// value up to 1 KiB. Add an `idempotency_key` to make a send safe to retry, or `"receipt": true` to get a delivery receipt
 /// in the inbox.
 ///
 /// With `attach=true` the connection becomes the inbox's consumer and fences the previous one. The client is
 /// online while it is open, and it is closed when another consumer attaches.
+///
+/// Before the server closes the connection, it sends a `problem`. The close frame has that problem's `code` as its
+/// reason. Reconnect after the close codes 1001, 1012 and 1013.
 #[utoipa::path(
     get, path = "/v1/clients/{name}/inbox/socket", tag = "inbox", operation_id = "openSocket",
     params(
@@ -169,8 +122,8 @@ async fn reject(caller: Caller, upgraded: HyperWebsocket, problem: Problem) {
     let Ok(socket) = upgraded.await else { return };
     let stream = MeteredStream::new(caller.broker().clone(), socket.into_inner());
     let mut socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config())).await;
-    // An error means that the client has left.
-    let _ = close_with_problem(&mut socket, problem).await;
+    Ending::from(problem).send(&mut socket).await;
+    linger(socket).await;
 }
 
 /// Attaches if the query asks for it, and reads the first page of the inbox.
@@ -253,18 +206,19 @@ impl Socket {
         // The WebSocket has read nothing yet, so it can be rebuilt on a metered transport.
         let stream = MeteredStream::new(self.caller.broker().clone(), socket.into_inner());
         let mut socket = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config())).await;
-        if let Err(error) = self.run(&mut socket).await {
+        let ending = self.run(&mut socket).await.unwrap_or_else(|error| {
             tracing::debug!(client = %self.name, %error, "WebSocket failed");
-            // An incoming message got no buffer budget, or did not arrive in time.
-            if let Error::Io(error) = error
-                && matches!(error.kind(), ErrorKind::QuotaExceeded | ErrorKind::TimedOut)
-            {
-                let _ = close(&mut socket, CloseCode::Again, "message timed out or the server is out of buffer space")
-                    .await;
-            }
+            Ending::of_error(&error)
+        });
+        let is_closing = ending.is_some();
+        if let Some(ending) = ending {
+            ending.send(&mut socket).await;
         }
         // `socket` stays open while detaching, so that the connection still counts towards the limit.
         self.detach().await;
+        if is_closing {
+            linger(socket).await;
+        }
     }
 
     /// Detaches the consumer, if this connection attached one. Unacked messages will be redelivered.
@@ -277,7 +231,8 @@ impl Socket {
         }
     }
 
-    async fn run(&mut self, socket: &mut Stream) -> Result<(), Error> {
+    /// Exchanges frames. Returns why the server ends the connection, or `None` if the client has ended it.
+    async fn run(&mut self, socket: &mut Stream) -> Result<Option<Ending>, Error> {
         if let Some(page) = self.first.take() {
             self.send_updates(socket, &page).await?;
         }
@@ -290,17 +245,17 @@ impl Socket {
             let page = loop {
                 tokio::select! {
                     biased;
-                    _ = self.shutdown.changed() => return close(socket, CloseCode::Away, "the server is stopping").await,
-                    reason = caller.revoked() => return close_with_problem(socket, reason.into()).await,
+                    _ = self.shutdown.changed() => return Ok(Some(Problem::from(ErrorCode::Stopping).into())),
+                    reason = caller.revoked() => return Ok(Some(Problem::from(reason).into())),
                     // Deliveries come first, so that a busy client cannot starve them. Its frames are handled while the
                     // next peek waits for the cluster.
                     page = peeking.as_mut() => break page,
                     frame = socket.next() => {
                         missed_pings = 0;
                         match frame.transpose()? {
-                            None => return Ok(()),
+                            None => return Ok(None),
                             // tungstenite has queued the close reply; flush it.
-                            Some(Frame::Close(_)) => return socket.flush().await,
+                            Some(Frame::Close(_)) => return socket.flush().await.map(|()| None),
                             Some(Frame::Text(text)) => {
                                 socket.get_mut().mark_received();
                                 let response = handle_frame(&caller, &name, self.consumer, text.as_str()).await;
@@ -308,7 +263,7 @@ impl Socket {
                                 socket.get_mut().release(usize::MAX);
                                 send_frame(socket, &response).await?;
                             }
-                            Some(Frame::Binary(_)) => return close(socket, CloseCode::Unsupported, "only text frames are supported").await,
+                            Some(Frame::Binary(_)) => return Ok(Some(Ending::binary_frame())),
                             // tungstenite replies to pings itself.
                             Some(control) => socket.get_mut().release(CONTROL_FRAME_OVERHEAD_BYTES + control.len()),
                         }
@@ -319,14 +274,14 @@ impl Socket {
                 Ok(page) if page.messages.is_empty() => {
                     missed_pings += 1;
                     if missed_pings > MISSED_PINGS_MAX {
-                        return close(socket, CloseCode::Away, "ping timeout").await;
+                        return Ok(Some(Ending::ping_timeout()));
                     }
                     // Another consumer may have come and gone, changing the epoch.
                     self.send_updates(socket, &page).await?;
                     socket.send(Frame::Ping(bytes::Bytes::new())).await?;
                 }
                 Ok(page) => self.send_updates(socket, &page).await?,
-                Err(problem) => return close_with_problem(socket, problem).await,
+                Err(problem) => return Ok(Some(problem.into())),
             }
         }
     }
@@ -357,65 +312,28 @@ fn unattached_identity(page: &InboxPage) -> Option<(RegistrationId, Epoch)> {
     (page.reading != ConsumerKind::Sessionless).then_some((page.registration, page.epoch))
 }
 
-/// Parses a client frame. `id` is limited because it stays in memory until the client reads the response.
-fn parse_frame(text: &str) -> Result<ClientFrame, Problem> {
-    let invalid = |what: &str, max: usize| Problem::invalid(format!("{what}; the limit is {max}"));
-    if !has_few_values(text.as_bytes(), limits::WEBSOCKET_VALUES_MAX) {
-        return Err(invalid("the frame has too many JSON values", limits::WEBSOCKET_VALUES_MAX));
-    }
-    let frame: ClientFrame = serde_json::from_str(text).map_err(Problem::invalid)?;
-    if let ClientFrame::Send { id, .. } = &frame
-        && id.to_string().len() > limits::WEBSOCKET_ID_BYTES_MAX
-    {
-        return Err(invalid("`id` has too many bytes", limits::WEBSOCKET_ID_BYTES_MAX));
-    }
-    Ok(frame)
-}
-
 async fn handle_frame(caller: &Caller, name: &Name, consumer: (RegistrationId, Epoch), text: &str) -> ServerFrame {
-    let problem = |id, problem| ServerFrame::Problem { id, problem };
-    let frame = match parse_frame(text) {
-        Ok(frame) => frame,
-        Err(error) => return problem(serde_json::Value::Null, error),
+    let (id, frame) = frames::parse(text);
+    let response = async {
+        let id = id.clone();
+        Ok(match frame? {
+            ClientFrame::Ack(Ack { up_to, ranges }) => {
+                let body = AckRequest { registration: consumer.0.0, epoch: consumer.1.0, up_to, ranges };
+                ServerFrame::Acked { id, acked: submit_ack(&caller.connect()?, name, &body).await?.0 }
+            }
+            ClientFrame::Nack { offset, nack } => {
+                let status = submit_nack(caller, name, consumer, Offset(offset), &nack).await?;
+                ServerFrame::Nacked { id, offset, status: status.into() }
+            }
+            ClientFrame::Send { idempotency_key: key, receipt, message } => {
+                key.iter().try_for_each(|key| check_key("idempotency_key", key))?;
+                let mut outgoing = message.part(&Trace::default())?;
+                outgoing.options.receipt = receipt;
+                ServerFrame::Sent { id, ack: send_one(&caller.connect()?, name, key.as_deref(), outgoing).await? }
+            }
+        })
     };
-    match frame {
-        ClientFrame::Ack { up_to, ranges } => {
-            let (registration, epoch) = (consumer.0.0, consumer.1.0);
-            let body = AckRequest { registration, epoch, up_to, ranges };
-            match ack(caller, name, &body).await {
-                Ok(acked) => ServerFrame::Acked { acked },
-                Err(error) => problem(serde_json::Value::Null, error),
-            }
-        }
-        ClientFrame::Nack { offset, nack } => match submit_nack(caller, name, consumer, Offset(offset), &nack).await {
-            Ok(status) => ServerFrame::Nacked { offset, status: status.into() },
-            Err(error) => problem(serde_json::Value::Null, error),
-        },
-        ClientFrame::Send { id, idempotency_key, receipt, message } => {
-            match send(caller, name, idempotency_key.as_deref(), receipt, &message).await {
-                Ok(receipt) => ServerFrame::Sent { id, receipt },
-                Err(error) => problem(id, error),
-            }
-        }
-    }
-}
-
-async fn ack(caller: &Caller, name: &Name, body: &AckRequest) -> Result<u64, Problem> {
-    Ok(super::inbox::submit_ack(&caller.connect()?, name, body).await?.0)
-}
-
-async fn send(
-    caller: &Caller,
-    name: &Name,
-    key: Option<&str>,
-    receipt: bool,
-    message: &SendRequest,
-) -> Result<PublishAck, Problem> {
-    message.without_sender()?;
-    let key = key.map(|key| checked_key(key.as_bytes())).transpose()?;
-    let mut outgoing = message.outgoing()?;
-    outgoing.options.receipt = receipt;
-    send_one(&caller.connect()?, name, key, outgoing).await
+    response.await.unwrap_or_else(|problem| ServerFrame::Problem { id, problem })
 }
 
 async fn send_frame(socket: &mut Stream, frame: &ServerFrame) -> Result<(), Error> {
@@ -423,28 +341,76 @@ async fn send_frame(socket: &mut Stream, frame: &ServerFrame) -> Result<(), Erro
     socket.send(Frame::Text(text.into())).await
 }
 
-async fn close_with_problem(socket: &mut Stream, problem: Problem) -> Result<(), Error> {
-    let code = problem.code.clone();
-    let close_code = if matches!(problem.status, 401 | 403) { CloseCode::Policy } else { CloseCode::Again };
-    send_frame(socket, &ServerFrame::Problem { id: serde_json::Value::Null, problem }).await?;
-    close(socket, close_code, &code).await
+/// Why the server closes a connection.
+struct Ending {
+    code: CloseCode,
+    problem: Problem,
 }
 
-async fn close(socket: &mut Stream, code: CloseCode, reason: &str) -> Result<(), Error> {
-    socket.send(Frame::Close(Some(CloseFrame { code, reason: reason.into() }))).await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn send_id_is_any_small_json_value() {
-        let send = |id: &str| parse_frame(&format!(r#"{{"type": "send", "id": {id}, "to": "bob", "payload": "x"}}"#));
-        assert!(matches!(send(r#"{"n": [1, null]}"#), Ok(ClientFrame::Send { .. })));
-        let text = |length| format!("\"{}\"", "x".repeat(length));
-        assert!(send(&text(limits::WEBSOCKET_ID_BYTES_MAX - 2)).is_ok());
-        assert!(send(&text(limits::WEBSOCKET_ID_BYTES_MAX - 1)).is_err());
-        assert!(send(&format!("[{}0]", "{},".repeat(limits::WEBSOCKET_VALUES_MAX))).is_err());
+impl From<Problem> for Ending {
+    fn from(problem: Problem) -> Self {
+        let code = match problem.status {
+            _ if problem == ErrorCode::Stopping.into() => CloseCode::Restart,
+            401 | 403 => CloseCode::Policy,
+            413 => CloseCode::Size,
+            408 | 429 | 503 | 504 => CloseCode::Again,
+            // RFC 6455 leaves the codes from 4000 on to applications.
+            status @ 400..500 => CloseCode::from(4000 + status),
+            _ => CloseCode::Error,
+        };
+        Self { code, problem }
     }
+}
+
+impl Ending {
+    fn binary_frame() -> Self {
+        let detail = "binary frames are not supported; send JSON in text frames, and bytes as `payload_base64`";
+        let problem = Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", detail);
+        Self { code: CloseCode::Unsupported, problem }
+    }
+
+    fn ping_timeout() -> Self {
+        let detail = format!("the client answered none of {MISSED_PINGS_MAX} pings; keep reading from the WebSocket");
+        Self { code: CloseCode::Away, problem: Problem::new(StatusCode::REQUEST_TIMEOUT, "ping_timeout", detail) }
+    }
+
+    /// Explains a failure. Returns `None` if the connection itself has failed.
+    fn of_error(error: &Error) -> Option<Self> {
+        Some(match error {
+            Error::Capacity(_) => {
+                Problem::too_large(format!("a frame may have at most {} bytes", limits::HTTP_BODY_BYTES_MAX)).into()
+            }
+            Error::Utf8(_) => {
+                Self { code: CloseCode::Invalid, problem: Problem::invalid("a text frame must be UTF-8") }
+            }
+            Error::Protocol(ProtocolError::ResetWithoutClosingHandshake) => return None,
+            Error::Protocol(_) => Self { code: CloseCode::Protocol, problem: Problem::invalid(error) },
+            Error::Io(error) if error.kind() == ErrorKind::QuotaExceeded => Problem::from(BodyError::NoCapacity).into(),
+            // A frame did not arrive or was not read in time, or the connection was evicted.
+            Error::Io(error) if error.kind() == ErrorKind::TimedOut => {
+                Problem::new(StatusCode::REQUEST_TIMEOUT, "slow_body", error).into()
+            }
+            _ => return None,
+        })
+    }
+
+    /// Sends the problem, whose detail may not fit a close frame, and then the close frame.
+    async fn send(self, socket: &mut Stream) {
+        let close = CloseFrame { code: self.code, reason: self.problem.code.as_ref().into() };
+        // An error means that the client has left.
+        if send_frame(socket, &ServerFrame::Problem { id: None, problem: self.problem }).await.is_ok() {
+            let _ = socket.send(Frame::Close(Some(close))).await;
+        }
+    }
+}
+
+/// Discards what the client sends until it has seen the close frame and disconnects. Closing a socket with unread input
+/// resets the connection, and the client would report that in place of the reason.
+async fn linger(socket: Stream) {
+    let mut stream = socket.into_inner().into_inner();
+    let drain = async {
+        stream.shutdown().await?;
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+    };
+    let _ = runtime::timeout(LINGER_TIMEOUT, drain).await;
 }

@@ -42,7 +42,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
 
 fn parse_cursor(text: &str) -> Result<(Name, TokenId), Problem> {
     let parts = text.split_once(':').and_then(|(id, user)| Some((id.parse().ok()?, user)));
-    let (id, user) = parts.ok_or_else(|| Problem::invalid("query parameter `after` must be the `next` of a page"))?;
+    let (id, user) = parts.ok_or_else(|| Problem::invalid_field("after", "must be the `next` of a page"))?;
     Ok((name("after", user)?, id))
 }
 
