@@ -8,6 +8,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("listen", "\"127.0.0.1:8080\""),
     ("cluster", "[\"a=127.0.0.1:8080\", \"b=127.0.0.1:8081\", \"c=127.0.0.1:8082\"]"),
     ("data", "\"/var/lib/restante/a\""),
+    ("allow-origin", "[\"http://localhost:8000\"]"),
     ("tls-cert", "\"server.pem\""),
     ("tls-key", "\"server.key\""),
     ("client-ca", "\"client-ca.pem\""),

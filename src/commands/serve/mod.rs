@@ -54,6 +54,9 @@ pub struct Serve {
     /// Allow a non-loopback address without TLS or authentication. Anyone who can reach the port then has full access
     #[arg(long, env = "RESTANTE_INSECURE")]
     insecure: bool,
+    /// Origins whose web pages may use the HTTP API without --auth, as http://HOST:PORT,… They have full access
+    #[arg(long, value_name = "ORIGINS", env = "RESTANTE_ALLOW_ORIGIN", value_parser = values::origins)]
+    allow_origin: Option<values::Origins>,
 
     #[command(flatten)]
     transport: TransportArgs,
@@ -197,6 +200,7 @@ impl Serve {
         let mut settings = Settings::new(self.name.clone(), listen, self.cluster.0.clone());
         settings.auth = self.auth.settings()?;
         self.transport.apply(&mut settings, self.insecure)?;
+        settings.allowed_origins = self.allow_origin.clone().map(|origins| origins.0).unwrap_or_default();
         settings.heartbeat = self.heartbeat;
         settings.election_timeout = self.election_timeout;
         settings.connections = self.connections;
