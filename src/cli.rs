@@ -9,8 +9,9 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use crate::commands::{
-    backup, bench, cert, chat, clients, cluster, config, consume, cursor, demo, deregister, generate, idempotency,
-    inbox, init, queue, register, request, restore, scheduled, send, serve, server, status, top, topic, work,
+    auth, backup, bench, cert, chat, clients, cluster, config, consume, context, cursor, demo, deregister, generate,
+    idempotency, inbox, init, login, namespace, queue, register, request, restore, role, scheduled, send, serve,
+    server, status, token, top, topic, user, work,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging};
@@ -60,6 +61,9 @@ Exit codes:
   8    demo or benchmark verification failed
   9    disk failure
   10   the server was removed from its cluster, or its disk was replaced
+  11   not authenticated: credentials are missing, wrong, expired or revoked
+  12   permission denied
+  13   TLS is required, or a certificate was not accepted
   130  interrupted";
 
 #[derive(Debug, Subcommand)]
@@ -90,6 +94,14 @@ pub enum Command {
     Backup(backup::Backup),
     Restore(restore::Restore),
     Server(server::Server),
+    Context(context::Context),
+    Login(login::Login),
+    Logout(login::Logout),
+    Auth(auth::Auth),
+    User(user::User),
+    Role(role::Role),
+    Token(token::Token),
+    Namespace(namespace::Namespace),
     Config(config::Config),
     Completions(generate::Completions),
     Man(generate::Man),
@@ -155,39 +167,49 @@ fn default_threads() -> usize {
 }
 
 async fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let connection = &arguments.connection;
+    let flags = &arguments.connection;
+    // Only client commands read the contexts file, so that nothing in it can stop a server.
+    let connection = || flags.resolve();
     match &arguments.command {
         Command::Init(init) => init.run(),
         Command::Cert(cert) => cert.run(),
         Command::Serve(serve) => serve.run().await,
         Command::Cluster(cluster) => cluster.run(&arguments.logging, arguments.config.as_deref()).await,
-        Command::Register(register) => register.run(connection).await,
-        Command::Deregister(deregister) => deregister.run(connection).await,
-        Command::Send(send) => send.run(connection).await,
-        Command::Consume(consume) => consume.run(connection).await,
-        Command::Peek(peek) => peek.run(connection).await,
-        Command::Request(request) => request.run(connection).await,
-        Command::Reply(reply) => reply.run(connection).await,
-        Command::Queue(queue) => queue.run(connection).await,
-        Command::Work(work) => work.run(connection).await,
-        Command::Topic(topic) => topic.run(connection).await,
-        Command::Cursor(cursor) => cursor.run(connection).await,
-        Command::Scheduled(scheduled) => scheduled.run(connection).await,
-        Command::Idempotency(idempotency) => idempotency.run(connection).await,
-        Command::Inbox(inbox) => inbox.run(connection).await,
-        Command::Replay(replay) => replay.run(connection).await,
-        Command::Chat(chat) => chat.run(connection).await,
-        Command::Clients(clients) => clients.run(connection).await,
-        Command::Status(status) => status.run(connection).await,
-        Command::Top(top) => top.run(connection).await,
-        Command::Backup(backup) => backup.run(connection).await,
+        Command::Register(register) => register.run(&connection()?).await,
+        Command::Deregister(deregister) => deregister.run(&connection()?).await,
+        Command::Send(send) => send.run(&connection()?).await,
+        Command::Consume(consume) => consume.run(&connection()?).await,
+        Command::Peek(peek) => peek.run(&connection()?).await,
+        Command::Request(request) => request.run(&connection()?).await,
+        Command::Reply(reply) => reply.run(&connection()?).await,
+        Command::Queue(queue) => queue.run(&connection()?).await,
+        Command::Work(work) => work.run(&connection()?).await,
+        Command::Topic(topic) => topic.run(&connection()?).await,
+        Command::Cursor(cursor) => cursor.run(&connection()?).await,
+        Command::Scheduled(scheduled) => scheduled.run(&connection()?).await,
+        Command::Idempotency(idempotency) => idempotency.run(&connection()?).await,
+        Command::Inbox(inbox) => inbox.run(&connection()?).await,
+        Command::Replay(replay) => replay.run(&connection()?).await,
+        Command::Chat(chat) => chat.run(&connection()?).await,
+        Command::Clients(clients) => clients.run(&connection()?).await,
+        Command::Status(status) => status.run(&connection()?).await,
+        Command::Top(top) => top.run(&connection()?).await,
+        Command::Backup(backup) => backup.run(&connection()?).await,
         Command::Restore(restore) => restore.run().await,
-        Command::Server(server) => server.run(connection).await,
+        Command::Server(server) => server.run(&connection()?).await,
+        Command::Context(context) => context.run(flags),
+        Command::Login(login) => login.run(flags).await,
+        Command::Logout(logout) => logout.run(flags).await,
+        Command::Auth(auth) => auth.run(flags).await,
+        Command::User(user) => user.run(&connection()?).await,
+        Command::Role(role) => role.run(&connection()?).await,
+        Command::Token(token) => token.run(&connection()?).await,
+        Command::Namespace(namespace) => namespace.run(&connection()?).await,
         Command::Completions(completions) => completions.run(Arguments::command()),
         Command::Man(man) => man.run(Arguments::command()),
         Command::Config(config) => config.run(Arguments::command(), arguments.config.as_deref()),
         Command::Demo(demo) => demo.run().await,
-        Command::Bench(bench) => bench.run(connection).await,
+        Command::Bench(bench) => bench.run(flags).await,
     }
 }
 

@@ -12,7 +12,7 @@ use restante_runtime as runtime;
 use serde::Serialize;
 
 use crate::commands::offline_backup;
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::{Exit, Failure, with_causes};
 use crate::common::files;
 use crate::common::interrupt::Interrupt;
@@ -145,7 +145,7 @@ impl BackupInfo {
 
 impl Backup {
     /// Creates or verifies a backup. Never overwrites an existing file.
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         if self.verify {
             let file = files::open_to_read(&self.file)?;
             let contents = runtime::blocking(move || check(&file)).await;
@@ -215,7 +215,7 @@ fn with_offline_hint(failure: Failure) -> Failure {
 }
 
 /// Connects to the least-lagging follower, to keep the backup's load off the leader. Falls back to the leader.
-async fn connect_to_follower(connection: &ConnectArgs) -> Result<Client, Failure> {
+async fn connect_to_follower(connection: &Connection) -> Result<Client, Failure> {
     let client = connection.connect(None).await?;
     let status = client.admin().status().await?;
     if status.leader.as_ref() != Some(&status.server) {
@@ -224,7 +224,7 @@ async fn connect_to_follower(connection: &ConnectArgs) -> Result<Client, Failure
     let other = status.servers.iter().filter(|row| row.voter && row.reachable && row.server.name != status.server);
     let Some(other) = other.min_by_key(|row| row.lag).map(|row| row.server.clone()) else { return Ok(client) };
     let mut preferred = connection.clone();
-    preferred.servers.0.insert(0, other.address);
+    preferred.servers.insert(0, other.address);
     match preferred.connect(Some(other.name)).await {
         Ok(follower_client) => {
             client.close().await;

@@ -6,15 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use futures::StreamExt as _;
 use indicatif::{ProgressBar, ProgressStyle};
+use restante_client::{Client, ClientSettings};
 use restante_proto::limits;
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
-use crate::common::connection::ConnectArgs;
-use crate::common::failure::{Exit, Failure};
+use crate::common::connection::{ConnectArgs, Connection, Security, Token};
+use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::files;
 use crate::common::interrupt::Interrupt;
 use crate::common::output::{self, Output, grouped, human_duration};
@@ -55,6 +57,7 @@ Examples:
   restante bench --servers 10.0.0.1:8080 w1 --seconds 60 --payload 4KiB
   restante bench --local 3 w8 --backlog 20000000 --memory-limit 256MiB
   restante bench --local 3 names --names 1000000     register a million clients
+  restante bench --local 3 w1 --tls --users 10000    with TLS on all links and authentication
   restante bench --local 3 --json | jq .             one JSON object per workload
 
 The benchmark creates clients, queues and topics whose names start with bench-, and removes them afterwards."
@@ -78,6 +81,13 @@ pub struct Bench {
     /// Memory limit of each --local server [default: that of `restante serve`]
     #[arg(long, value_name = "SIZE", requires = "local")]
     memory_limit: Option<Size>,
+    /// Turn authentication on in the --local cluster, and run as a user without the role admin. --tls also does that, and
+    /// encrypts all links
+    #[arg(long, requires = "local")]
+    auth: bool,
+    /// Number of users, each with a token, to create in the --local cluster; implies --auth
+    #[arg(long, value_name = "N", requires = "local", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    users: Option<u32>,
     /// Number of times to run each workload
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: u32,
@@ -155,7 +165,7 @@ const MESSAGE_OVERHEAD_BYTES: u64 = limits::MESSAGE_OVERHEAD_BYTES + 64;
 
 impl Bench {
     /// Runs the workloads and prints the results. Fails if any message was lost, duplicated, reordered or corrupted.
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, flags: &ConnectArgs) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
         let workloads = self.workloads()?;
         if self.payload.0 > limits::PAYLOAD_BYTES_MAX as u64 {
@@ -165,7 +175,7 @@ impl Bench {
                 format!("--payload {} exceeds the maximum payload size of {max}", self.payload),
             ));
         }
-        let mut cluster = interrupt.race(self.cluster(connection)).await?;
+        let mut cluster = interrupt.race(self.cluster(flags)).await?;
         let measured = self.measure_until_interrupted(&mut interrupt, &mut cluster, &workloads).await;
         if let Target::Local(local) = &mut cluster {
             tokio::select! {
@@ -205,17 +215,18 @@ impl Bench {
         }
     }
 
-    async fn cluster(&self, connection: &ConnectArgs) -> Result<Target, Failure> {
+    async fn cluster(&self, flags: &ConnectArgs) -> Result<Target, Failure> {
         if let Some(count) = self.local {
-            return Ok(Target::Local(Box::new(self.local_cluster(count).await?)));
+            return Ok(Target::Local(Box::new(self.local_cluster(count, flags.tls).await?)));
         }
         // Connect once with `--timeout`, so an unreachable cluster fails fast and not after the benchmark's longer
         // timeout.
+        let connection = flags.resolve()?;
         connection.connect(None).await?.close().await;
-        Ok(Target::External(connection.servers.0.clone()))
+        Ok(Target::External(connection))
     }
 
-    async fn local_cluster(&self, count: u16) -> Result<LocalCluster, Failure> {
+    async fn local_cluster(&self, count: u16, tls: bool) -> Result<LocalCluster, Failure> {
         let ports = match &self.ports {
             Some(ports) if ports.0.len() == usize::from(count) => ports.clone(),
             Some(ports) => {
@@ -239,7 +250,12 @@ impl Bench {
         arguments.extend(self.memory_limit.map(|limit| format!("--memory-limit={}", limit.0)));
         arguments.extend(self.serve_arg.iter().cloned());
         servers.set_arguments(arguments);
-        Ok(LocalCluster { servers, _temporary: temporary })
+        if tls {
+            servers.enable_tls(&data.join("security"))?;
+        } else if self.auth || self.users.is_some() {
+            servers.enable_authentication();
+        }
+        Ok(LocalCluster { user: servers.security.clone(), servers, _temporary: temporary })
     }
 
     /// Runs the workloads until Ctrl-C. On an external cluster, the first Ctrl-C deregisters the benchmark's clients
@@ -277,12 +293,19 @@ impl Bench {
             local.servers.wait_for_leader().await?;
         }
         let start_s = started_at.elapsed().as_secs_f64();
+        let security = match cluster {
+            Target::Local(local) => {
+                local.create_users(self.users.unwrap_or(1)).await.context("cannot create the users")?;
+                local.user.clone()
+            }
+            Target::External(connection) => connection.security.clone(),
+        };
         let plan = self.plan();
         let mut results = Vec::new();
         for run in 0..self.runs {
             let progress = Arc::new(Progress::default());
             let mut bench = bench::Bench::new(cluster, plan.clone(), Arc::clone(&progress));
-            self.record(&mut results, run, self.start_record(&plan, start_s))?;
+            self.record(&mut results, run, self.start_record(&plan, &security, start_s))?;
             for workload in workloads {
                 let watched = with_progress(&progress, run, self.runs, bench.run(*workload, cancel)).await;
                 let measured = watched.map_err(|failure| failure.context(workload))?;
@@ -317,7 +340,7 @@ impl Bench {
         }
     }
 
-    fn start_record(&self, plan: &Plan, start_s: f64) -> Value {
+    fn start_record(&self, plan: &Plan, security: &Security, start_s: f64) -> Value {
         json!({
             "w": "start", "start_s": start_s, "unix": runtime::unix_millis() / 1000,
             "config": {
@@ -325,6 +348,7 @@ impl Bench {
                 "receipt": "synced on a majority", "body_bytes": plan.payload_bytes, "senders": plan.senders,
                 "recipients": plan.recipients, "window": plan.max_in_flight, "seconds": plan.seconds,
                 "memory_limit": self.memory_limit.map(|limit| limit.0),
+                "tls": security.tls.is_some(), "token": security.token.is_some(), "users": self.users,
             },
         })
     }
@@ -407,12 +431,44 @@ fn results_table(results: &[Value]) -> String {
 /// The cluster being benchmarked.
 enum Target {
     Local(Box<LocalCluster>),
-    External(Vec<String>),
+    External(Connection),
 }
 
 struct LocalCluster {
     servers: Servers,
+    /// How the workloads connect.
+    user: Security,
     _temporary: Option<tempfile::TempDir>,
+}
+
+/// Number of users that are created concurrently.
+const USERS_AT_ONCE: usize = 500;
+
+impl LocalCluster {
+    /// Creates `count` users with tokens if authentication is on, and lets the workloads run as the last one.
+    async fn create_users(&mut self, count: u32) -> Result<(), Failure> {
+        if self.user.token.is_none() {
+            return Ok(());
+        }
+        let servers = self.servers.all().iter().map(process::Server::address);
+        let client = Client::connect_with(self.servers.security.secure(ClientSettings::new(servers))).await?;
+        let access = client.access();
+        // The workloads do not use this role. It is checked first, and so gives each check some rules that do not match.
+        let own = ["send client:${user}/*", "consume client:${user}", "send queue:jobs.*", "publish topic:d.${user}.>"];
+        access.create_role("account", &own).await?;
+        access.create_role("bench", &bench::PERMISSIONS).await?;
+        let create = async |index| {
+            let name = format!("user-{index}");
+            access.create_user(&name, &["account", "bench"]).await?;
+            access.create_token(&name, "", None).await
+        };
+        let mut tokens = futures::stream::iter(0..count).map(create).buffered(USERS_AT_ONCE);
+        while let Some(token) = tokens.next().await {
+            self.user.token = Some(Token::Fixed(token?.secret));
+        }
+        client.close().await;
+        Ok(())
+    }
 }
 
 impl Target {
@@ -432,7 +488,21 @@ impl Cluster for Target {
     fn addresses(&self) -> Vec<String> {
         match self {
             Self::Local(local) => local.servers.all().iter().map(process::Server::address).collect(),
-            Self::External(servers) => servers.clone(),
+            Self::External(connection) => connection.servers.clone(),
+        }
+    }
+
+    fn settings(&self, servers: Vec<String>) -> ClientSettings {
+        match self {
+            Self::Local(local) => local.user.secure(ClientSettings::new(servers)),
+            Self::External(connection) => connection.security.secure(ClientSettings::new(servers)),
+        }
+    }
+
+    fn admin_settings(&self, servers: Vec<String>) -> ClientSettings {
+        match self {
+            Self::Local(local) => local.servers.security.secure(ClientSettings::new(servers)),
+            Self::External(_) => self.settings(servers),
         }
     }
 

@@ -4,13 +4,13 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use clap::Args;
-use restante_client::{Client, Error, Presence, PresenceChange};
+use restante_client::{Client, Error, ErrorCode, Presence, PresenceChange};
 use restante_proto::Time;
 use restante_proto::client::ClientInfo;
 use restante_runtime as runtime;
 use serde::Serialize;
 
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::Failure;
 use crate::common::interrupt::Interrupt;
 use crate::common::output::{self, Output, grouped, human_duration, human_size};
@@ -59,13 +59,17 @@ struct Row {
 }
 
 impl Clients {
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let client = connection.connect(None).await?;
         if self.watch {
             return self.watch(&client).await;
         }
         let mut rows = client.clients().await?;
-        let now = client.admin().status().await?.time;
+        // The status needs no log entry, so it works even on full disks. But it needs a permission.
+        let now = match client.admin().status().await {
+            Err(Error::Rejected(ErrorCode::PermissionDenied { .. })) => client.elapsed_time().await?,
+            status => status?.time,
+        };
         client.close().await;
         if self.backlog {
             keep_backlogged(&mut rows);

@@ -8,7 +8,7 @@ use restante_proto::{Id, Name, Offset, Timestamp, limits};
 use serde::Serialize;
 
 use crate::commands::queue::suggest_if_queue;
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::interrupt::Interrupt;
 use crate::common::output::{self, Output, Payload, counted, grouped, printable};
@@ -125,7 +125,7 @@ impl<'a> From<&'a Address> for AddressView<'a> {
 
 impl Consume {
     /// Prints messages until `--count` is reached or Ctrl-C. Fails if another consumer takes over.
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
         let attaching = async {
             let client = connection.connect(None).await?;
@@ -234,7 +234,7 @@ impl CursorArgs {
 }
 
 impl Peek {
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let client = connection.connect(None).await?;
         let done = self.print_all(&client).await;
         client.close().await;

@@ -10,7 +10,7 @@ use restante_proto::retention::Start;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::output::{Output, counted, grouped, human_duration};
 use crate::common::table::{Align, render};
@@ -86,7 +86,7 @@ impl From<CursorInfo> for CursorView {
 }
 
 impl Cursor {
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         connection.with_client(async |client| self.command.execute(client).await).await
     }
 }

@@ -4,7 +4,7 @@ use clap::Args;
 use restante_proto::Name;
 use serde::Serialize;
 
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::output::Output;
 
@@ -29,7 +29,7 @@ struct Deregistered<'a> {
 }
 
 impl Deregister {
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let client = connection.connect(None).await?;
         client.deregister(&self.name).await.context(format_args!("cannot deregister {}", self.name))?;
         client.close().await;

@@ -6,7 +6,7 @@ use clap::Args;
 use restante_client::Client;
 use serde::Serialize;
 
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::output::{Output, counted, exact_duration};
 use crate::common::settings;
@@ -35,7 +35,7 @@ struct Keys {
 }
 
 impl Idempotency {
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         connection.with_client(async |client| self.execute(client).await).await
     }
 

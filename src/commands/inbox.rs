@@ -10,7 +10,7 @@ use restante_proto::{Name, limits};
 use serde::Serialize;
 
 use crate::commands::{consume, topic};
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::output::{self, Output, counted, grouped, human_duration, human_size};
 use crate::common::settings::{self, Optional, OverflowPolicy, RetryArgs, RetryView};
@@ -132,7 +132,7 @@ fn retain_for(text: &str) -> Result<Duration, String> {
 }
 
 impl Inbox {
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         connection.with_client(async |client| self.command.execute(client).await).await
     }
 }
@@ -263,7 +263,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let client = connection.connect(None).await?;
         let done = self.print_all(&client).await;
         client.close().await;

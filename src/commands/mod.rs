@@ -1,5 +1,6 @@
 //! The subcommands. Each module defines its flags, help text and output.
 
+pub mod auth;
 pub mod backup;
 pub mod bench;
 pub mod cert;
@@ -8,6 +9,7 @@ pub mod clients;
 pub mod cluster;
 pub mod config;
 pub mod consume;
+pub mod context;
 pub mod cursor;
 pub mod demo;
 pub mod deregister;
@@ -15,17 +17,22 @@ pub mod generate;
 pub mod idempotency;
 pub mod inbox;
 pub mod init;
+pub mod login;
+pub mod namespace;
 mod offline_backup;
 pub mod queue;
 pub mod recover;
 pub mod register;
 pub mod request;
 pub mod restore;
+pub mod role;
 pub mod scheduled;
 pub mod send;
 pub mod serve;
 pub mod server;
 pub mod status;
+pub mod token;
 pub mod top;
 pub mod topic;
+pub mod user;
 pub mod work;

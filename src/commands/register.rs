@@ -5,7 +5,7 @@ use restante_client::Error;
 use restante_proto::{ErrorCode, Name};
 use serde::Serialize;
 
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::output::Output;
 
@@ -47,7 +47,7 @@ struct Registered<'a> {
 
 impl Register {
     /// Registers the names in order. One that exists is reported at the end, and any other error stops at once.
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let client = connection.connect(self.server.clone()).await?;
         let mut existing = Vec::new();
         for name in &self.names {

@@ -9,7 +9,7 @@ use restante_proto::limits;
 use restante_proto::{Name, SendRejection};
 
 use crate::commands::consume;
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::interrupt::Interrupt;
 use crate::common::output::{self, Output};
@@ -51,7 +51,7 @@ pub struct Request {
 }
 
 impl Request {
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
         let opening = async {
             let client = connection.connect(None).await?;
@@ -132,7 +132,7 @@ pub struct Reply {
 
 impl Reply {
     /// Replies until `--count` is reached or Ctrl-C. Fails if the program cannot be started or another consumer takes over.
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
         let starting = async {
             let client = connection.connect(None).await?;
@@ -186,6 +186,9 @@ impl Reply {
                     // The requester's inbox is full. Skip the request so that it does not block the ones after it.
                     Err(SendError::Rejected(reason)) => {
                         output::print_stderr(&format!("skipping a request: the reply to {to} was rejected: {reason}"));
+                    }
+                    Err(error @ SendError::PermissionDenied { .. }) => {
+                        output::print_stderr(&format!("skipping a request: the reply to {to} was {error}"));
                     }
                     // The reply may not be durable, so leave the request unacked for redelivery.
                     Err(error) => return Err(Failure::from(error).context(format_args!("cannot reply to {to}"))),

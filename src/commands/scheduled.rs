@@ -7,7 +7,7 @@ use restante_proto::{Id, Name, Timestamp};
 use serde::Serialize;
 
 use crate::commands::consume::{self, AddressView, MessageView};
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::output::{self, Output};
 
@@ -92,7 +92,7 @@ struct ScheduledView<'a> {
 }
 
 impl Scheduled {
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         connection.with_client(async |client| self.command.execute(client).await).await
     }
 }

@@ -16,7 +16,7 @@ use restante_proto::{Name, SendRejection};
 use serde::Serialize;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::files;
 use crate::common::interrupt::Interrupt;
@@ -168,7 +168,7 @@ struct Delivered {
 type Input = Box<dyn AsyncRead + core::marker::Send + Unpin>;
 
 impl Send {
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let to = match (&self.queue, &self.topic, &self.to[..]) {
             (Some(queue), ..) => Recipients::Queue(queue.clone()),
             (_, Some(topic), _) => Recipients::Topic(topic.clone()),
@@ -188,7 +188,7 @@ pub struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let message = self.message(Bytes::new(), None);
         let headers: usize = message.headers().iter().map(|(name, value)| name.len() + value.len() + 8).sum();
         if headers > limits::HEADERS_BYTES_MAX {

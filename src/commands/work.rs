@@ -7,13 +7,13 @@ use clap::Args;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use restante_client::{
-    AckAndSendError, Address, CORRELATION_ID, Client, ConsumeOptions, Delivery, Error, Job, Message, Outgoing,
-    QueueConsumer, REPLY_TO,
+    AckAndSendError, Address, CORRELATION_ID, Client, ConsumeOptions, Delivery, Error, ErrorCode, Job, Message,
+    Outgoing, QueueConsumer, REPLY_TO,
 };
 use restante_proto::command::MESSAGE_KEY;
 use restante_proto::{Name, limits};
 
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::interrupt::Interrupt;
 use crate::common::output::{counted, grouped, print_stderr};
@@ -43,7 +43,8 @@ The program's environment:
   RESTANTE_QUEUE, RESTANTE_OFFSET, RESTANTE_MESSAGE_ID, RESTANTE_FROM, RESTANTE_TIMESTAMP, RESTANTE_PRIORITY
   RESTANTE_ATTEMPT, RESTANTE_DELIVERY_COUNT      both count from 1
   RESTANTE_KEY, RESTANTE_TOPIC                   if the message has one
-  RESTANTE_HEADERS                               a JSON list of [name, value] pairs")]
+  RESTANTE_HEADERS                               a JSON list of [name, value] pairs
+It does not get RESTANTE_TOKEN, RESTANTE_TOKEN_FILE, RESTANTE_CERT or RESTANTE_CERT_KEY.")]
 pub struct Work {
     /// Queue name
     queue: Name,
@@ -82,7 +83,7 @@ enum Ending {
 
 impl Work {
     /// Works until `--count` is reached or Ctrl-C. Fails if the queue is deleted or the program cannot be started.
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let prefetch = self.prefetch.unwrap_or(self.concurrency);
         if prefetch < self.concurrency {
             return Err(Failure::new(Exit::Usage, "--prefetch must be at least --concurrency"));
@@ -96,15 +97,31 @@ impl Work {
         worked.and(closed)
     }
 
-    async fn start(&self, connection: &ConnectArgs, prefetch: u32) -> Result<(Client, QueueConsumer), Failure> {
+    async fn start(&self, connection: &Connection, prefetch: u32) -> Result<(Client, QueueConsumer), Failure> {
         // Without a send timeout, a result is resent until the cluster is back.
         let client = Client::connect_with(connection.settings(None)).await?;
-        if let Some(results) = &self.send_to {
-            // A mistyped name would otherwise use up the attempts of every message.
-            client.queue(results).info().await.context(format_args!("cannot send results to queue {results}"))?;
-        }
+        self.check_destination(&client).await?;
         let jobs = client.queue(&self.queue).consume_with(ConsumeOptions::default().prefetch(prefetch)).await;
         Ok((client, jobs.context(self.cannot_work())?))
+    }
+
+    /// Fails if the results cannot be sent, which would otherwise use up the attempts of every message.
+    async fn check_destination(&self, client: &Client) -> Result<(), Failure> {
+        let permission = match (&self.send_to, &self.publish_to) {
+            (Some(queue), _) => format!("send queue:{queue}"),
+            (None, Some(topic)) => format!("publish topic:{topic}"),
+            (None, None) => return Ok(()),
+        };
+        if client.access().can(&permission).await == Ok(false) {
+            let text = format!("cannot send results: the user lacks the permission `{permission}`");
+            return Err(Failure::new(Exit::PermissionDenied, text));
+        }
+        let Some(queue) = &self.send_to else { return Ok(()) };
+        match client.queue(queue).info().await {
+            // A user may send to a queue that it cannot see.
+            Ok(_) | Err(Error::Rejected(ErrorCode::PermissionDenied { .. })) => Ok(()),
+            Err(error) => Err(error).context(format_args!("cannot send results to queue {queue}")),
+        }
     }
 
     async fn work(&self, client: &Client, jobs: &mut QueueConsumer, interrupt: &mut Interrupt) -> Result<(), Failure> {

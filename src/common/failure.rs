@@ -32,6 +32,12 @@ pub enum Exit {
     DiskFailed = 9,
     /// The server was removed from its cluster, or its disk was replaced.
     Removed = 10,
+    /// The credentials are missing, wrong, expired or revoked.
+    Unauthenticated = 11,
+    /// The user lacks a permission.
+    PermissionDenied = 12,
+    /// A secure connection could not be established.
+    Tls = 13,
     /// Ctrl-C.
     Interrupted = 130,
 }
@@ -117,12 +123,14 @@ pub fn stdout_failure(error: &io::Error) -> Failure {
 
 impl From<client::Error> for Failure {
     fn from(error: client::Error) -> Self {
-        use client::Error;
+        use client::{AuthFailure, Error, ErrorCode, TlsError};
         let exit = match error {
             Error::Send(error) => return error.into(),
             Error::NoServers
             | Error::InvalidOptions(_)
             | Error::InvalidName(_)
+            | Error::InvalidPermission(_)
+            | Error::InvalidTls(_)
             | Error::TooLarge { .. }
             | Error::DelayAndDeliverAt
             | Error::InvalidPrefetch { .. }
@@ -130,6 +138,9 @@ impl From<client::Error> for Failure {
             | Error::RetentionTooLarge { .. }
             | Error::InvalidFilter { .. }
             | Error::NoSuchServer { .. } => Exit::Usage,
+            Error::Unauthenticated { .. } => Exit::Unauthenticated,
+            Error::Rejected(ErrorCode::PermissionDenied { .. }) => Exit::PermissionDenied,
+            Error::Tls { .. } | Error::TlsRequired { .. } | Error::PlaintextCredentials { .. } => Exit::Tls,
             Error::Rejected(_) | Error::LeaseEnded(_) | Error::Fenced { .. } | Error::RegistrationEnded { .. } => {
                 Exit::Rejected
             }
@@ -144,6 +155,18 @@ impl From<client::Error> for Failure {
             Error::Unreachable { .. } | Error::TimedOut { .. } => {
                 failure.hint("Check the cluster with `restante status`, or choose other servers with --servers.")
             }
+            Error::Unauthenticated { failure: AuthFailure::Missing, .. } => failure.hint(
+                "Set RESTANTE_TOKEN, or pass --token-file or --context.\n\
+                 The current context is not used if --servers names other servers.",
+            ),
+            Error::Unauthenticated { failure: AuthFailure::UnknownToken | AuthFailure::Expired(_), .. } => failure
+                .hint("The token is taken from --token-file, RESTANTE_TOKEN or the context, in that order. `restante login` stores a new one."),
+            Error::TlsRequired { .. } | Error::Tls { error: TlsError::Untrusted(_), .. } => {
+                failure.hint("Pass the cluster's CA certificate with --ca, or choose a context with --context.")
+            }
+            Error::PlaintextCredentials { .. } => {
+                failure.hint("Pass --tls or --ca. If something else encrypts the traffic, pass --allow-plaintext.")
+            }
             _ => failure,
         }
     }
@@ -154,6 +177,10 @@ impl From<client::SendError> for Failure {
         use client::{AbortReason, SendError};
         let exit = match &error {
             SendError::Rejected(_) | SendError::Failed(_) => Exit::Rejected,
+            SendError::PermissionDenied { .. } => Exit::PermissionDenied,
+            SendError::NotSent(AbortReason::NotReopened(error_code)) => {
+                return Failure::from(client::Error::Rejected(error_code.clone())).context("not sent");
+            }
             SendError::Unknown(_) => Exit::Unavailable,
             SendError::NotSent(AbortReason::Ended(ended)) => {
                 return Failure::from((**ended).clone()).context("not sent");

@@ -38,7 +38,7 @@ pub enum Access {
 
 /// Creates or replaces a file, and creates its directory. A reader sees either the old or the new contents.
 pub fn replace(path: &Path, text: &str, access: Access) -> Result<(), Failure> {
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = parent_of(path);
     let write = || {
         fs::create_dir_all(directory)?;
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
@@ -62,6 +62,25 @@ pub fn create_private(path: &Path) -> Result<(), Failure> {
     let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
     created.map_err(|error| io_failure("create", path, &error))?;
     create_empty(path)
+}
+
+/// Whether users other than a file's owner have any access to it.
+pub fn is_shared(path: &Path) -> bool {
+    path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o077 != 0)
+}
+
+fn parent_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Locks the directory of `path` until the result is dropped. A missing directory is created for its owner only.
+pub fn lock_directory_of(path: &Path) -> Result<fs::File, Failure> {
+    let directory = parent_of(path);
+    let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
+    created.map_err(|error| io_failure("create", directory, &error))?;
+    let opened = open(directory)?;
+    opened.lock().map_err(|error| io_failure("lock", directory, &error))?;
+    Ok(opened)
 }
 
 /// Opens a server's log file for appending.
@@ -155,7 +174,7 @@ pub fn directory_of(path: &Path) -> Result<(Arc<dyn Disk>, String), Failure> {
     let Some(name) = path.file_name().and_then(|name| name.to_str()) else {
         return Err(Failure::new(Exit::Usage, format!("{} is not a file name", path.display())));
     };
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let directory = parent_of(path);
     if !directory.is_dir() {
         return Err(Failure::new(Exit::Usage, format!("{} is not a directory; create it first", directory.display())));
     }

@@ -3,6 +3,7 @@
 pub mod certificates;
 pub mod cluster_directory;
 pub mod connection;
+pub mod contexts;
 pub mod failure;
 pub mod files;
 pub mod http;
@@ -10,6 +11,7 @@ pub mod interrupt;
 pub mod logging;
 pub mod memory;
 pub mod output;
+pub mod secrets;
 pub mod settings;
 pub mod stats;
 pub mod status_query;

@@ -105,6 +105,15 @@ pub fn counted(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", grouped(number), if number == 1 { "" } else { "s" })
 }
 
+/// Formats a list with commas, or `none`.
+pub fn joined(items: &[impl ToString]) -> String {
+    if items.is_empty() {
+        "none".to_owned()
+    } else {
+        items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    }
+}
+
 /// Formats a size in bytes: `812 B`, `1.5 KiB`.
 pub fn human_size(bytes: u64) -> String {
     let mut value = bytes as f64;

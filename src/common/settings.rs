@@ -32,6 +32,11 @@ pub fn size_or_default(text: &str) -> Result<Optional<u64>, String> {
     optional(text, "default", |text| Ok(text.parse::<Size>()?.0))
 }
 
+/// Parses a size, or `none`.
+pub fn size_or_none(text: &str) -> Result<Optional<u64>, String> {
+    optional(text, "none", |text| Ok(text.parse::<Size>()?.0))
+}
+
 /// Parses a number, or `default`.
 pub fn number_or_default(text: &str) -> Result<Optional<u64>, String> {
     optional(text, "default", number)

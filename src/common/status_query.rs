@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use restante_client::Client;
-use restante_proto::Name;
 use restante_proto::client::{Status, StatusDetail};
+use restante_proto::{ErrorCode, Name};
 use restante_runtime as runtime;
 
-use crate::common::connection;
+use crate::common::connection::{self, Security};
+use crate::common::failure::{Exit, Failure};
 
 /// The result of querying one address.
 #[derive(Debug, Clone)]
@@ -17,12 +18,20 @@ pub struct StatusResult {
     pub address: String,
     /// The server's status, or the reason why the query failed.
     pub status: Result<Status, String>,
+    /// The failure, if it is due to the client's credentials, permissions or settings and not to the server.
+    pub denial: Option<Failure>,
+}
+
+impl StatusResult {
+    pub fn new(address: impl Into<String>, status: Result<Status, String>) -> Self {
+        Self { address: address.into(), status, denial: None }
+    }
 }
 
 /// Requests the status from the server at `address`.
-pub async fn query(address: &str, timeout: Duration, detail: StatusDetail) -> StatusResult {
+pub async fn query(security: &Security, address: &str, timeout: Duration, detail: StatusDetail) -> StatusResult {
     let request = async {
-        let mut settings = connection::settings(vec![address.to_owned()], None, timeout);
+        let mut settings = security.secure(connection::settings(vec![address.to_owned()], None, timeout));
         // There is no other server to try, so give the connection attempt more of the timeout.
         settings.connect_timeout = settings.connect_timeout.max(timeout / 2);
         if detail.digest {
@@ -34,28 +43,47 @@ pub async fn query(address: &str, timeout: Duration, detail: StatusDetail) -> St
         client.close().await;
         status
     };
+    let mut denial = None;
     let answer = match runtime::timeout(timeout + timeout / 4, request).await {
         Ok(Ok(status)) => Ok(status),
         Ok(Err(restante_client::Error::Unreachable { cause, .. })) => {
             // Strip the address from the cause, since only one was tried.
             Err(cause.strip_prefix(&format!("{address}: ")).unwrap_or(&cause).to_owned())
         }
-        Ok(Err(error)) => Err(error.to_string()),
+        Ok(Err(error)) => {
+            let failure = Failure::from(error.clone());
+            let is_denial =
+                matches!(failure.exit, Exit::Unauthenticated | Exit::PermissionDenied | Exit::Tls | Exit::Usage)
+                    || matches!(error, restante_client::Error::Rejected(ErrorCode::NotFound { .. }));
+            denial = is_denial.then_some(failure);
+            Err(error.to_string())
+        }
         Err(_) => Err(format!("no response within {timeout:?}")),
     };
-    StatusResult { address: address.to_owned(), status: answer }
+    StatusResult { address: address.to_owned(), status: answer, denial }
 }
 
 /// Returns the status of the server `name`, or `None` if it did not respond itself.
-pub async fn query_own_status(name: &Name, address: &str, timeout: Duration, detail: StatusDetail) -> Option<Status> {
-    let status = query(address, timeout, detail).await.status.ok()?;
+pub async fn query_own_status(
+    security: &Security,
+    name: &Name,
+    address: &str,
+    timeout: Duration,
+    detail: StatusDetail,
+) -> Option<Status> {
+    let status = query(security, address, timeout, detail).await.status.ok()?;
     // After a redirect, the status comes from a different server.
     (status.server == *name).then_some(status)
 }
 
 /// Queries `addresses`, and then any other servers that those list as members.
-pub async fn survey(addresses: &[String], timeout: Duration, detail: StatusDetail) -> Vec<StatusResult> {
-    let mut results = join_all(addresses.iter().map(|address| query(address, timeout, detail))).await;
+pub async fn survey(
+    security: &Security,
+    addresses: &[String],
+    timeout: Duration,
+    detail: StatusDetail,
+) -> Vec<StatusResult> {
+    let mut results = join_all(addresses.iter().map(|address| query(security, address, timeout, detail))).await;
     let known: BTreeSet<String> = addresses.iter().cloned().collect();
     let mut others = BTreeSet::new();
     // A server can have several addresses, so track the responders by name.
@@ -67,7 +95,7 @@ pub async fn survey(addresses: &[String], timeout: Duration, detail: StatusDetai
             }
         }
     }
-    results.extend(join_all(others.iter().map(|address| query(address, timeout, detail))).await);
+    results.extend(join_all(others.iter().map(|address| query(security, address, timeout, detail))).await);
     one_result_per_server(results)
 }
 
@@ -103,7 +131,7 @@ fn one_result_per_server(results: Vec<StatusResult>) -> Vec<StatusResult> {
             }
             Ok(status) => {
                 let answer = Err(format!("redirects clients to {}", status.server));
-                kept.push(StatusResult { address: one.address.clone(), status: answer });
+                kept.push(StatusResult::new(&one.address, answer));
             }
             Err(_) => kept.push(one.clone()),
         }
@@ -173,7 +201,7 @@ mod tests {
     use super::*;
 
     fn answer(at: &str, server: &str) -> StatusResult {
-        StatusResult { address: at.to_owned(), status: Ok(status(server, "follower", Some("a"), &["a", "b", "c"])) }
+        StatusResult::new(at, Ok(status(server, "follower", Some("a"), &["a", "b", "c"])))
     }
 
     #[test]

@@ -212,6 +212,11 @@ pub fn start(text: &str) -> Result<Start, &'static str> {
     }
 }
 
+/// Borrows names or other strings as a list of `&str`.
+pub fn strs(items: &[impl std::ops::Deref<Target = str>]) -> Vec<&str> {
+    items.iter().map(|item| &**item).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

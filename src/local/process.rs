@@ -11,8 +11,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 
 use crate::common::failure::{Exit, Failure};
-use crate::common::files;
 use crate::common::values::Ports;
+use crate::common::{files, secrets};
 
 /// How long a server has to exit after SIGTERM before it is killed.
 pub const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(5);
@@ -97,6 +97,7 @@ pub fn command(server: &Server, all: &[Server]) -> Result<Command, Failure> {
     command.args(["--die-with-parent", &std::process::id().to_string()]);
     // Loopback addresses do not need `--insecure`.
     command.env_remove("RESTANTE_INSECURE");
+    command.env_remove(secrets::TOKEN_VARIABLE);
     command.stdin(Stdio::null());
     // Use a separate process group, so a terminal's Ctrl-C reaches only the parent, which stops the servers itself.
     command.process_group(0).kill_on_drop(true);

@@ -14,6 +14,7 @@ use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
 use crate::common::failure::{Exit, Failure};
 use crate::common::output::{self, human_duration, human_size};
+use crate::common::secrets;
 use crate::local::process::describe_exit;
 
 /// The exit code by which a program dead-letters its message at once. It is `EX_DATAERR` of `sysexits.h`.
@@ -81,6 +82,9 @@ impl Program {
                 Some(value) => command.env(name, value),
                 None => command.env_remove(name),
             };
+        }
+        for name in secrets::VARIABLES {
+            command.env_remove(name);
         }
         // In a group of its own, the program is not interrupted by a terminal's Ctrl-C, and can finish its message.
         command.process_group(0);

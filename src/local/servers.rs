@@ -1,13 +1,19 @@
 //! The temporary cluster of `demo` and `bench`: child servers that can be killed and restarted.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use restante_broker::hash_token;
+use restante_client::ClientTls;
+use restante_proto::ServerAddress;
 use restante_proto::client::{Status, StatusDetail};
 use restante_runtime as runtime;
 use rustix::process::Signal;
 use tokio::process::Child;
 
+use crate::common::certificates::CaKind;
+use crate::common::cluster_directory::{ClusterDirectory, new_token};
+use crate::common::connection::{Security, Token};
 use crate::common::failure::{Exit, Failure};
 use crate::common::files;
 use crate::common::status_query;
@@ -18,6 +24,7 @@ use crate::local::process::{self, Server};
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for one server's status response.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The servers of a temporary cluster, and the processes of those that are running.
@@ -26,19 +33,40 @@ pub struct Servers {
     all: Vec<Server>,
     children: Vec<Option<Child>>,
     arguments: Vec<String>,
+    /// How to ask the servers for their status.
+    pub security: Security,
+    /// The servers' certificates and config files, if they use TLS.
+    directory: Option<ClusterDirectory>,
 }
 
 impl Servers {
     /// Defines one server per port without starting any.
-    pub fn new(ports: &Ports, data: &std::path::Path) -> Result<Self, Failure> {
+    pub fn new(ports: &Ports, data: &Path) -> Result<Self, Failure> {
         let all = process::servers(ports, data)?;
         let children = all.iter().map(|_| None).collect();
-        Ok(Self { all, children, arguments: Vec::new() })
+        Ok(Self { all, children, arguments: Vec::new(), security: Security::default(), directory: None })
     }
 
     /// Sets extra `serve` arguments for every server.
     pub fn set_arguments(&mut self, arguments: Vec<String>) {
         self.arguments = arguments;
+    }
+
+    /// Turns authentication on. Call it after [`Self::set_arguments`].
+    pub fn enable_authentication(&mut self) {
+        let token = new_token();
+        self.arguments.extend(["--auth".to_owned(), format!("--admin-token-hash={}", hash_token(&token))]);
+        self.security.token = Some(Token::Fixed(token));
+    }
+
+    /// Turns on authentication and TLS on all links, as `restante init` does, with the files in `path`.
+    pub fn enable_tls(&mut self, path: &Path) -> Result<(), Failure> {
+        let address = |server: &Server| ServerAddress { name: server.name.clone(), address: server.address() };
+        let addresses: Vec<_> = self.all.iter().map(address).collect();
+        let (directory, token) = ClusterDirectory::create(path, &addresses, &[], CERTIFICATE_LIFETIME)?;
+        self.security.tls = Some(ClientTls::new().ca_file(directory.trusted(CaKind::Server)));
+        (self.security.token, self.directory) = (Some(Token::Fixed(token)), Some(directory));
+        Ok(())
     }
 
     /// Returns the pids of the running servers.
@@ -56,6 +84,9 @@ impl Servers {
         let log = files::open_log(&self.log_path(index))?;
         let mut command = process::command(server, &self.all)?;
         command.args(&self.arguments);
+        if let Some(directory) = &self.directory {
+            command.arg("--config").arg(directory.server_config(&server.name));
+        }
         let stdout = log.try_clone().map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
         command.stdout(stdout).stderr(log);
         let child = command
@@ -186,7 +217,8 @@ impl Servers {
     async fn query_all(&self, detail: StatusDetail) -> Vec<Option<Status>> {
         let asking = self.all.iter().enumerate().map(async |(index, server)| {
             self.children[index].as_ref()?;
-            status_query::query_own_status(&server.name, &server.address(), STATUS_TIMEOUT, detail).await
+            status_query::query_own_status(&self.security, &server.name, &server.address(), STATUS_TIMEOUT, detail)
+                .await
         });
         futures::future::join_all(asking).await
     }

@@ -47,6 +47,11 @@ pub trait Cluster {
 
     /// The servers' `host:port` addresses.
     fn addresses(&self) -> Vec<String>;
+    /// The client settings for `servers`, with the credentials and TLS settings that the cluster needs. The user must
+    /// have [`PERMISSIONS`].
+    fn settings(&self, servers: Vec<String>) -> ClientSettings;
+    /// Like [`Cluster::settings`], for a user that may download a backup.
+    fn admin_settings(&self, servers: Vec<String>) -> ClientSettings;
     /// The process ids of the local servers whose resource usage can be measured.
     fn pids(&self) -> Vec<u32>;
     /// The data directories of the local servers.
@@ -58,6 +63,20 @@ pub trait Cluster {
     /// Restarts the killed servers without waiting for them to become ready.
     fn restart_killed(&mut self) -> Result<(), Self::Error>;
 }
+
+/// What the workloads need. The names of their clients, queues and topics start with `bench-`, and in a topic pattern a
+/// wildcard is a whole level.
+pub const PERMISSIONS: [&str; 9] = [
+    "manage client:bench-*",
+    "send client:bench-*",
+    "consume client:bench-*",
+    "manage queue:bench-*",
+    "send queue:bench-*",
+    "consume queue:bench-*",
+    "manage topic:*",
+    "publish topic:*",
+    "subscribe topic:*",
+];
 
 /// A benchmark scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -320,7 +339,10 @@ impl<'a, C: Cluster> Bench<'a, C> {
             let first = turn % servers.len();
             servers.rotate_left(first);
         }
-        let mut settings = ClientSettings::new(servers);
+        self.connect_with(self.cluster.settings(servers)).await
+    }
+
+    async fn connect_with(&self, mut settings: ClientSettings) -> Result<Client, client::Error> {
         settings.timeout = REQUEST_TIMEOUT;
         settings.heartbeat_timeout = self.plan.heartbeat_timeout;
         settings.connect_timeout = self.plan.heartbeat_timeout / 2;

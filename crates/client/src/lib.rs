@@ -71,8 +71,6 @@ pub use self::api::{
     ReceiptFuture, Redriven, RequestError, Requester, RetentionOptions, RetryOptions, ScheduledMessage, Topic,
     TopicEvent, TopicReader, Totals, TrackedSend,
 };
-#[doc(hidden)]
-pub use self::connection::dialer::is_private;
 pub use self::credentials::Credentials;
 pub use self::error::{AbortReason, Error, ReceiptError, SendError};
 pub use self::message::{Delivery, DeliveryBatch, Message, PublishAck, Registration};

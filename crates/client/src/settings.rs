@@ -26,8 +26,8 @@ pub struct ClientSettings {
     /// plain text.
     #[cfg(feature = "tls")]
     pub tls: Option<restante_runtime::tls::ClientTls>,
-    /// Whether to send credentials without TLS to servers that are not on the loopback interface, including discovered
-    /// ones. Set it only if something else encrypts the traffic. Default: `false`.
+    /// Whether to send credentials without TLS to servers other than `localhost` and loopback addresses, including
+    /// discovered ones. Set it only if something else encrypts the traffic. Default: `false`.
     pub allow_plaintext_credentials: bool,
     /// Timeout for requests other than sends, including failovers. It does not affect how soon the client fails over.
     /// Default: 10 s.

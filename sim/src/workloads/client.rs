@@ -161,7 +161,8 @@ impl Profile {
                 | Error::ProducerLost { .. }
                 | Error::Rejected(ErrorCode::NotRegistered | ErrorCode::RegistrationEnded)
         );
-        ended && self.reregisters || self.producers_expire && matches!(error, Error::ProducerLost { .. })
+        let expired = matches!(error, Error::ProducerLost { .. } | Error::Rejected(ErrorCode::TooManyProducers { .. }));
+        ended && self.reregisters || self.producers_expire && expired
     }
 
     /// Prepares a retry after `error`: backs off, and registers again if the registration may have ended. Fails if the

@@ -13,7 +13,7 @@ use restante_runtime::WatchReceiver;
 
 use self::terminal::{Input, Terminal};
 use crate::commands::consume;
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::{Exit, Failure};
 use crate::common::interrupt::Interrupt;
 use crate::common::output::Output;
@@ -80,7 +80,7 @@ fn parse_line(line: &str, interactive: bool) -> ChatInput<'_> {
 
 impl Chat {
     /// Runs the chat until end of input or Ctrl-C. Fails if another consumer takes over the inbox.
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
         let starting = async {
             let client = connection.connect(None).await?;

@@ -10,6 +10,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::supervisor::Supervisor;
 use crate::common::connection;
+use crate::common::connection::Security;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::status_query;
 
@@ -165,5 +166,12 @@ async fn own_statuses(rows: impl Iterator<Item = &ServerInfo>) -> Vec<Status> {
 
 /// Queries `server` directly. Returns `None` if it does not respond.
 async fn own_status(server: &ServerAddress) -> Option<Status> {
-    status_query::query_own_status(&server.name, &server.address, STATUS_TIMEOUT, StatusDetail::default()).await
+    status_query::query_own_status(
+        &Security::default(),
+        &server.name,
+        &server.address,
+        STATUS_TIMEOUT,
+        StatusDetail::default(),
+    )
+    .await
 }

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use crate::commands::send::{MessageArgs, Sender};
 use crate::commands::topic;
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::output::{self, Output, counted};
 use crate::common::settings::{self, Optional, OverflowPolicy, RetryArgs, WhenFullPolicy};
@@ -191,7 +191,7 @@ impl SettingArgs {
 }
 
 impl Queue {
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         match &self.command {
             Command::Send { queue, message } => {
                 Sender { args: message, to: Recipients::Queue(queue.clone()), mandatory: false }.run(connection).await

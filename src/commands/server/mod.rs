@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use self::progress::Progress;
 use crate::commands::status::{self, Server as Row, View, role, serving};
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::Failure;
 use crate::common::interrupt::Interrupt;
 use crate::common::output::{Output, counted, printable};
@@ -141,7 +141,7 @@ struct ListRow<'a> {
 }
 
 impl Server {
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let mut interrupt = Interrupt::new()?;
         tokio::select! {
             biased;
@@ -158,7 +158,7 @@ impl Server {
         }
     }
 
-    async fn execute(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    async fn execute(&self, connection: &Connection) -> Result<(), Failure> {
         match &self.command {
             Command::List { output } => list(connection, *output).await,
             Command::Add { server, no_wait, output } => add(connection, server, !no_wait, *output).await,
@@ -185,7 +185,7 @@ impl Server {
 
 /// Connects, runs one request and disconnects.
 async fn with_client(
-    connection: &ConnectArgs,
+    connection: &Connection,
     request: impl AsyncFnOnce(&Client) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let client = Client::connect_with(connection.settings(None)).await?;
@@ -212,7 +212,7 @@ fn failed(error: Error, what: &str, server: &Name) -> Failure {
     }
 }
 
-async fn list(connection: &ConnectArgs, output: Output) -> Result<(), Failure> {
+async fn list(connection: &Connection, output: Output) -> Result<(), Failure> {
     let mut view = status::fetch_view(connection, StatusDetail::default()).await?;
     // Omit addresses from `--servers` that are unreachable and not known to be members.
     view.servers.retain(|row| row.name.is_some());
@@ -250,7 +250,7 @@ async fn list(connection: &ConnectArgs, output: Output) -> Result<(), Failure> {
     output.print(&servers, |_| render(columns, &view.servers.iter().map(row).collect::<Vec<_>>()))
 }
 
-async fn add(connection: &ConnectArgs, server: &ServerAddress, wait: bool, output: Output) -> Result<(), Failure> {
+async fn add(connection: &Connection, server: &ServerAddress, wait: bool, output: Output) -> Result<(), Failure> {
     let ServerAddress { name, address } = server;
     let done =
         with_client(connection, async |client: &Client| client.admin().add_server(name, address.as_str()).await).await;
@@ -303,7 +303,7 @@ fn join_progress(view: &View, row: Option<&Row>, server: &ServerAddress) -> Stri
     }
 }
 
-async fn remove(connection: &ConnectArgs, server: &Name, force: Option<&str>, output: Output) -> Result<(), Failure> {
+async fn remove(connection: &Connection, server: &Name, force: Option<&str>, output: Output) -> Result<(), Failure> {
     let done = match with_client(connection, async |client: &Client| client.admin().remove_server(server).await).await {
         Err(Error::Rejected(error_code @ ErrorCode::WouldLoseQuorum { voters, reachable })) => {
             let phrase = confirmation_phrase(server, voters, reachable);
@@ -342,7 +342,7 @@ fn confirmation_phrase(server: &Name, voters: u64, reachable: u64) -> String {
     )
 }
 
-async fn drain(connection: &ConnectArgs, server: &Name, wait: bool, output: Output) -> Result<(), Failure> {
+async fn drain(connection: &Connection, server: &Name, wait: bool, output: Output) -> Result<(), Failure> {
     let done = with_client(connection, async |client: &Client| client.admin().drain_server(server).await).await;
     done.map_err(|error| failed(error, "drain", server))?;
     let (mut down, mut unreachable) = (false, false);
@@ -432,6 +432,7 @@ mod tests {
                 term: 1,
                 clients: 0,
                 backlog: 0,
+                queues: None,
                 servers: vec![a.clone(), row],
                 problems: vec![],
             };
@@ -458,6 +459,7 @@ mod tests {
                 term: 1,
                 clients: 0,
                 backlog: 0,
+                queues: None,
                 servers,
                 problems: vec![],
             };

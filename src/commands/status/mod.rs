@@ -9,8 +9,9 @@ use std::time::Duration;
 use clap::Args;
 use futures::future::join_all;
 use restante_client::StatusDetail;
+use restante_runtime as runtime;
 
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::{Exit, Failure};
 use crate::common::output::Output;
 use crate::common::status_query::{self, StatusResult};
@@ -54,7 +55,7 @@ pub struct Status {
 
 impl Status {
     /// Prints the status. Fails if there is no leader, or no server is reachable and ready.
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         if self.watch {
             return watch::watch(self.output, self.interval, || self.fetch_view(connection)).await;
         }
@@ -68,20 +69,39 @@ impl Status {
         }
     }
 
-    async fn fetch_view(&self, connection: &ConnectArgs) -> Result<View, Failure> {
-        fetch_view(connection, StatusDetail { disk: true, digest: self.digest }).await
+    async fn fetch_view(&self, connection: &Connection) -> Result<View, Failure> {
+        let mut view = fetch_view(connection, StatusDetail { disk: true, digest: self.digest }).await?;
+        view.queues = count_queues(connection, &view).await;
+        Ok(view)
+    }
+}
+
+/// Asks a ready server for the number of queues.
+async fn count_queues(connection: &Connection, view: &View) -> Option<u64> {
+    let ready = view.servers.iter().find(|server| server.ready == Some(true) && server.leader.is_some())?;
+    let connection = Connection { servers: vec![ready.address.clone()], ..connection.clone() };
+    let listing = connection.with_client(async |client| Ok(client.access().namespaces().await?));
+    let namespaces = runtime::timeout(connection.round_trips(STATUS_ROUND_TRIPS), listing).await.ok()?.ok()?;
+    Some(namespaces.iter().map(|namespace| namespace.queues).sum())
+}
+
+/// Fails if the servers that respond do not let this client read their status.
+pub async fn check_access(connection: &Connection) -> Result<(), Failure> {
+    match fetch_view(connection, StatusDetail::default()).await {
+        Err(failure) if failure.exit != Exit::Unavailable => Err(failure),
+        _ => Ok(()),
     }
 }
 
 /// Queries all servers and merges their statuses. Fails if none is reachable.
-pub async fn fetch_view(connection: &ConnectArgs, detail: StatusDetail) -> Result<View, Failure> {
+pub async fn fetch_view(connection: &Connection, detail: StatusDetail) -> Result<View, Failure> {
     let (timeout, quick) = (connection.round_trips(STATUS_ROUND_TRIPS), StatusDetail { digest: false, ..detail });
-    let mut results = status_query::survey(&connection.servers.0, timeout, quick).await;
+    let mut results = status_query::survey(&connection.security, &connection.servers, timeout, quick).await;
     if detail.digest {
         // A digest may take all of `--timeout`, so ask only the servers that have just responded.
         let with_digest = async |result: StatusResult| {
             let Ok(first) = &result.status else { return result };
-            let again = status_query::query(&result.address, connection.timeout, detail).await;
+            let again = status_query::query(&connection.security, &result.address, connection.timeout, detail).await;
             match again.status {
                 Ok(other) if other.server != first.server => {
                     StatusResult { status: Err(format!("redirects clients to {}", other.server)), ..result }
@@ -92,7 +112,8 @@ pub async fn fetch_view(connection: &ConnectArgs, detail: StatusDetail) -> Resul
         results = join_all(results.into_iter().map(with_digest)).await;
     }
     if results.iter().all(|results| results.status.is_err()) {
-        return Err(unreachable_failure(&results));
+        let denial = results.iter().find_map(|result| result.denial.clone());
+        return Err(denial.unwrap_or_else(|| unreachable_failure(&results)));
     }
     Ok(view::view(&results))
 }

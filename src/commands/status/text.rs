@@ -25,7 +25,9 @@ fn headline(view: &View) -> String {
         (None, Some(_)) => "no leader: messages cannot be accepted until one is elected".to_owned(),
         (None, None) => "not bootstrapped yet: every server in --cluster must be running".to_owned(),
     };
-    text.push_str(&format!("; {}, {}", counted(view.clients, "client"), counted(view.backlog, "pending message")));
+    let queues = view.queues.filter(|count| *count > 0).map_or(String::new(), |count| counted(count, "queue") + ", ");
+    let (clients, backlog) = (counted(view.clients, "client"), counted(view.backlog, "pending message"));
+    text.push_str(&format!("; {clients}, {queues}{backlog}"));
     if let Some(quota) = view.inbox_quota {
         text.push_str(&format!("; inbox quota {}", human_size(quota.max_bytes)));
         text.extend(quota.max_messages.map(|count| format!(" or {}", counted(count, "message"))));
@@ -157,6 +159,7 @@ mod tests {
             term: 1,
             clients: 0,
             backlog: 0,
+            queues: None,
             feature_level: Some(1),
             inbox_quota: None,
             servers: vec![server],

@@ -13,6 +13,8 @@ pub struct View {
     pub term: u64,
     pub clients: u64,
     pub backlog: u64,
+    /// The number of queues in all namespaces. Only `status` asks for it, and only a leader can confirm it.
+    pub queues: Option<u64>,
     /// The highest feature level that a server reports for the cluster.
     pub feature_level: Option<u16>,
     pub inbox_quota: Option<InboxQuota>,
@@ -90,7 +92,7 @@ pub fn view(results: &[StatusResult]) -> View {
 
     let mut servers: Vec<Server> = Vec::new();
     let mut problems = Vec::new();
-    for StatusResult { address, status: answer } in results {
+    for StatusResult { address, status: answer, .. } in results {
         // Prefer the leader's member list, which is the most current.
         let tables = leading.into_iter().chain(statuses.iter().copied());
         let row = tables.flat_map(|a| &a.servers).find(|row| row.server.address == *address);
@@ -138,6 +140,7 @@ pub fn view(results: &[StatusResult]) -> View {
         }
     }
     View {
+        queues: None,
         cluster: newest.and_then(|a| a.cluster).map(|cluster| cluster.to_string()),
         leader: leader.map(|name| name.to_string()),
         term: newest.map_or(0, |a| a.term),
@@ -218,11 +221,11 @@ mod tests {
     use crate::common::status_query::fixtures::{address, status};
 
     fn responding(server: &str, role: &str, leader: Option<&str>, reaches: &[&str]) -> StatusResult {
-        StatusResult { address: address(server), status: Ok(status(server, role, leader, reaches)) }
+        StatusResult::new(address(server), Ok(status(server, role, leader, reaches)))
     }
 
     fn unreachable(server: &str) -> StatusResult {
-        StatusResult { address: address(server), status: Err("connection refused".to_owned()) }
+        StatusResult::new(address(server), Err("connection refused".to_owned()))
     }
 
     #[test]
@@ -277,8 +280,7 @@ mod tests {
 
     #[test]
     fn non_member_address_is_not_a_problem() {
-        let non_member =
-            || StatusResult { address: "127.0.0.1:9".to_owned(), status: Err("connection refused".to_owned()) };
+        let non_member = || StatusResult::new("127.0.0.1:9".to_owned(), Err("connection refused".to_owned()));
         let with = |leader| {
             let all = ["a", "b", "c"].map(|name| responding(name, "follower", leader, &["a", "b", "c"]));
             view(&all.into_iter().chain([non_member()]).collect::<Vec<_>>())

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde::Deserialize;
 
+use crate::common::connection::Security;
 use crate::common::http;
 use restante_runtime as runtime;
 
@@ -59,9 +60,9 @@ pub struct Counts {
 pub type FetchResult = Result<Status, String>;
 
 /// Queries all addresses concurrently.
-pub async fn fetch_all(addresses: &[String], timeout: Duration) -> Vec<(String, FetchResult)> {
+pub async fn fetch_all(security: &Security, addresses: &[String], timeout: Duration) -> Vec<(String, FetchResult)> {
     let each = addresses.iter().map(|address| async move {
-        let answer = match runtime::timeout(timeout, fetch(address)).await {
+        let answer = match runtime::timeout(timeout, fetch(security, address)).await {
             Ok(answer) => answer,
             Err(_) => Err("timed out".to_owned()),
         };
@@ -70,8 +71,8 @@ pub async fn fetch_all(addresses: &[String], timeout: Duration) -> Vec<(String, 
     join_all(each).await
 }
 
-async fn fetch(address: &str) -> FetchResult {
-    let (status, body) = http::get(address, "/v1/status", RESPONSE_BYTES_MAX).await?;
+async fn fetch(security: &Security, address: &str) -> FetchResult {
+    let (status, body) = http::get(security, address, "/v1/status", RESPONSE_BYTES_MAX).await?;
     if !status.is_success() {
         return Err(format!("returned {status}"));
     }

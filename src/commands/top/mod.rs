@@ -13,7 +13,8 @@ use ratatui::backend::TestBackend;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 
 use self::view::View;
-use crate::common::connection::ConnectArgs;
+use crate::commands::status;
+use crate::common::connection::Connection;
 use crate::common::failure::{Exit, Failure};
 use crate::common::interrupt::Interrupt;
 use crate::common::output;
@@ -46,18 +47,20 @@ pub struct Top {
 
 impl Top {
     /// Runs the dashboard until the user quits. Prints a single frame with `--once`, or if stdout is not a terminal.
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let interval = self.interval.max(Duration::from_millis(100));
-        let timeout = connection.round_trips(STATUS_ROUND_TRIPS);
-        let mut view = View::new(connection.servers.0.clone());
+        let mut view = View::new(connection.servers.clone());
+        refresh(connection, &mut view).await;
+        if view.reachable_count() == 0 {
+            status::check_access(connection).await?;
+        }
         if self.once || !io::stdout().is_terminal() {
-            self.refresh(&mut view, timeout).await;
             if view.reachable_count() == 0 {
                 return Err(Failure::new(Exit::Unavailable, "no server is reachable")
                     .hint("Check that the cluster is running, or choose other servers with --servers."));
             }
             runtime::sleep(interval).await;
-            self.refresh(&mut view, timeout).await;
+            refresh(connection, &mut view).await;
             return output::print(&as_text(&view)?);
         }
         let mut interrupt = Interrupt::new()?;
@@ -65,27 +68,22 @@ impl Top {
         let ended = tokio::select! {
             biased;
             _ = interrupt.next() => Ok(()),
-            ended = self.show(&mut terminal, &mut view, interval, timeout) => ended,
+            ended = self.show(connection, &mut terminal, &mut view, interval) => ended,
         };
         ratatui::restore();
         ended
     }
 
-    async fn refresh(&self, view: &mut View, timeout: Duration) {
-        let answers = fetch::fetch_all(&view.addresses(), timeout).await;
-        view.update(answers, runtime::now());
-    }
-
     async fn show(
         &self,
+        connection: &Connection,
         terminal: &mut ratatui::DefaultTerminal,
         view: &mut View,
         interval: Duration,
-        timeout: Duration,
     ) -> Result<(), Failure> {
         loop {
             let next = runtime::now() + interval;
-            self.refresh(view, timeout).await;
+            refresh(connection, view).await;
             terminal.draw(|frame| draw::draw(frame, view)).map_err(|error| terminal_failure(&error))?;
             loop {
                 let left = next.saturating_duration_since(runtime::now());
@@ -110,6 +108,12 @@ impl Top {
             }
         }
     }
+}
+
+async fn refresh(connection: &Connection, view: &mut View) {
+    let timeout = connection.round_trips(STATUS_ROUND_TRIPS);
+    let answers = fetch::fetch_all(&connection.security, &view.addresses(), timeout).await;
+    view.update(answers, runtime::now());
 }
 
 /// Renders one frame as plain text.

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::commands::consume::AddressView;
 use crate::commands::queue::suggest_if_queue;
-use crate::common::connection::ConnectArgs;
+use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::output::{self, Output, counted, exact_duration, grouped, human_size};
 use crate::common::settings::{self, Optional, WhenFullPolicy};
@@ -142,7 +142,7 @@ struct TopicRow {
 }
 
 impl Topic {
-    pub async fn run(&self, connection: &ConnectArgs) -> Result<(), Failure> {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         connection.with_client(async |client| self.command.execute(client).await).await
     }
 }
@@ -292,14 +292,16 @@ fn list(topics: &[TopicRow]) -> String {
 /// Prints the subscriptions of a topic, an inbox or a queue.
 pub fn print_subscriptions(subscriptions: &[Subscription], output: Output) -> Result<(), Failure> {
     let rows = subscriptions.iter().map(|row| {
-        json!({ "subscriber": AddressView::from(&row.subscriber), "topic": row.filter, "when_full": row.when_full.name() })
+        json!({ "subscriber": AddressView::from(&row.subscriber), "topic": row.filter, "when_full": row.when_full.name(), "suspended": row.suspended })
     });
     output.print(&json!({ "subscriptions": rows.collect::<Vec<_>>() }), |_| {
         if subscriptions.is_empty() {
             return "no subscriptions".to_owned();
         }
-        let row =
-            |row: &Subscription| [row.subscriber.to_string(), row.filter.to_string(), row.when_full.name().into()];
+        let row = |row: &Subscription| {
+            let state = if row.suspended { " (suspended: its user lost the permission to subscribe)" } else { "" };
+            [row.subscriber.to_string(), row.filter.to_string(), format!("{}{state}", row.when_full.name())]
+        };
         let columns = ["SUBSCRIBER", "TOPIC", "WHEN FULL"].map(|title| (title, Align::Left));
         render(columns, &subscriptions.iter().map(row).collect::<Vec<_>>())
     })

@@ -86,7 +86,7 @@ impl<C: Cluster> Bench<'_, C> {
 
     /// Downloads a backup, and returns its size in bytes and the time in milliseconds.
     async fn snapshot(&self) -> Result<(usize, f64), C::Error> {
-        let client = self.connect(0).await?;
+        let client = self.connect_with(self.cluster.admin_settings(self.cluster.addresses())).await?;
         let began = self.clock.now();
         let (mut backup, mut bytes) = (client.admin().backup().await?, 0);
         while let Some(part) = backup.next().await? {

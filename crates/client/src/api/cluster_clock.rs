@@ -20,6 +20,17 @@ pub(super) struct ClusterClock {
     answered: Instant,
 }
 
+impl Client {
+    /// Returns the cluster's elapsed time, to which [`ClientInfo::last_seen`](crate::ClientInfo::last_seen) refers. It needs
+    /// no permission, and costs a log entry.
+    ///
+    /// # Errors
+    /// A timeout.
+    pub async fn elapsed_time(&self) -> Result<Time, Error> {
+        Ok(ClusterClock::read(self).await?.time)
+    }
+}
+
 impl ClusterClock {
     /// Takes a reading, which costs a log entry.
     pub async fn read(client: &Client) -> Result<Self, Error> {

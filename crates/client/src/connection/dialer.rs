@@ -13,7 +13,7 @@ use restante_runtime::{BoxFuture, Connection, Network};
 pub(crate) struct Dialer {
     network: Arc<dyn Network>,
     token_source: Option<TokenSource>,
-    /// A connection must be encrypted or local.
+    /// There are credentials and no TLS, so only local servers may be dialed.
     guards_credentials: bool,
 }
 
@@ -37,7 +37,8 @@ impl Dialer {
             Some(Source::Fetched(source)) => Some(Arc::clone(source)),
             _ => None,
         };
-        let guards_credentials = settings.credentials.is_some() && !settings.allow_plaintext_credentials;
+        let guards_credentials =
+            settings.credentials.is_some() && !settings.uses_tls() && !settings.allow_plaintext_credentials;
         Ok(Self { network, token_source, guards_credentials })
     }
 
@@ -48,20 +49,38 @@ impl Dialer {
     pub(super) fn connect(&self, address: String) -> BoxFuture<'static, Result<Connection, DialError>> {
         let (network, guards_credentials) = (Arc::clone(&self.network), self.guards_credentials);
         Box::pin(async move {
-            match network.connect(&address).await {
-                Ok(connection) if guards_credentials && !is_private(&connection) => Err(DialError::Plaintext),
-                Ok(connection) => Ok(connection),
-                Err(error) => {
-                    Err(TlsError::of(&error).cloned().map_or(DialError::Io(error.to_string()), DialError::Tls))
-                }
+            if guards_credentials && !is_loopback(&address) {
+                return Err(DialError::Plaintext);
             }
+            network.connect(&address).await.map_err(|error| match TlsError::of(&error) {
+                Some(error) => DialError::Tls(error.clone()),
+                None => DialError::Io(error.to_string()),
+            })
         })
     }
 }
 
-/// Whether a connection is encrypted or does not leave this machine. The address that was reached decides, because a host
-/// name can resolve to anything.
-pub fn is_private(connection: &Connection) -> bool {
-    connection.tls.is_some()
-        || connection.peer.parse::<SocketAddr>().is_ok_and(|peer| peer.ip().to_canonical().is_loopback())
+/// Whether a `host:port` is on this machine. Host names other than `localhost` do not count, since DNS can change them.
+fn is_loopback(address: &str) -> bool {
+    match address.parse::<SocketAddr>() {
+        Ok(address) => address.ip().to_canonical().is_loopback(),
+        Err(_) => address.rsplit_once(':').is_some_and(|(host, _)| host.eq_ignore_ascii_case("localhost")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_loopback;
+
+    #[test]
+    fn only_loopback_addresses_and_localhost_are_local() {
+        assert!(
+            ["127.0.0.1:1", "127.9.9.9:1", "[::1]:1", "[::ffff:127.0.0.1]:1", "LOCALHOST:1"].map(is_loopback)
+                == [true; 5]
+        );
+        assert!(
+            ["10.0.0.1:1", "[::2]:1", "localhost.example.com:1", "127.0.0.1.example.com:1"].map(is_loopback)
+                == [false; 4]
+        );
+    }
 }

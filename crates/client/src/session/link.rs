@@ -243,7 +243,7 @@ impl Session {
         self.fail_permanently(now, error.to_string(), |address| Error::Tls { address, error });
     }
 
-    /// Handles a connection that the driver closed because it would have exposed the credentials.
+    /// Handles a connection that the driver did not open because it would have exposed the credentials.
     pub fn credentials_withheld(&mut self, now: Duration) {
         let cause = "refusing to send credentials in plain text".to_owned();
         self.fail_permanently(now, cause, |address| Error::PlaintextCredentials { address });

@@ -1,0 +1,206 @@
+//! `restante login` and `restante logout`.
+
+use clap::Args;
+use restante_broker::hash_token;
+use restante_client::{AuthFailure, Client, Credentials, Error, ErrorCode, Identity, Secret, Timestamp};
+use serde_json::json;
+
+use crate::commands::context::no_context;
+use crate::commands::token::ExpiryArg;
+use crate::common::connection::{ConnectArgs, Connection, Token};
+use crate::common::contexts::{Context, Contexts};
+use crate::common::failure::{Context as _, Exit, Failure};
+use crate::common::output::{Output, print_stderr};
+use crate::common::secrets;
+
+/// Log in with a password or a token, and store a token in a context.
+///
+/// The password is exchanged for a new API token, and is not stored. The token goes into the selected context. If
+/// --context names one that does not exist, it is created with the servers and the CA of the current one, or from the
+/// connection flags.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  restante login alice --servers db1:8080 --ca ca.pem    prompt for the password
+  restante login acme/bob --context bob                  the user bob of the namespace acme, in a new context
+  restante login alice --password-stdin < password.txt
+  restante login --token-stdin < token.txt               an API token or a JWT")]
+pub struct Login {
+    /// The user, as NAMESPACE/USER, or USER in the default namespace
+    #[arg(required_unless_present = "token_stdin")]
+    user: Option<String>,
+    /// Read the password from stdin instead of prompting
+    #[arg(long)]
+    password_stdin: bool,
+    /// Read an API token or a JWT from stdin, check it and store it
+    #[arg(long, conflicts_with_all = ["user", "password_stdin", "expires"])]
+    token_stdin: bool,
+    /// When the new token expires: a duration, a timestamp in RFC 3339, or `never`
+    #[arg(long, value_name = "WHEN", default_value = "30d")]
+    expires: ExpiryArg,
+    #[command(flatten)]
+    output: Output,
+}
+
+impl Login {
+    pub async fn run(&self, flags: &ConnectArgs) -> Result<(), Failure> {
+        let (name, stored) = target(flags, &Contexts::load()?);
+        let previous = stored.token.clone().filter(Secret::is_token);
+        if previous.is_some() && !stored.from_login {
+            return Err(Failure::new(
+                Exit::Usage,
+                format!("context {name} holds a token that logging in would discard"),
+            )
+            .hint("Pass --context with a new name, or run `restante logout` first."));
+        }
+        let old = flags.connection(&stored).ok();
+        let mut context = flags.apply_to(stored);
+        context.forget_token();
+        let mut connection = flags.connection(&context)?;
+        let (identity, token, expires_at) = match &self.user {
+            Some(user) => self.exchange_password(&connection, user).await,
+            None => check_token(&mut connection).await,
+        }
+        .context("cannot log in")?;
+        (context.token, context.from_login) = (Some(token), self.user.is_some());
+        let is_current = Contexts::update(|contexts| {
+            contexts.put(&name, context);
+            Ok(contexts.current.as_ref() == Some(&name))
+        })?;
+        if let (Some(old), Some(previous)) = (old, previous)
+            && let Err(failure) = revoke(old, &previous).await
+        {
+            print_stderr(&format!("warning: cannot revoke the context's previous token: {}", failure.text));
+        }
+        let (user, namespace) = (identity.user.as_deref().unwrap_or_default(), &identity.namespace);
+        let expires_at = expires_at.map(|at| at.to_string());
+        let done = json!({ "user": user, "namespace": namespace, "context": name, "expires_at": expires_at });
+        self.output.print(&done, |_| {
+            let until = expires_at.as_ref().map_or(String::new(), |at| format!(" until {at}"));
+            let switch =
+                if is_current { String::new() } else { format!("; switch to it with `restante context use {name}`") };
+            format!("logged in as {user} in namespace {namespace}{until}\nthe token is in context {name}{switch}")
+        })
+    }
+
+    async fn exchange_password(&self, connection: &Connection, user: &str) -> Result<LoggedIn, Failure> {
+        let password = secrets::password(self.password_stdin, &format!("Password for {user}"))?;
+        let mut settings = connection.settings(None);
+        // A token belongs to the user's own namespace, whichever the context acts in.
+        (settings.credentials, settings.namespace) = (Some(Credentials::password(user, password)), None);
+        let client = Client::connect_with(settings).await?;
+        let created = async {
+            let (identity, expires_at) = (identify(&client).await?, self.expires.instant());
+            let user = identity.user.as_deref().unwrap_or_default();
+            let token = client.access().create_token(user, "restante login", expires_at).await?;
+            Ok((identity, token.secret, expires_at))
+        };
+        let created = created.await;
+        client.close().await;
+        created
+    }
+}
+
+/// Who has logged in, the token to store, and its expiry if that is known.
+type LoggedIn = (Identity, Secret, Option<Timestamp>);
+
+async fn check_token(connection: &mut Connection) -> Result<LoggedIn, Failure> {
+    let token = secrets::token_from_stdin()?;
+    connection.security.token = Some(Token::Fixed(token.clone()));
+    Ok((connection.with_client(async |client| identify(client).await).await?, token, None))
+}
+
+async fn identify(client: &Client) -> Result<Identity, Failure> {
+    let identity = client.access().identity().await?;
+    match identity.user {
+        Some(_) => Ok(identity),
+        None => Err(Failure::new(Exit::Rejected, "authentication is off on this cluster, so no login is needed")),
+    }
+}
+
+/// The name of the context to log in to, and its settings so far.
+fn target(flags: &ConnectArgs, contexts: &Contexts) -> (String, Context) {
+    let first_server = flags.servers.as_ref().and_then(|servers| servers.0.first()).map(String::as_str);
+    let name = flags.context_name(contexts).or(first_server).unwrap_or("default");
+    let like_current = || {
+        let flags = ConnectArgs { context: None, ..flags.clone() };
+        let current = contexts.contexts.get(flags.context_name(contexts)?)?;
+        let (tls, Context { servers, ca, allow_plaintext, .. }) = (current.uses_tls(), current.clone());
+        Some(Context { servers, tls, ca, allow_plaintext, ..Context::default() })
+    };
+    (name.to_owned(), contexts.contexts.get(name).cloned().or_else(like_current).unwrap_or_default())
+}
+
+/// Revokes `token` over a connection that uses it. Succeeds if it is gone already.
+async fn revoke(mut connection: Connection, token: &Secret) -> Result<(), Failure> {
+    (connection.security.token, connection.security.namespace) = (Some(Token::Fixed(token.clone())), None);
+    let revoked = async {
+        let client = Client::connect_with(connection.settings(None)).await?;
+        let revoked = client.access().revoke_token(hash_token(token).id()).await;
+        client.close().await;
+        revoked
+    };
+    match revoked.await {
+        Err(error) if !is_gone(&error) => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+fn is_gone(error: &Error) -> bool {
+    match error {
+        Error::Unauthenticated { failure, .. } => {
+            matches!(failure, AuthFailure::UnknownToken | AuthFailure::Expired(_) | AuthFailure::Revoked)
+        }
+        // The revocation closes the connection, which may happen before its reply is sent.
+        Error::Unknown { cause: Some(cause), .. } => is_gone(cause),
+        error => matches!(error, Error::Rejected(ErrorCode::NotFound { .. })),
+    }
+}
+
+/// Revoke the token that `login` created, and remove it from its context.
+///
+/// A token that was imported or read from stdin may be in use elsewhere. It is only removed from the context, unless
+/// --revoke is given.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  restante logout
+  restante logout --context staging --revoke
+  restante context set staging --unset token     forget the token without contacting the cluster")]
+pub struct Logout {
+    /// Revoke the token even if `login` did not create it
+    #[arg(long)]
+    revoke: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+impl Logout {
+    pub async fn run(&self, flags: &ConnectArgs) -> Result<(), Failure> {
+        let contexts = Contexts::load()?;
+        let name = flags.context_name(&contexts).ok_or_else(no_context)?;
+        let context = contexts.get(name)?;
+        let Some(token) = &context.token else {
+            return Err(Failure::new(Exit::Usage, format!("context {name} holds no token")));
+        };
+        let revokes = self.revoke || context.from_login;
+        if revokes && !token.is_token() {
+            return Err(Failure::new(Exit::Usage, "a JWT cannot be revoked here").hint("Log out without --revoke."));
+        }
+        if revokes {
+            let revoked = revoke(flags.connection(&flags.apply_to(context.clone()))?, token).await;
+            revoked.context("cannot revoke the token").map_err(|failure| {
+                failure.hint(format!("The token was kept. To forget it: restante context set {name} --unset token"))
+            })?;
+        }
+        Contexts::update(|contexts| {
+            let unchanged = contexts.contexts.get_mut(name).filter(|now| now.token == context.token);
+            unchanged.into_iter().for_each(Context::forget_token);
+            Ok(())
+        })?;
+        self.output.print(&json!({ "context": name, "revoked": revokes }), |_| match revokes {
+            true => format!("logged out of context {name}; its token is revoked"),
+            false => format!("logged out of context {name}; its token stays valid, because `login` did not create it"),
+        })
+    }
+}

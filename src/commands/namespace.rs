@@ -1,0 +1,144 @@
+//! `restante namespace`: manages namespaces and their quotas.
+
+use clap::{ArgGroup, Args, Subcommand};
+use restante_client::{Access, NamespaceInfo, NamespaceQuota};
+use restante_proto::Name;
+use serde_json::json;
+
+use crate::common::connection::Connection;
+use crate::common::failure::{Context as _, Failure};
+use crate::common::output::{Output, grouped, human_size};
+use crate::common::settings::{self, Optional};
+use crate::common::stats;
+use crate::common::table::{Align, render};
+
+/// Manage namespaces, which isolate tenants.
+///
+/// A namespace has its own clients, queues, topics, users, roles, tokens and quotas. Administrators of the namespace
+/// `default` manage all of them, and act in another one with --namespace.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  restante namespace create acme --max-bytes 10GiB --max-rate 5000
+  restante user create bob --role admin --password --namespace acme
+  restante namespace set acme --max-rate none
+  restante namespace list")]
+pub struct Namespace {
+    #[command(subcommand)]
+    command: Command,
+    /// Print JSON instead of text
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Create a namespace
+    Create(Change),
+    /// Change the quotas that are given. They apply at once
+    #[command(group(ArgGroup::new("quotas").args(["max_bytes", "max_connections", "max_rate"]).required(true).multiple(true)))]
+    Set(Change),
+    /// List the namespaces with their usage
+    List,
+    /// Show a namespace's usage and quotas
+    Show {
+        /// Namespace name
+        name: Name,
+    },
+    /// Delete a namespace with its users, roles and tokens. It must have no clients, queues or topics
+    Delete {
+        /// Namespace name
+        name: Name,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Change {
+    /// Namespace name
+    name: Name,
+    /// Reject sends while the namespace stores this much, or `none`
+    #[arg(long, value_name = "SIZE", value_parser = settings::size_or_none)]
+    max_bytes: Option<Optional<u64>>,
+    /// Maximum number of connections to each server, or `none`
+    #[arg(long, value_name = "N", value_parser = settings::number_or_none::<u64>)]
+    max_connections: Option<Optional<u64>>,
+    /// Maximum messages per second through each server, or `none`. Faster producers are slowed down
+    #[arg(long, value_name = "N", value_parser = settings::number_or_none::<u64>)]
+    max_rate: Option<Optional<u64>>,
+}
+
+impl Change {
+    fn quotas(&self) -> Vec<NamespaceQuota> {
+        let quotas = [
+            self.max_bytes.map(|max| NamespaceQuota::StorageBytes(max.0)),
+            self.max_connections.map(|max| NamespaceQuota::Connections(max.0)),
+            self.max_rate.map(|max| NamespaceQuota::MessagesPerSecond(max.0)),
+        ];
+        quotas.into_iter().flatten().collect()
+    }
+}
+
+impl Namespace {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
+        connection.with_client(async |client| self.execute(&client.access()).await).await
+    }
+
+    async fn execute(&self, access: &Access) -> Result<(), Failure> {
+        let output = Output { json: self.json };
+        let cannot = |verb: &str, name: &Name| format!("cannot {verb} namespace {name}");
+        let (title, name) = match &self.command {
+            Command::List => {
+                let namespaces = access.namespaces().await.context("cannot list the namespaces")?;
+                return output.print(&json!({ "namespaces": namespaces }), |_| list(&namespaces));
+            }
+            Command::Delete { name } => {
+                access.delete_namespace(name).await.context(cannot("delete", name))?;
+                let done = json!({ "action": "deleted", "namespace": name });
+                return output.print(&done, |_| format!("deleted namespace {name}"));
+            }
+            Command::Create(change @ Change { name, .. }) => {
+                access.create_namespace(name, &change.quotas()).await.context(cannot("create", name))?;
+                ("created namespace", name)
+            }
+            Command::Set(change @ Change { name, .. }) => {
+                access.set_quotas(name, &change.quotas()).await.context(cannot("change", name))?;
+                ("changed namespace", name)
+            }
+            Command::Show { name } => ("namespace", name),
+        };
+        let namespace = access.namespace(name).await.context(cannot("read", name))?;
+        let lines: Vec<_> = LABELS.into_iter().zip(cells(&namespace)).collect();
+        output.print(&namespace, |_| stats::describe(&format!("{title} {name}"), &lines))
+    }
+}
+
+const LABELS: [&str; 8] =
+    ["users", "clients", "queues", "topics", "stored", "max bytes", "max connections", "max rate"];
+
+/// The values for [`LABELS`].
+fn cells(namespace: &NamespaceInfo) -> [String; 8] {
+    let limit = |limit: Option<u64>, format: fn(u64) -> String| limit.map_or("none".to_owned(), format);
+    [
+        grouped(namespace.users),
+        grouped(namespace.clients),
+        grouped(namespace.queues),
+        grouped(namespace.topics),
+        human_size(namespace.stored_bytes),
+        limit(namespace.quotas.storage_bytes, human_size),
+        limit(namespace.quotas.connections, grouped),
+        limit(namespace.quotas.messages_per_second, |rate| format!("{}/s", grouped(rate))),
+    ]
+}
+
+fn list(namespaces: &[NamespaceInfo]) -> String {
+    let titles = LABELS.map(str::to_uppercase);
+    let columns = std::array::from_fn::<_, 9, _>(|index| match index {
+        0 => ("NAMESPACE", Align::Left),
+        _ => (titles[index - 1].as_str(), Align::Right),
+    });
+    let row = |namespace: &NamespaceInfo| {
+        let [a, b, c, d, e, f, g, h] = cells(namespace);
+        [namespace.name.to_string(), a, b, c, d, e, f, g, h]
+    };
+    render(columns, &namespaces.iter().map(row).collect::<Vec<_>>())
+}

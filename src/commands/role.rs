@@ -1,0 +1,146 @@
+//! `restante role`: manages the roles of a namespace.
+
+use clap::{Args, Subcommand};
+use restante_client::{Access, Permission, RoleInfo};
+use restante_proto::Name;
+use serde_json::json;
+
+use crate::common::connection::Connection;
+use crate::common::failure::{Context as _, Failure};
+use crate::common::output::{Output, counted, joined};
+use crate::common::table::{Align, render};
+use crate::common::values::strs;
+
+/// Manage roles: named sets of permissions.
+///
+/// Nothing is allowed unless a role of the user permits it. The roles admin, app and monitor are built in.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+A permission is `ACTION KIND:PATTERN`, `monitor cluster` or `admin`:
+  send        client, queue          send to an inbox or a queue
+  consume     client, queue          receive, peek and ack
+  publish     topic
+  subscribe   topic                  subscribe, and read a retained topic
+  manage      client, queue, topic   create, change, purge and delete; for a client, also send under its name
+  monitor     client, queue, topic   see in listings; included in consume, subscribe and manage
+A client or queue pattern is a name, or a prefix followed by *. A topic pattern is a filter with * and >.
+${user} stands for the user's name. Quote permissions, so that the shell leaves them alone.
+
+Examples:
+  restante role create worker 'consume queue:jobs' 'send queue:results'
+  restante role create device 'publish topic:devices.${user}.>' 'consume client:${user}'
+  restante role grant worker 'publish topic:progress.>'
+  restante role revoke worker 'send queue:results'")]
+pub struct Role {
+    #[command(subcommand)]
+    command: Command,
+    /// Print JSON instead of text
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Create a role
+    Create {
+        /// Role name
+        name: Name,
+        /// Its permissions, each as one argument
+        #[arg(value_name = "PERMISSION")]
+        permissions: Vec<Permission>,
+    },
+    /// List the roles with their permissions
+    List,
+    /// Show a role
+    Show {
+        /// Role name
+        name: Name,
+    },
+    /// Add permissions to a role
+    Grant(Change),
+    /// Remove permissions from a role. This affects open connections too
+    Revoke(Change),
+    /// Replace all permissions of a role
+    Set(Change),
+    /// Delete a role that no user has
+    Delete {
+        /// Role name
+        name: Name,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Change {
+    /// Role name
+    name: Name,
+    /// Permissions, each as one argument
+    #[arg(value_name = "PERMISSION", required = true)]
+    permissions: Vec<Permission>,
+}
+
+impl Role {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
+        connection.with_client(async |client| self.execute(&client.access()).await).await
+    }
+
+    async fn execute(&self, access: &Access) -> Result<(), Failure> {
+        let output = Output { json: self.json };
+        let cannot = |verb: &str, name: &Name| format!("cannot {verb} role {name}");
+        let texts = |permissions: &[Permission]| permissions.iter().map(Permission::to_string).collect::<Vec<_>>();
+        let (action, name, text) = match &self.command {
+            Command::List => {
+                let roles = access.roles().await.context("cannot list the roles")?;
+                return output.print(&json!({ "roles": roles }), |_| list(&roles));
+            }
+            Command::Show { name } => {
+                return output.print(&access.role(name).await.context(cannot("read", name))?, show);
+            }
+            Command::Create { name, permissions } => {
+                access.create_role(name, &strs(&texts(permissions))).await.context(cannot("create", name))?;
+                (
+                    "created",
+                    name,
+                    format!("created role {name} with {}", counted(permissions.len() as u64, "permission")),
+                )
+            }
+            Command::Grant(Change { name, permissions }) => {
+                access.grant(name, &strs(&texts(permissions))).await.context(cannot("change", name))?;
+                ("granted", name, format!("granted {} to role {name}", joined(permissions)))
+            }
+            Command::Revoke(Change { name, permissions }) => {
+                access.revoke(name, &strs(&texts(permissions))).await.context(cannot("change", name))?;
+                ("revoked", name, format!("revoked {} from role {name}", joined(permissions)))
+            }
+            Command::Set(Change { name, permissions }) => {
+                access.set_permissions(name, &strs(&texts(permissions))).await.context(cannot("change", name))?;
+                ("set", name, format!("role {name} now has {}", joined(permissions)))
+            }
+            Command::Delete { name } => {
+                access.delete_role(name).await.context(cannot("delete", name))?;
+                ("deleted", name, format!("deleted role {name}"))
+            }
+        };
+        output.print(&json!({ "action": action, "role": name }), |_| text)
+    }
+}
+
+fn title(role: &RoleInfo) -> String {
+    format!("{}{}", role.name, if role.built_in { " (built in)" } else { "" })
+}
+
+fn show(role: &RoleInfo) -> String {
+    role.permissions
+        .iter()
+        .fold(format!("role {}\n", title(role)), |text, permission| format!("{text}  {permission}\n"))
+}
+
+/// One row per permission, with the role's name in the first.
+fn list(roles: &[RoleInfo]) -> String {
+    let mut rows = Vec::new();
+    for role in roles {
+        let mut permissions = role.permissions.iter().map(Permission::to_string);
+        rows.push([title(role), permissions.next().unwrap_or_else(|| "none".to_owned())]);
+        rows.extend(permissions.map(|permission| [String::new(), permission]));
+    }
+    render([("ROLE", Align::Left), ("PERMISSIONS", Align::Left)], &rows)
+}

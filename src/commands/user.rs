@@ -1,0 +1,246 @@
+//! `restante user`: manages the users of a namespace.
+
+use clap::{Args, Subcommand};
+use restante_client::{Access, Client, Credentials, Error, UserInfo};
+use restante_proto::{Name, limits};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::common::connection::Connection;
+use crate::common::failure::{Context as _, Exit, Failure};
+use crate::common::output::{Output, joined};
+use crate::common::table::{Align, render};
+use crate::common::values::strs;
+use crate::common::{secrets, stats};
+
+/// Manage users.
+///
+/// A user belongs to one namespace, and may do what its roles permit. It authenticates with a token, a password or a
+/// client certificate. Taking a role away, disabling or deleting a user affects its open connections too.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  restante user create resizer --role worker
+  restante user create alice --role admin --password        prompt for a password
+  restante user create bob --role app --namespace acme
+  restante user grant alice monitor
+  restante user password                                    change your own password
+  restante user disable alice")]
+pub struct User {
+    #[command(subcommand)]
+    command: Command,
+    /// Print JSON instead of text
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Create a user
+    Create {
+        /// User name
+        name: Name,
+        /// A role to give it; can be repeated. The built-in ones are admin, app and monitor
+        #[arg(long = "role", value_name = "ROLE")]
+        roles: Vec<Name>,
+        /// Prompt for a password
+        #[arg(long)]
+        password: bool,
+        /// Read a password from stdin
+        #[arg(long)]
+        password_stdin: bool,
+    },
+    /// List the users
+    List,
+    /// Show a user
+    Show(Target),
+    /// Give a user roles
+    Grant(Roles),
+    /// Take roles from a user
+    Revoke(Roles),
+    /// Set or remove a user's password. Its tokens stay valid
+    Password {
+        /// User name. Without it, change your own password, which asks for the current one
+        name: Option<Name>,
+        /// Read the password from stdin. For your own, give the current and the new one on two lines
+        #[arg(long)]
+        password_stdin: bool,
+        /// Remove the password
+        #[arg(long, requires = "name", conflicts_with = "password_stdin")]
+        remove: bool,
+    },
+    /// Lock a user out, but keep its roles and credentials
+    Disable(Target),
+    /// Let a disabled user back in
+    Enable(Target),
+    /// Delete a user with its tokens
+    Delete(Target),
+}
+
+#[derive(Debug, Args)]
+struct Target {
+    /// User name
+    name: Name,
+}
+
+#[derive(Debug, Args)]
+struct Roles {
+    /// User name
+    name: Name,
+    /// Role names
+    #[arg(value_name = "ROLE", required = true)]
+    roles: Vec<Name>,
+}
+
+/// A user, as printed by `--json`.
+#[derive(Serialize)]
+struct View {
+    name: Name,
+    roles: Vec<Name>,
+    disabled: bool,
+    has_password: bool,
+    created_at: String,
+}
+
+impl From<UserInfo> for View {
+    fn from(UserInfo { name, roles, disabled, has_password, created_at }: UserInfo) -> Self {
+        Self { name, roles, disabled, has_password, created_at: created_at.to_string() }
+    }
+}
+
+impl View {
+    /// The roles, the state, whether there is a password, and the creation time.
+    fn cells(&self) -> [String; 4] {
+        let state = if self.disabled { "disabled" } else { "enabled" };
+        let password = if self.has_password { "yes" } else { "no" };
+        [joined(&self.roles), state.to_owned(), password.to_owned(), self.created_at.clone()]
+    }
+}
+
+impl User {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
+        // Ask before connecting, because a prompt blocks the connection's heartbeats.
+        let password = match &self.command {
+            Command::Password { name: None, password_stdin, .. } => {
+                let name = change_own_password(connection, *password_stdin).await;
+                let name = name.context("cannot change the password")?;
+                return self.report("password_set", &name, format!("set the password of {name}"));
+            }
+            Command::Create { password: false, password_stdin: false, .. } | Command::Password { remove: true, .. } => {
+                None
+            }
+            Command::Create { password_stdin, .. } | Command::Password { password_stdin, .. } => {
+                Some(check_length(secrets::new_password(*password_stdin)?)?)
+            }
+            _ => None,
+        };
+        connection.with_client(async |client| self.execute(&client.access(), password.as_deref()).await).await
+    }
+
+    async fn execute(&self, access: &Access, password: Option<&str>) -> Result<(), Failure> {
+        let output = Output { json: self.json };
+        let cannot = |verb: &str, name: &Name| format!("cannot {verb} user {name}");
+        match &self.command {
+            Command::Create { name, roles, .. } => {
+                access.create_user(name, &strs(roles)).await.context(cannot("create", name))?;
+                if password.is_some() {
+                    let set = access.set_password(name, password).await;
+                    set.context(format_args!("created user {name}, but cannot set its password"))?;
+                }
+                self.report("created", name, format!("created user {name}; roles: {}", joined(roles)))
+            }
+            Command::List => {
+                let users = access.users().await.context("cannot list the users")?;
+                let users: Vec<View> = users.into_iter().map(View::from).collect();
+                output.print(&json!({ "users": users }), |_| list(&users))
+            }
+            Command::Show(Target { name }) => {
+                let user = View::from(access.user(name).await.context(cannot("read", name))?);
+                let lines: Vec<_> = ["roles", "state", "password", "created"].into_iter().zip(user.cells()).collect();
+                output.print(&user, |_| stats::describe(&format!("user {name}"), &lines))
+            }
+            Command::Grant(Roles { name, roles }) => {
+                access.add_roles(name, &strs(roles)).await.context(cannot("change", name))?;
+                self.report("granted", name, format!("granted {} to {name}", joined(roles)))
+            }
+            Command::Revoke(Roles { name, roles }) => {
+                access.remove_roles(name, &strs(roles)).await.context(cannot("change", name))?;
+                self.report("revoked", name, format!("revoked {} from {name}", joined(roles)))
+            }
+            Command::Password { name: None, .. } => unreachable!("one's own password is changed on another connection"),
+            Command::Password { name: Some(name), .. } => {
+                access.set_password(name, password).await.context(cannot("change the password of", name))?;
+                let verb = if password.is_some() { "set" } else { "removed" };
+                self.report(&format!("password_{verb}"), name, format!("{verb} the password of {name}"))
+            }
+            Command::Disable(Target { name }) => {
+                access.set_disabled(name, true).await.context(cannot("disable", name))?;
+                self.report("disabled", name, format!("disabled user {name}"))
+            }
+            Command::Enable(Target { name }) => {
+                access.set_disabled(name, false).await.context(cannot("enable", name))?;
+                self.report("enabled", name, format!("enabled user {name}"))
+            }
+            Command::Delete(Target { name }) => {
+                access.delete_user(name).await.context(cannot("delete", name))?;
+                self.report("deleted", name, format!("deleted user {name}"))
+            }
+        }
+    }
+
+    fn report(&self, action: &str, name: &Name, text: String) -> Result<(), Failure> {
+        Output { json: self.json }.print(&json!({ "action": action, "user": name }), |_| text)
+    }
+}
+
+/// Checks a new password early, so that `create` does not leave a user without it.
+fn check_length(password: String) -> Result<String, Failure> {
+    let (min, max) = (limits::PASSWORD_BYTES_MIN, limits::PASSWORD_BYTES_MAX);
+    match (min..=max).contains(&password.len()) {
+        true => Ok(password),
+        false => Err(Failure::new(Exit::Usage, format!("a password must have {min} to {max} bytes"))),
+    }
+}
+
+/// Changes the caller's password over a connection that logs in with the current one. Returns the user's name.
+async fn change_own_password(connection: &Connection, from_stdin: bool) -> Result<Name, Failure> {
+    let mut connection = connection.clone();
+    connection.security.namespace = None;
+    let identity = connection.with_client(async |client| Ok(client.access().identity().await?)).await?;
+    let user = identity.user.ok_or_else(|| Failure::new(Exit::Usage, "authentication is off, so name the user"))?;
+    let given = secrets::password(from_stdin, "Current password")?;
+    let (current, new) = match given.split_once('\n') {
+        Some((current, new)) => (current.trim_end_matches('\r'), new.to_owned()),
+        None if from_stdin => {
+            return Err(Failure::new(Exit::Usage, "stdin must hold the current and the new password, on two lines"));
+        }
+        None => (given.as_str(), secrets::new_password(false)?),
+    };
+    let (new, login) = (check_length(new)?, format!("{}/{user}", identity.namespace));
+    let log_in = async |password: &str| {
+        let mut settings = connection.settings(None);
+        settings.credentials = Some(Credentials::password(&login, password));
+        Client::connect_with(settings).await
+    };
+    let client = log_in(current).await?;
+    let changed = client.access().set_password(&user, Some(&new)).await;
+    client.close().await;
+    match changed {
+        // The change ends the login, which may happen before its reply is sent.
+        Err(Error::Unknown { .. }) => log_in(&new).await?.close().await,
+        changed => changed?,
+    }
+    Ok(user)
+}
+
+fn list(users: &[View]) -> String {
+    if users.is_empty() {
+        return "no users; create one with `restante user create NAME`".to_owned();
+    }
+    let row = |user: &View| {
+        let [roles, state, password, created] = user.cells();
+        [user.name.to_string(), roles, state, password, created]
+    };
+    let columns = ["USER", "ROLES", "STATE", "PASSWORD", "CREATED"].map(|title| (title, Align::Left));
+    render(columns, &users.iter().map(row).collect::<Vec<_>>())
+}
