@@ -304,7 +304,12 @@ fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode
         Query::Topic(topic) | Query::Cursors { topic, .. } | Query::Cursor { topic, .. } => {
             Need::On(Action::Monitor, Kind::Topic, topic)
         }
-        Query::Read { topic, .. } => Need::On(Action::Subscribe, Kind::Topic, topic),
+        Query::Read { topic, cursor, .. } => {
+            cursor
+                .iter()
+                .try_for_each(|cursor| checker.require(Need::On(Action::Subscribe, Kind::Topic, &cursor.topic)))?;
+            Need::On(Action::Subscribe, Kind::Topic, topic)
+        }
         Query::Subscriptions { of, .. } => on_address(of, Action::Monitor, Action::Monitor),
         Query::Scheduled { to: Some(to), .. } => on_address(to, Action::Consume, Action::Subscribe),
         Query::Totals => Need::MonitorCluster,

@@ -5,6 +5,8 @@
 //! Every operation of either passes the [`gate`].
 
 pub(crate) mod access;
+#[cfg(test)]
+mod access_tests;
 pub(crate) mod admin;
 pub(crate) mod admission;
 pub(crate) mod broker;

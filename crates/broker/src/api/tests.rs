@@ -18,51 +18,57 @@ use restante_storage::testing::{FaultDisk, TestRuntime};
 
 use crate::task::AbortOnDrop;
 use crate::{
-    Broker, OutgoingMessage, Pipeline, Placement, ReceiveOptions, Received, RequestError, Sent, Session, Settings,
-    anonymous,
+    AuthSettings, Broker, Caller, OutgoingMessage, Pipeline, Placement, Presented, ReceiveOptions, Received,
+    RequestError, Sent, Session, Settings, anonymous,
 };
 
-const LONG: Duration = Duration::from_secs(20);
+pub(super) const LONG: Duration = Duration::from_secs(20);
 
-fn name(text: &str) -> Name {
+pub(super) fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
-fn jobs() -> Recipients {
+pub(super) fn jobs() -> Recipients {
     Recipients::Queue(name("jobs"))
 }
 
-fn message(to: Recipients, payload: &str) -> OutgoingMessage {
+pub(super) fn message(to: Recipients, payload: &str) -> OutgoingMessage {
     OutgoingMessage { to, options: SendOptions::default(), content: [b"\0", payload.as_bytes()].concat().into() }
 }
 
 /// A server with the queue `jobs`.
-struct Server {
-    broker: Broker,
+pub(super) struct Server {
+    pub broker: Broker,
+    /// May do everything.
+    pub caller: Caller,
     _running: AbortOnDrop<()>,
 }
 
 impl Server {
     async fn start() -> Self {
+        Self::start_with(None, Presented::nothing("127.0.0.1:2")).await
+    }
+
+    pub async fn start_with(auth: Option<AuthSettings>, admin: Presented) -> Self {
         TestRuntime::install(1);
         let address = ServerAddress { name: name("a"), address: "127.0.0.1:1".to_owned() };
         let mut settings = Settings::new(name("a"), address.address.clone(), vec![address]);
-        settings.disk_reserve_bytes = 0;
+        (settings.disk_reserve_bytes, settings.auth) = (0, auth);
         let host = Host { network: Arc::new(RealNetwork), disk: Some(Arc::new(FaultDisk::new())) };
         let (broker, supervisor) = Broker::open(settings, host).await.unwrap();
         let running = runtime::spawn(async { supervisor.run(std::future::pending(), async {}).await.unwrap() });
-        let server = Self { broker, _running: AbortOnDrop(running) };
-        until(async || server.broker.readiness().is_ok()).await;
+        until(async || broker.readiness().is_ok()).await;
+        let server = Self { caller: broker.authenticate(admin).await.unwrap(), broker, _running: AbortOnDrop(running) };
         let create = Operation::CreateQueue { queue: name("jobs"), settings: Vec::new() };
         assert_eq!(server.session().operate(create).await, Ok(Outcome::Created));
         server
     }
 
-    fn session(&self) -> Session {
-        self.broker.connect().unwrap()
+    pub fn session(&self) -> Session {
+        self.caller.connect().unwrap()
     }
 
-    async fn send(&self, message: OutgoingMessage) -> Sent {
+    pub async fn send(&self, message: OutgoingMessage) -> Sent {
         self.session().send_pooled(&anonymous(), &message).await.unwrap()
     }
 
@@ -82,12 +88,12 @@ impl Server {
     }
 
     /// Waits until a long poll is waiting.
-    async fn polled(&self) {
+    pub async fn polled(&self) {
         until(async || self.session().node.registry.lock().sessionless.watched() > 0).await;
     }
 
     async fn consume(&self, connection: u32) -> (Pipeline, ConsumerId) {
-        let pipeline = self.broker.open_pipeline(None).unwrap();
+        let pipeline = self.caller.open_pipeline(None).unwrap();
         pipeline.take_events();
         let (queue, server, resumes, lease_ms, reports_starts) = ("jobs", "a", None, None, true);
         let consume = Command::Consume {
@@ -107,7 +113,7 @@ impl Server {
     }
 }
 
-async fn until(condition: impl AsyncFn() -> bool) {
+pub(super) async fn until(condition: impl AsyncFn() -> bool) {
     let met = async {
         while !condition().await {
             runtime::sleep(Duration::from_millis(1)).await;
@@ -210,8 +216,11 @@ async fn ack_and_send_with_a_key_takes_effect_once() {
     assert_eq!(settled.statuses, [(Tags::from(Tag(1)), LeaseStatus::Acked)]);
     let stats = server.stats().await;
     assert_eq!((stats.ready, stats.counters.acked, server.broker.metrics().acked.get()), (1, 1, 1));
-    let page = server.broker.render_metrics().await;
-    assert!(page.contains("restante_queue_messages_ended_total{queue=\"jobs\",reason=\"acked\"} 1\n"), "{page}");
+    let page = server.caller.render_metrics().await.unwrap();
+    assert!(
+        page.contains("restante_queue_messages_ended_total{namespace=\"default\",queue=\"jobs\",reason=\"acked\"} 1\n"),
+        "{page}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

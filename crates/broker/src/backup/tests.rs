@@ -16,7 +16,9 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
 use restante_proto::sharing::{ClientUpdate, SendOptions, Target};
-use restante_proto::{ClusterId, Epoch, Id, IdBase, Name, Offset, Origin, ProducerId, SendOutcome, Sequence, Time};
+use restante_proto::{
+    ClusterId, Epoch, Id, IdBase, Name, NamespaceId, Offset, Origin, ProducerId, SendOutcome, Sequence, Time,
+};
 use restante_runtime::{Disk, File, OpenMode};
 use restante_state::{Effect, IdRenewal, Response, StateMachine};
 use restante_storage::testing::{FaultDisk, SplitMix64, TestRuntime};
@@ -71,7 +73,7 @@ fn sample_state() -> (StateMachine, ProducerId) {
         let sent = send(&mut state, ORIGIN, producer, sequence, format!("message {sequence}").as_bytes());
         assert_eq!(sent, Ok(SendOutcome::Accepted(Offset(sequence))));
     }
-    let registration = state.registration("bob").unwrap().registration;
+    let registration = state.registration(NamespaceId::DEFAULT, "bob").unwrap().registration;
     let ack = Command::Ack { registration, epoch: Epoch(1), up_to: Offset(1), ranges: Vec::new() };
     run(&mut state, ORIGIN, &ack, b"");
     (state, producer)
@@ -230,7 +232,7 @@ fn restore_keeps_client_state() {
     assert_eq!((state.applied(), state.time()), (restored.applied, Time(1000)));
     assert_eq!((state.servers().count(), state.is_retired(2)), (0, false), "old servers are dropped");
     assert_eq!(state.last_sequence(ORIGIN), 0, "old batch sequences are dropped");
-    let bob = state.registration("bob").unwrap().registration;
+    let bob = state.registration(NamespaceId::DEFAULT, "bob").unwrap().registration;
     assert!(bob.index() <= before, "registrations are the same");
     let marks: Vec<_> = state
         .backlog(bob, Offset(0), 100, 10_000)
@@ -253,7 +255,7 @@ fn restore_keeps_client_state() {
 #[test]
 fn renewed_ids_keep_receipts_delayed_messages_and_subscriptions_connected() {
     let (mut old, old_producer) = sample_state();
-    let old_bob = old.registration("bob").unwrap().registration;
+    let old_bob = old.registration(NamespaceId::DEFAULT, "bob").unwrap().registration;
     let options = SendOptions { receipt: true, ..SendOptions::default() };
     for (sequence, options) in [(4, options), (5, SendOptions { delay_ms: 1, ..SendOptions::default() })] {
         let (producer, sequence, confirmed, to) =
@@ -286,7 +288,10 @@ fn renewed_ids_keep_receipts_delayed_messages_and_subscriptions_connected() {
 
     assert_eq!(send(&mut state, ORIGIN, old_producer, 6, b""), Err(SendFailure::ProducerClosed));
     assert_eq!(send(&mut state, ORIGIN, producer, 2, b"message 2"), Ok(SendOutcome::Accepted(Offset(2))));
-    assert_eq!(state.subscriptions("bob"), Some((bob.0, vec![Name::new("news").unwrap()], Vec::new())));
+    assert_eq!(
+        state.subscriptions(NamespaceId::DEFAULT, "bob"),
+        Some((bob.0, vec![Name::new("news").unwrap()], Vec::new()))
+    );
     let ack = |registration| Command::Ack { registration, epoch: Epoch(1), up_to: Offset(4), ranges: vec![] };
     run(&mut state, ORIGIN, &ack(old_bob), b"");
     assert_eq!(state.totals().backlog, 3);

@@ -216,18 +216,20 @@ mod tests {
     use restante_proto::batch::{Batch, BatchHeader, encode_entry};
     use restante_proto::command::Command;
     use restante_proto::{ClusterId, Epoch, Name, Origin, Sequence, limits};
+    use restante_state::Principal;
 
     use super::*;
     use crate::config::batch_limits::BatchLimits;
     use crate::registry::SessionRegistry;
+    use crate::registry::author::Author;
 
     #[test]
     fn oversized_message_holds_its_permit_until_sent() {
         let origin = Origin { replica_id: 1, boot: 1 };
         let sizes = BatchLimits { frame_bytes: 100, ..BatchLimits::default() };
         let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 1 << 20, usize::MAX, sizes);
-        let (session, _) = registry.open_session(ClusterId(1)).unwrap();
-        registry.lock().route_request(3, session);
+        let (session, _) = registry.open_session(ClusterId(1), Author::SERVER).unwrap();
+        registry.lock().route_request((Principal(0), 3), session);
         let (inbox, producer) = (Id::at(1, 0), Id::at(1, 1));
         let mut frames = BytesMut::new();
         Command::Register { request_id: 1, name: "bob", server: "a" }.put(&mut frames, b"");

@@ -146,15 +146,32 @@ mod tests {
     use super::*;
     use restante_proto::sharing::Unreached;
     use restante_proto::{Id, Offset, Sequence};
+    use restante_state::Principal;
 
     const LOCAL: Origin = Origin { replica_id: 1, boot: 1 };
 
     fn sent(origin: Origin, result: Result<SendOutcome, SendFailure>) -> Effect<'static> {
-        Effect::Sent { origin, producer: Id(1), sequence: Sequence(1), count: 1, result, duplicate: false }
+        Effect::Sent {
+            origin,
+            principal: Principal(0),
+            producer: Id(1),
+            sequence: Sequence(1),
+            count: 1,
+            result,
+            duplicate: false,
+        }
     }
 
     fn duplicate(result: Result<SendOutcome, SendFailure>) -> Effect<'static> {
-        Effect::Sent { origin: LOCAL, producer: Id(1), sequence: Sequence(1), count: 1, result, duplicate: true }
+        Effect::Sent {
+            origin: LOCAL,
+            principal: Principal(0),
+            producer: Id(1),
+            sequence: Sequence(1),
+            count: 1,
+            result,
+            duplicate: true,
+        }
     }
 
     #[test]
@@ -183,8 +200,12 @@ mod tests {
 
     #[test]
     fn rejections_increment_the_matching_limit() {
-        let answered =
-            |reason| Effect::Responded { origin: LOCAL, request_id: 1, response: Response::Rejected(reason) };
+        let answered = |reason| Effect::Responded {
+            origin: LOCAL,
+            principal: Principal(0),
+            request_id: 1,
+            response: Response::Rejected(reason),
+        };
         let rejected = |reason| sent(LOCAL, Ok(SendOutcome::Rejected(reason)));
         let (gone, full) = (Unreached { unknown: 1, full: 0 }, Unreached { unknown: 1, full: 2 });
         for (effect, limit) in [

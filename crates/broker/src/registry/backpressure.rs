@@ -63,12 +63,13 @@ mod tests {
 
     use super::*;
     use crate::config::batch_limits::BatchLimits;
+    use crate::registry::author::Author;
 
     #[test]
     fn reads_pause_until_a_full_outbox_drains() {
         let origin = Origin { replica_id: 1, boot: 1 };
         let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 1 << 20, 1, BatchLimits::default());
-        let (session, _) = registry.open_session(ClusterId(1)).unwrap();
+        let (session, _) = registry.open_session(ClusterId(1), Author::SERVER).unwrap();
         assert!(registry.is_keeping_up(session));
         registry.lock().push(session, Reply::Pong(0), vec![vec![0; OUTBOX_PAUSE_BYTES].into()], None);
         assert!(!registry.is_keeping_up(session));
@@ -80,8 +81,8 @@ mod tests {
     fn one_large_message_does_not_pause_reads() {
         let origin = Origin { replica_id: 1, boot: 1 };
         let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 1 << 20, 1, BatchLimits::default());
-        let (session, _) = registry.open_session(ClusterId(1)).unwrap();
-        (0..2000).for_each(|_| drop(registry.open_session(ClusterId(1))));
+        let (session, _) = registry.open_session(ClusterId(1), Author::SERVER).unwrap();
+        (0..2000).for_each(|_| drop(registry.open_session(ClusterId(1), Author::SERVER)));
         let answer = || {
             let permit = registry.lock().outbox_pool.try_acquire(&Default::default(), limits::CONTENT_BYTES_MAX);
             registry.lock().push(session, Reply::Pong(0), vec![vec![0; limits::PAYLOAD_BYTES_MAX].into()], permit);
@@ -96,7 +97,7 @@ mod tests {
         Command::Tick.put(&mut tick, &[]);
         let origin = Origin { replica_id: 1, boot: 1 };
         let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 2 * tick.len(), 1, BatchLimits::default());
-        (0..2).for_each(|_| registry.propose_and_forget(&Command::Tick));
+        (0..2).for_each(|_| registry.propose_and_forget(Author::SERVER, &Command::Tick));
         (registry, origin)
     }
 

@@ -393,6 +393,9 @@ fn whole_frames(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 #[cfg(test)]
 mod tests {
+    use restante_proto::NamespaceId;
+    use restante_proto::auth::Actor;
+
     use super::*;
 
     fn batcher() -> Batcher {
@@ -446,21 +449,21 @@ mod tests {
     fn lingering_commands_join_the_next_batch_or_flush_on_timeout() {
         let mut batches = batcher();
         let start = now();
-        batches.push_lingering(b"a", start);
-        batches.push_lingering(b"b", start + LINGER / 2);
+        batches.push_lingering(Author::SERVER, b"a", start);
+        batches.push_lingering(Author::SERVER, b"b", start + LINGER / 2);
         assert!(batches.can_forward(), "forwardable after lingering");
         assert_eq!(batches.linger_deadline(), Some(start + LINGER));
         assert_eq!(batches.next(start + LINGER / 2), None);
         batches.push(&Command::Tick);
         let batch = batches.next(start + LINGER / 2).expect("the third command is urgent");
         assert_eq!((batch.header.commands, batches.linger_deadline()), (3, None));
-        batches.push_lingering(b"c", start);
+        batches.push_lingering(Author::SERVER, b"c", start);
         assert_eq!(
             batches.next(start + LINGER).map(|batch| batch.header.commands),
             Some(1),
             "the linger period expired"
         );
-        batches.push_lingering(b"d", start);
+        batches.push_lingering(Author::SERVER, b"d", start);
         batches.flush();
         assert_eq!(batches.next(start).map(|batch| batch.header.commands), Some(1), "flushed");
         batches.flush();
@@ -472,7 +475,7 @@ mod tests {
         let mut batches = batcher();
         let large = vec![0; limits::BATCH_BYTES_MAX / 2 + 1];
         for _ in 0..6 {
-            batches.push_encoded(&Command::Tick, &large);
+            batches.push_encoded(Author::SERVER, &Command::Tick, &large);
         }
         assert_eq!(forwarded(&mut batches), [1, 2, 3, 4, 5], "batch 6 stays open while five are in flight");
         batches.applied_up_to(2);
@@ -492,7 +495,7 @@ mod tests {
                 to: restante_proto::sharing::Target::Client("bob"),
                 sizes,
             };
-            batches.push_contents(&send, vec![&[0][..]; count]);
+            batches.push_contents(Author::SERVER, &send, vec![&[0][..]; count]);
         }
         let ids: Vec<_> = std::iter::from_fn(|| batches.next(now())).map(|batch| batch.header.commands).collect();
         assert_eq!(ids, [5, 1, 9, 2]);
@@ -523,8 +526,8 @@ mod tests {
         }
         assert_eq!(forwarded(&mut batches), [1]);
         batches.push(&register(4));
-        assert_eq!(batches.cancel(|request_id| request_id != 2), [1, 4]);
-        assert_eq!(batches.cancel(|request_id| request_id != 2), [] as [RequestId; 0]);
+        assert_eq!(batches.cancel(|(_, request_id)| request_id != 2), [(Principal(0), 1), (Principal(0), 4)]);
+        assert_eq!(batches.cancel(|(_, request_id)| request_id != 2), []);
         batches.rewind();
         let (mut left, mut bytes) = (BytesMut::new(), 0);
         while let Some(Batch { header, frames }) = batches.next(now()) {
@@ -540,6 +543,45 @@ mod tests {
         assert_eq!((left, bytes), (expected, batches.bytes()));
         batches.applied_up_to(2);
         assert!(batches.cancellable.is_empty(), "applied commands cannot be cancelled");
+    }
+
+    fn tenant(id: u32) -> Actor {
+        Actor { namespace: NamespaceId(id), subject: None }
+    }
+
+    fn commands(batch: &Batch) -> Vec<Command<'_>> {
+        whole_frames(&batch.frames).map(|whole| frame::take(&whole[frame::HEADER_BYTES..]).unwrap().0).collect()
+    }
+
+    #[test]
+    fn actor_is_named_when_it_changes_and_again_in_each_batch() {
+        let mut batches = Batcher::new(Origin { replica_id: 1, boot: 1 }, 4);
+        for id in [1, 1, 0, 1, 1] {
+            batches.push_as(&Author::new(&tenant(id)), &Command::Tick);
+        }
+        let (act_as, tick) = (|id| Command::ActAs(tenant(id)), || Command::Tick);
+        let [first, second] = [(); 2].map(|()| batches.next(now()).unwrap());
+        assert_eq!(commands(&first), [act_as(1), tick(), tick(), act_as(0), tick(), act_as(1), tick()]);
+        assert_eq!(commands(&second), [act_as(1), tick()]);
+        assert_eq!((first.header.commands, batches.bytes()), (4, first.frames.len() + second.frames.len()));
+        for author in [0, 1].map(|id| Author::new(&tenant(id))) {
+            let mut frame = BytesMut::new();
+            author.put(&mut frame);
+            assert_eq!(author.frame_bytes(), frame.len());
+        }
+    }
+
+    #[test]
+    fn cancelling_spares_the_same_request_id_of_another_actor() {
+        let mut batches = batcher();
+        let create = || Command::CreateTopic { request_id: 1, topic: "news" };
+        for id in [1, 2] {
+            batches.push_as(&Author::new(&tenant(id)), &create());
+        }
+        let second = (Principal::of(&tenant(2)), 1);
+        assert_eq!(batches.cancel(|request| request == second), [second]);
+        let expected = [Command::ActAs(tenant(1)), create(), Command::ActAs(tenant(2)), Command::Tick];
+        assert_eq!(commands(&batches.next(now()).unwrap()), expected);
     }
 
     #[test]

@@ -121,16 +121,20 @@ mod tests {
     }
 
     fn indexes(journal: &PresenceJournal, since: u64) -> Option<(u64, Option<Vec<u64>>)> {
-        let changed = journal.since(Some(since))?;
+        let changed = journal.since(&Grants::unrestricted(NamespaceId::DEFAULT), Some(since))?;
         Some((changed.up_to, changed.events.map(|events| events.iter().map(|event| event.index).collect())))
     }
 
     #[test]
     fn returns_events_after_an_index_or_asks_for_a_resync() {
         let mut journal = PresenceJournal::default();
-        assert_eq!(journal.since(Some(0)), Some(PresenceChanges { up_to: 0, events: None }), "the journal is empty");
+        assert_eq!(
+            journal.since(&Grants::unrestricted(NamespaceId::DEFAULT), Some(0)),
+            Some(PresenceChanges { up_to: 0, events: None }),
+            "the journal is empty"
+        );
         assert!(!journal.applied(7));
-        journal.record(&event(8));
+        journal.record(NamespaceId::DEFAULT, &event(8));
         assert!(journal.applied(8));
         assert!(!journal.applied(9));
         assert_eq!(indexes(&journal, 6), Some((9, None)), "entry 7 was the first");
@@ -146,7 +150,7 @@ mod tests {
     fn journal_is_bounded_and_never_splits_an_entry() {
         let mut journal = PresenceJournal::default();
         for index in 1..=PRESENCE_EVENTS_MAX as u64 + 5 {
-            journal.record(&event(index));
+            journal.record(NamespaceId::DEFAULT, &event(index));
             journal.applied(index);
         }
         assert_eq!(journal.events.len(), PRESENCE_EVENTS_MAX);
@@ -157,8 +161,8 @@ mod tests {
             (5 + EVENTS_PER_RESPONSE as u64, Some(EVENTS_PER_RESPONSE))
         );
         let mut journal = PresenceJournal::default();
-        (0..2 * EVENTS_PER_RESPONSE).for_each(|_| journal.record(&event(3)));
-        journal.record(&event(4));
+        (0..2 * EVENTS_PER_RESPONSE).for_each(|_| journal.record(NamespaceId::DEFAULT, &event(3)));
+        journal.record(NamespaceId::DEFAULT, &event(4));
         journal.applied(4);
         let (up_to, events) = indexes(&journal, 2).expect("events");
         assert_eq!((up_to, events.map(|events| events.len())), (3, Some(2 * EVENTS_PER_RESPONSE)));
@@ -169,8 +173,8 @@ mod tests {
         let mut journal = PresenceJournal::default();
         let mut wide = event(4);
         wide.client.name = Name::new(&"x".repeat(255)).expect("a name");
-        journal.record(&event(3));
-        (0..4096).for_each(|_| journal.record(&wide));
+        journal.record(NamespaceId::DEFAULT, &event(3));
+        (0..4096).for_each(|_| journal.record(NamespaceId::DEFAULT, &wide));
         journal.applied(4);
         assert_eq!(indexes(&journal, 2), Some((3, Some(vec![3]))));
         assert_eq!(indexes(&journal, 3), Some((4, None)));
@@ -180,12 +184,12 @@ mod tests {
     fn events_are_visible_once_their_entry_is_applied() {
         let mut journal = PresenceJournal::default();
         assert!(!journal.applied(7));
-        journal.record(&event(8));
+        journal.record(NamespaceId::DEFAULT, &event(8));
         assert_eq!(indexes(&journal, 7), None, "entry 8 is not fully applied");
-        journal.record(&event(8));
+        journal.record(NamespaceId::DEFAULT, &event(8));
         assert!(journal.applied(8));
         assert_eq!(indexes(&journal, 7), Some((8, Some(vec![8, 8]))));
-        journal.record(&event(9));
+        journal.record(NamespaceId::DEFAULT, &event(9));
         assert_eq!(indexes(&journal, 7), Some((8, Some(vec![8, 8]))), "entry 9 is not applied yet");
     }
 }

@@ -192,11 +192,12 @@ impl ProducerPool {
 #[cfg(test)]
 mod tests {
     use restante_proto::Id;
+    use restante_state::Principal;
 
     use super::*;
 
-    fn name(text: &str) -> Name {
-        Name::new(text).expect("a name")
+    fn name(text: &str) -> PooledSender {
+        PooledSender { author: Author::default(), name: Name::new(text).expect("a name") }
     }
 
     fn sequence(reservation: Reservation) -> (u64, u64, u64) {
@@ -221,7 +222,7 @@ mod tests {
         assert!(matches!(pool.reserve(&name("a"), 2, 0), Reservation::Full));
         pool.answered(Id(7), Sequence(2));
         assert!(matches!(pool.reserve(&name("a"), 2, 0), Reservation::Full), "sequence 1 is unanswered");
-        assert_eq!(pool.unanswered(), [(Id(7), vec![Sequence(1)])]);
+        assert_eq!(pool.unanswered(), [((Principal(0), Id(7)), vec![Sequence(1)])]);
         pool.answered(Id(7), Sequence(1));
         pool.answered(Id(7), Sequence(1));
         assert_eq!(sequence(pool.reserve(&name("a"), 2, 0)), (7, 3, 2));
@@ -249,14 +250,14 @@ mod tests {
         opened(&mut pool, "b", 2);
         assert_eq!(sequence(pool.reserve(&name("a"), 2, 0)), (1, 1, 0));
         let Reservation::Open { evicted, .. } = pool.reserve(&name("c"), 2, 3) else { panic!("b should be evicted") };
-        assert_eq!(evicted, Some(Id(2)));
+        assert_eq!(evicted, Some((Author::default(), Id(2))));
         assert!(
             matches!(pool.reserve(&name("e"), 2, 5), Reservation::Open { evicted: None, .. }),
             "one producer is busy and the other is opening, so the pool grows"
         );
         pool.answered(Id(1), Sequence(1));
         let Reservation::Open { evicted, .. } = pool.reserve(&name("d"), 2, 4) else { panic!("a should be evicted") };
-        assert_eq!(evicted, Some(Id(1)));
+        assert_eq!(evicted, Some((Author::default(), Id(1))));
         pool.answered(Id(1), Sequence(1));
         assert_eq!(pool.remove(Id(1)), None, "already evicted");
     }

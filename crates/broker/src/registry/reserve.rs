@@ -86,9 +86,10 @@ mod tests {
     fn reserve_is_bounded_and_leaves_capacity_to_sends() {
         let origin = Origin { replica_id: 1, boot: 1 };
         let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 1, usize::MAX, BatchLimits::default());
-        let (id, _) = registry.open_session(ClusterId(1)).unwrap();
-        let submit =
-            |command: &Command<'_>| registry.submit_to_reserve(id, &(command.clone(), &frame::encode(command)));
+        let (id, _) = registry.open_session(ClusterId(1), Author::SERVER).unwrap();
+        let submit = |command: &Command<'_>| {
+            registry.submit_to_reserve(id, Author::SERVER, &(command.clone(), &frame::encode(command)))
+        };
         assert!(!submit(&Command::CreateTopic { request_id: 1, topic: "news" }), "it releases nothing");
         let ranges = vec![(Offset(u64::MAX), Offset(u64::MAX)); 100];
         let ack = Command::Ack { registration: Id(7), epoch: Epoch(1), up_to: Offset(1), ranges };

@@ -137,10 +137,11 @@ mod tests {
     use restante_proto::client::SendFailure;
     use restante_proto::command::Command;
     use restante_proto::{ClusterId, Id, Name, Origin, Sequence, frame, limits};
-    use restante_state::Effect;
+    use restante_state::{Effect, Principal};
 
     use super::*;
     use crate::config::batch_limits::BatchLimits;
+    use crate::registry::author::Author;
     use crate::registry::outbox::OUTBOX_PAUSE_BYTES;
 
     #[tokio::test(start_paused = true)]
@@ -148,13 +149,13 @@ mod tests {
         const RUN: usize = 128 << 10;
         let origin = Origin { replica_id: 1, boot: 1 };
         let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 64 << 20, 1, BatchLimits::default());
-        let [greedy, modest] = [(); 2].map(|()| registry.open_session(ClusterId(1)).unwrap().0);
+        let [greedy, modest] = [(); 2].map(|()| registry.open_session(ClusterId(1), Author::SERVER).unwrap().0);
         // Submits runs until the window is full, checks the other session, and applies everything.
         let round = || {
             let mut runs = 0;
             while registry.is_within_window(greedy) {
                 let mut registry = registry.lock();
-                registry.batcher.push_contents(&Command::Tick, [&vec![0; RUN][..]]);
+                registry.batcher.push_contents(Author::SERVER, &Command::Tick, [&vec![0; RUN][..]]);
                 registry.note_pending(greedy, RUN, 1);
                 runs += 1;
             }
@@ -175,7 +176,7 @@ mod tests {
         const MESSAGES: usize = limits::RUN_MESSAGES_MAX;
         let origin = Origin { replica_id: 1, boot: 1 };
         let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 64 << 20, 1, BatchLimits::default());
-        let (id, _) = registry.open_session(ClusterId(1)).unwrap();
+        let (id, _) = registry.open_session(ClusterId(1), Author::SERVER).unwrap();
         let (producer, sequence, confirmed) = (Id(1), Sequence(2), Sequence(0));
         let run = Command::SendBatch {
             producer,
@@ -190,13 +191,21 @@ mod tests {
         let admitted = registry.count_within_window(id, &commands);
         for command in &commands[..admitted] {
             let mut registry = registry.lock();
-            registry.submit(id, command, &mut None);
+            registry.submit(id, Author::SERVER, command, &mut None);
             registry.note_pending(id, encoded.len(), MESSAGES);
         }
         assert!(!registry.is_within_window(id));
         for _ in 0..admitted * MESSAGES {
             let result = Err(SendFailure::Gap { expected: Sequence(1) });
-            registry.effect(&Effect::Sent { origin, producer, sequence, count: 1, result, duplicate: false });
+            registry.effect(&Effect::Sent {
+                origin,
+                principal: Principal(0),
+                producer,
+                sequence,
+                count: 1,
+                result,
+                duplicate: false,
+            });
         }
         let queued = registry.lock().session(id).unwrap().bytes();
         assert!(queued < OUTBOX_PAUSE_BYTES + (MESSAGES + 8) * size_of::<SessionEvent>(), "{queued}");

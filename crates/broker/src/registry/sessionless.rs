@@ -299,11 +299,12 @@ impl RegistryState {
 mod tests {
     use bytes::BytesMut;
     use restante_proto::batch::{Batch, BatchHeader, encode_entry};
-    use restante_proto::{Offset, Origin, Time};
+    use restante_proto::{Name, Offset, Origin, Time};
+    use restante_state::Principal;
 
     use super::*;
 
-    const AT: (ProducerId, Sequence) = (Id(1), Sequence(1));
+    const AT: (ProducerKey, Sequence) = ((Principal(0), Id(1)), Sequence(1));
 
     fn accepted(offset: u64) -> SendResult {
         Ok((SendOutcome::Accepted(Offset(offset)), false))
@@ -336,7 +337,7 @@ mod tests {
         sessionless.sent(4, AT.0, AT.1, &accepted(1));
         assert_eq!(still.try_recv(), Ok(accepted(1)));
         let mut given_up = sessionless.track_send(AT.0, AT.1, 5);
-        sessionless.abandon_sends(Id(1));
+        sessionless.abandon_sends(AT.0);
         assert!(matches!(given_up.try_recv(), Err(oneshot::error::TryRecvError::Closed)));
     }
 
@@ -353,7 +354,10 @@ mod tests {
         state.apply_entry(1, &entry, &mut |_| {}).expect("valid entry");
         let producer = Id::at(1, 1);
         assert!(state.producer(producer).is_some());
-        let (mut sessionless, alice) = (SessionlessWaiters::new(1), Name::new("alice").expect("a name"));
+        let (mut sessionless, alice) = (
+            SessionlessWaiters::new(1),
+            PooledSender { author: Author::default(), name: Name::new("alice").expect("a name") },
+        );
         let begin = |sessionless: &mut SessionlessWaiters| sessionless.producers.reserve(&alice, 1, 2);
         assert!(matches!(begin(&mut sessionless), Reservation::Open { .. }));
         sessionless.producers.opened(&alice, 2, Ok(producer));
@@ -363,7 +367,7 @@ mod tests {
         assert!(matches!(begin(&mut sessionless), Reservation::Open { .. }));
         assert_eq!(
             sessionless.abandoned,
-            BTreeMap::from([(2, (alice.clone(), 2))]),
+            BTreeMap::from([((Principal(0), 2), (alice.clone(), 2))]),
             "the producer is scheduled for closing"
         );
     }

@@ -1,8 +1,8 @@
 use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::command::Command;
 use restante_proto::queue::Tags;
-use restante_proto::{Epoch, Id, Offset, SendOutcome, Sequence, Tag, frame};
-use restante_state::{BatchOutcome, Effect, StateMachine};
+use restante_proto::{Epoch, Id, Offset, RequestId, SendOutcome, Sequence, Tag, frame};
+use restante_state::{BatchOutcome, Effect, Principal, StateMachine};
 
 use super::*;
 use crate::message::OutgoingMessage;
@@ -18,18 +18,22 @@ fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
 }
 
+fn alice() -> PooledSender {
+    PooledSender { author: Author::default(), name: name("alice") }
+}
+
 /// The registry of server `a`, with one session that has requested an attach.
 fn attaching_session() -> (SessionRegistry, SessionId) {
     let registry = SessionRegistry::new(ORIGIN, name("a"), 1 << 20, usize::MAX, BatchLimits::default());
-    let (id, _) = registry.open_session(ClusterId(1)).expect("server is available");
-    registry.lock().route_request(REQUEST_ID, id);
+    let (id, _) = registry.open_session(ClusterId(1), Author::SERVER).expect("server is available");
+    registry.lock().route_request((Principal(0), REQUEST_ID), id);
     assert!(matches!(replies(&registry, id)[..], [Reply::Welcome { .. }]));
     (registry, id)
 }
 
 fn attached(origin: Origin, epoch: u64) -> Effect<'static> {
     let answer = Response::Attached { registration: INBOX, epoch: Epoch(epoch), acked: Offset(0) };
-    Effect::Responded { origin, request_id: REQUEST_ID, response: answer }
+    Effect::Responded { origin, principal: Principal(0), request_id: REQUEST_ID, response: answer }
 }
 
 fn left(server: &str, epoch: u64) -> Effect<'static> {
@@ -73,10 +77,10 @@ fn abandoned_producer_is_closed_once_opened() {
     let open = |request_id| drop(registry.propose(request_id, &Command::OpenProducer { request_id, name: "alice" }));
     let opened = |request_id| {
         let answer = Response::ProducerOpened { producer: Id(request_id as u64), registration: INBOX };
-        registry.effect(&Effect::Responded { origin: ORIGIN, request_id, response: answer });
+        registry.effect(&Effect::Responded { origin: ORIGIN, principal: Principal(0), request_id, response: answer });
     };
     [8, 9].into_iter().for_each(open);
-    registry.close_once_opened(&name("alice"), 9, 10);
+    registry.close_once_opened(&alice(), 9, 10);
     assert_eq!(proposed(&registry).len(), 2);
     // The answer may be hidden by a snapshot or missed by the caller, so the open is repeated.
     registry.lock().on_snapshot_installed(1, &StateMachine::new());
@@ -86,7 +90,7 @@ fn abandoned_producer_is_closed_once_opened() {
     [8, 9].into_iter().for_each(opened);
     let commands = proposed(&registry);
     assert!(matches!(&commands[..], [one] if one.starts_with("CloseProducer") && one.contains("9")), "{commands:?}");
-    registry.close_once_opened(&name("alice"), 8, 11);
+    registry.close_once_opened(&alice(), 8, 11);
     assert!(
         matches!(&proposed(&registry)[..], [one] if one.starts_with("OpenProducer") && one.contains("request_id: 8"))
     );
@@ -100,7 +104,7 @@ fn abandoned_producer_is_closed_once_opened() {
 fn losing_the_leader_cancels_replay_unsafe_session_commands() {
     let (registry, id) = attaching_session();
     let register = |request_id| Command::Register { request_id, name: "bob", server: "a" };
-    registry.lock().route_request(6, id);
+    registry.lock().route_request((Principal(0), 6), id);
     registry.lock().batcher.push(&register(6));
     let _waits = registry.propose(7, &register(7));
     // A delayed copy of this attach would fence the current consumer, although its own client may be gone.
@@ -115,7 +119,7 @@ fn losing_the_leader_cancels_replay_unsafe_session_commands() {
     });
     registry.set_unavailable(Some(ErrorCode::NoLeader));
     assert_eq!(proposed(&registry), [Command::Tick, register(7), Command::Tick].map(|command| format!("{command:?}")));
-    registry.cancel(7);
+    registry.cancel((Principal(0), 7));
     registry.rewind();
     assert_eq!(proposed(&registry), ["Tick", "Tick", "Tick"]);
 }
@@ -136,13 +140,13 @@ fn only_the_local_copy_of_an_attach_takes_effect() {
 #[test]
 fn stale_attach_does_not_take_the_inbox_from_a_newer_session() {
     let (registry, old) = attaching_session();
-    let (new, _) = registry.open_session(ClusterId(1)).expect("server is available");
+    let (new, _) = registry.open_session(ClusterId(1), Author::SERVER).expect("server is available");
     replies(&registry, new);
     // The client reconnected and retried before its request on the old connection was read.
-    registry.lock().route_request(REQUEST_ID, new);
+    registry.lock().route_request((Principal(0), REQUEST_ID), new);
     registry.effect(&attached(ORIGIN, 1));
     assert!(matches!(replies(&registry, new)[..], [Reply::Attached { epoch: Epoch(1), .. }]));
-    registry.lock().route_request(REQUEST_ID, old);
+    registry.lock().route_request((Principal(0), REQUEST_ID), old);
     registry.effect(&attached(ORIGIN, 1));
     assert_eq!(replies(&registry, old), [], "the stale attach is ignored");
     assert_eq!(registry.lock().consumers[&INBOX].session, new);
@@ -156,8 +160,8 @@ fn fetch_for_an_older_session_is_discarded() {
     registry.effect(&attached(ORIGIN, 1));
     assert!(registry.lock().consumer_on(INBOX, old, Attachment::Inbox(Epoch(1))).is_some());
     // The connection died before the client read the answer. It retries and gets the same epoch.
-    let (new, _) = registry.open_session(ClusterId(1)).expect("server is available");
-    registry.lock().route_request(REQUEST_ID, new);
+    let (new, _) = registry.open_session(ClusterId(1), Author::SERVER).expect("server is available");
+    registry.lock().route_request((Principal(0), REQUEST_ID), new);
     registry.effect(&attached(ORIGIN, 1));
     assert!(registry.lock().consumer_on(INBOX, old, Attachment::Inbox(Epoch(1))).is_none());
     assert!(registry.lock().consumer_on(INBOX, new, Attachment::Inbox(Epoch(1))).is_some());
@@ -167,10 +171,10 @@ fn fetch_for_an_older_session_is_discarded() {
 #[test]
 fn newer_epoch_wins_over_newer_session() {
     let (registry, old) = attaching_session();
-    let (new, _) = registry.open_session(ClusterId(1)).expect("server is available");
-    registry.lock().route_request(REQUEST_ID, new);
+    let (new, _) = registry.open_session(ClusterId(1), Author::SERVER).expect("server is available");
+    registry.lock().route_request((Principal(0), REQUEST_ID), new);
     registry.effect(&attached(ORIGIN, 1));
-    registry.lock().route_request(REQUEST_ID, old);
+    registry.lock().route_request((Principal(0), REQUEST_ID), old);
     registry.effect(&attached(ORIGIN, 2));
     assert!(matches!(replies(&registry, old)[..], [Reply::Attached { epoch: Epoch(2), .. }]));
     assert_eq!(registry.lock().consumers[&INBOX].session, old);
@@ -180,9 +184,16 @@ fn newer_epoch_wins_over_newer_session() {
 fn send_failures_are_reported_only_for_the_local_copy() {
     let (registry, id) = attaching_session();
     let producer = Id(9);
-    registry.lock().route_producer(producer, id);
-    let sent =
-        |origin, result| Effect::Sent { origin, producer, sequence: Sequence(1), count: 1, result, duplicate: false };
+    registry.lock().route_producer((Principal(0), producer), id);
+    let sent = |origin, result| Effect::Sent {
+        origin,
+        principal: Principal(0),
+        producer,
+        sequence: Sequence(1),
+        count: 1,
+        result,
+        duplicate: false,
+    };
     let failure = SendFailure::TooManyInFlight { max_in_flight: 2 };
     registry.effect(&sent(OTHER, Err(failure.clone())));
     assert_eq!(replies(&registry, id), []);
@@ -201,11 +212,19 @@ fn send_failures_are_reported_only_for_the_local_copy() {
 fn publish_acks_of_consecutive_runs_share_an_event() {
     let (registry, id) = attaching_session();
     let producer = Id(9);
-    registry.lock().route_producer(producer, id);
+    registry.lock().route_producer((Principal(0), producer), id);
     let run = |offset, count| OutcomeRun { first: SendOutcome::Accepted(Offset(offset)), count };
     for (sequence, OutcomeRun { first, count }) in [(1, run(5, 3)), (4, run(8, 2)), (6, run(20, 1)), (4, run(8, 1))] {
         let (sequence, result) = (Sequence(sequence), Ok(first));
-        registry.effect(&Effect::Sent { origin: ORIGIN, producer, sequence, count, result, duplicate: false });
+        registry.effect(&Effect::Sent {
+            origin: ORIGIN,
+            principal: Principal(0),
+            producer,
+            sequence,
+            count,
+            result,
+            duplicate: false,
+        });
     }
     let acks = |first, outcomes| Reply::PublishAcks { producer, first: Sequence(first), outcomes };
     assert_eq!(replies(&registry, id), [acks(1, vec![run(5, 5), run(20, 1)]), acks(4, vec![run(8, 1)])]);
@@ -250,6 +269,7 @@ fn delivery_receipt_wakes_only_watchers_of_its_producer() {
         changed.as_mut().enable();
     }
     registry.effect(&Effect::DeliveryReceipt {
+        principal: Principal(0),
         producer: Id(8),
         receipt_index: 1,
         sequence: Sequence(1),
@@ -262,18 +282,19 @@ fn delivery_receipt_wakes_only_watchers_of_its_producer() {
 #[test]
 fn pooled_producer_is_closed_after_a_failed_send() {
     let (registry, _) = attaching_session();
-    let (sender, to) = (name("alice"), restante_proto::sharing::Recipients::Client(name("bob")));
+    let (sender, to) = (alice(), restante_proto::sharing::Recipients::Client(name("bob")));
     let outgoing = OutgoingMessage { to, options: Default::default(), content: Default::default() };
     let send = || registry.send_pooled(&sender, &outgoing, 4, [8, 9]);
     assert!(matches!(send(), PooledSend::Opening(_)));
     let answer = Response::ProducerOpened { producer: Id(7), registration: INBOX };
-    registry.effect(&Effect::Responded { origin: ORIGIN, request_id: 8, response: answer });
+    registry.effect(&Effect::Responded { origin: ORIGIN, principal: Principal(0), request_id: 8, response: answer });
     assert!(matches!((send(), send()), (PooledSend::Sent(..), PooledSend::Sent(..))));
     assert_eq!(proposed(&registry).len(), 3);
     let failed = |sequence, failure| {
         let result = Err(failure);
         registry.effect(&Effect::Sent {
             origin: ORIGIN,
+            principal: Principal(0),
             producer: Id(7),
             sequence: Sequence(sequence),
             count: 1,
@@ -295,7 +316,7 @@ const CONSUMER: Id = Id(11);
 
 /// Submits a copy of one consumer's `Consume` command on a new session.
 fn consuming_session(registry: &SessionRegistry, connection: u32) -> SessionId {
-    let (id, _) = registry.open_session(ClusterId(1)).expect("server is available");
+    let (id, _) = registry.open_session(ClusterId(1), Author::SERVER).expect("server is available");
     replies(registry, id);
     let (request_id, queue, server, resumes, lease_ms) = (6, "jobs", "a", None, None);
     let command = Command::Consume {
@@ -308,7 +329,7 @@ fn consuming_session(registry: &SessionRegistry, connection: u32) -> SessionId {
         lease_ms,
         reports_starts: true,
     };
-    registry.lock().submit(id, &(command.clone(), &frame::encode(&command)), &mut None);
+    registry.lock().submit(id, Author::SERVER, &(command.clone(), &frame::encode(&command)), &mut None);
     id
 }
 
@@ -318,7 +339,7 @@ fn answer_consumes(registry: &SessionRegistry, copies: usize) {
     registry.effect(&Effect::Batch { origin: ORIGIN, sequence: 1, outcome: BatchOutcome::Applied });
     for _ in 0..copies {
         let response = Response::Consuming { consumer: CONSUMER, lease_ms: 1 };
-        registry.effect(&Effect::Responded { origin: ORIGIN, request_id: 6, response });
+        registry.effect(&Effect::Responded { origin: ORIGIN, principal: Principal(0), request_id: 6, response });
     }
 }
 
