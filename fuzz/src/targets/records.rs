@@ -9,10 +9,11 @@ use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
 use restante_proto::operation::Operation;
+use restante_proto::permission::Grants;
 use restante_proto::queue::{Nack, Settlement};
 use restante_proto::retention::{Retention, Start};
 use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target, WhenFull};
-use restante_proto::{Epoch, Id, Name, Offset, Origin, Sequence, Tag, Time};
+use restante_proto::{Epoch, Id, Name, NamespaceId, Offset, Origin, Sequence, Tag, Time};
 use restante_state::{ApplyError, MemoryStore, StateMachine};
 
 type Records = BTreeMap<Vec<u8>, Bytes>;
@@ -76,10 +77,10 @@ pub fn records(data: &[u8]) {
     if let Ok(verified) = &verified {
         assert_eq!(state.digest(), verified.digest(), "loading and verifying yield different states");
     }
-    for client in state.list_clients(None, usize::MAX).0 {
+    for client in state.list_clients(&Grants::unrestricted(NamespaceId::DEFAULT), None, usize::MAX).0 {
         let _ = state.backlog(client.registration, Offset(1), 100, 1 << 20);
         let _ = state.unacked(client.registration, Offset(2), Offset(9));
-        let _ = state.retained(&client.name, Offset(1), 100, 1 << 20);
+        let _ = state.retained(NamespaceId::DEFAULT, &client.name, Offset(1), 100, 1 << 20);
     }
     // Real log indexes and times never come close to overflowing.
     if state.applied() > 1 << 40 || state.time().0 > 1 << 40 {

@@ -486,6 +486,8 @@ impl Run {
             | Request::Presence { request_id, .. }
             | Request::Query { request_id, .. }
             | Request::Peek { request_id, .. }
+            | Request::SetPassword { request_id, .. }
+            | Request::CreateToken { request_id, .. }
             | Request::ReadBackup { request_id, .. } => self.request_ids.push(request_id),
             Request::Hello { .. } | Request::Ping(_) | Request::Flush | Request::Goodbye => {}
         }

@@ -8,8 +8,9 @@ use arbitrary::{Arbitrary, Unstructured};
 use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
+use restante_proto::permission::Grants;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target, WhenFull};
-use restante_proto::{Epoch, Id, Offset, Origin, Quotas, Sequence, Time, Timestamp};
+use restante_proto::{Epoch, Id, NamespaceId, Offset, Origin, Quotas, Sequence, Time, Timestamp};
 use restante_state::{MemoryStore, StateMachine};
 
 /// One input step. Names, ids and sequences come from small ranges so that commands interact.
@@ -445,7 +446,7 @@ impl Run {
     fn compare(&self) {
         assert_eq!(self.plain[0].digest(), self.plain[1].digest(), "two replicas have different digests");
         assert_eq!(self.plain[0].digest(), self.restarting.digest(), "the reloaded replica has a different digest");
-        for client in self.plain[0].list_clients(None, usize::MAX).0 {
+        for client in self.plain[0].list_clients(&Grants::unrestricted(NamespaceId::DEFAULT), None, usize::MAX).0 {
             let backlog = |state: &StateMachine| -> Vec<_> {
                 let runs = state.backlog(client.registration, Offset(1), usize::MAX, usize::MAX);
                 runs.expect("a store in memory").into_iter().map(|run| run.deliveries).collect()
