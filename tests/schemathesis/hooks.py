@@ -1,10 +1,19 @@
-"""Makes generated requests obey the rules that relate two fields, which the OpenAPI document states only in prose."""
+"""Makes generated requests obey the rules that the OpenAPI document states only in prose, such as those that relate two
+fields, and keeps them from locking out the administrator who sends them."""
+
+import os
 
 import schemathesis
 
 DESTINATIONS = ("to", "queue", "topic", "all")
 RAW_PARAMETERS = ("from", *DESTINATIONS, "key", "priority", "mandatory", "ttl_ms", "delay_ms")
 STARTS = ("bookmark", "time", "offset", "start")
+# By path parameter: what the run depends on, and a harmless replacement.
+PROTECTED = {
+    "user": ("admin", "alice"),
+    "namespace": ("default", "shop"),
+    "id": (os.environ["ADMIN_TOKEN_ID"], "0" * 16),
+}
 
 
 def keep_first(fields, exclusive):
@@ -13,8 +22,17 @@ def keep_first(fields, exclusive):
         del fields[name]
 
 
+def protect(case):
+    """Redirects a change to the administrator, its token or the quotas of its namespace."""
+    parameters = case.path_parameters or {}
+    for name, (value, replacement) in PROTECTED.items():
+        if case.method != "GET" and str(parameters.get(name)).lower() == value:
+            parameters[name] = replacement
+
+
 @schemathesis.hook
 def before_call(_context, case, _kwargs):
+    protect(case)
     if case.meta is None or not case.meta.generation.mode.is_positive:
         return
     query = dict(case.query or {})

@@ -23,8 +23,7 @@ const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
 /// Adds the middleware to `routes`. A request passes the layers in the reverse of the order below.
 pub(crate) fn with_middleware(routes: Router) -> Router {
     // `check_origin` runs first, so an origin that reaches this layer is the cluster's, is listed, or needs a token.
-    // Credentials
-    // are not allowed, so browsers do not use cookies across origins.
+    // Credentials are not allowed, so browsers do not use cookies across origins.
     let cors = CorsLayer::new()
         .allow_origin(AllowOrigin::mirror_request())
         .allow_methods([Method::GET, Method::POST, Method::PUT, Method::PATCH, Method::DELETE])
