@@ -100,7 +100,13 @@ async fn malformed_frames_are_rejected_without_affecting_other_clients() {
     let long = command::encode_content(&Headers::new(), &vec![0; limits::PAYLOAD_BYTES_MAX + 1]);
     let bad_name = Command::OpenProducer { request_id: 1, name: "no\tname" };
     let mut request = BytesMut::new();
-    let hello = Request::Hello { versions: CLIENT_VERSIONS, cluster: None, agent: String::new() };
+    let hello = Request::Hello {
+        versions: CLIENT_VERSIONS,
+        cluster: None,
+        agent: String::new(),
+        credentials: None,
+        namespace: None,
+    };
     frame::put(&mut request, REQUEST_KIND, &hello, &[]);
     let cases: Vec<(&str, Vec<u8>)> = vec![
         ("an empty frame", length(0)),
@@ -164,7 +170,13 @@ async fn bad_handshakes_are_rejected_or_closed() {
         connection_error(&mut raw)
     };
     let future = restante_proto::VersionRange { min: 98, max: 99 };
-    let hello = |versions, cluster| Request::Hello { versions, cluster, agent: "test".to_owned() };
+    let hello = |versions, cluster| Request::Hello {
+        versions,
+        cluster,
+        agent: "test".to_owned(),
+        credentials: None,
+        namespace: None,
+    };
     assert_eq!(
         greeted(Some(&hello(future, None)), &[]),
         Some(ErrorCode::Version { supported: CLIENT_VERSIONS, requested: future })
@@ -437,7 +449,13 @@ async fn slow_consumer_is_limited_to_prefetch_and_blocks_no_others() {
 fn try_welcome(address: &str) -> Result<Raw, ErrorCode> {
     let mut raw = Raw::silent(address);
     raw.write(&CLIENT_MAGIC);
-    raw.request(&Request::Hello { versions: CLIENT_VERSIONS, cluster: None, agent: "raw".to_owned() });
+    raw.request(&Request::Hello {
+        versions: CLIENT_VERSIONS,
+        cluster: None,
+        agent: "raw".to_owned(),
+        credentials: None,
+        namespace: None,
+    });
     match raw.reply() {
         Some((Reply::Welcome { .. }, _)) => Ok(raw),
         Some((Reply::Rejected { request_id: None, error_code }, _)) => Err(error_code),

@@ -66,7 +66,13 @@ impl Raw {
     #[track_caller]
     pub fn handshake(&mut self) -> bool {
         self.write(&CLIENT_MAGIC);
-        self.request(&Request::Hello { versions: CLIENT_VERSIONS, cluster: None, agent: "raw".to_owned() });
+        self.request(&Request::Hello {
+            versions: CLIENT_VERSIONS,
+            cluster: None,
+            agent: "raw".to_owned(),
+            credentials: None,
+            namespace: None,
+        });
         matches!(self.reply(), Some((Reply::Welcome { cluster: Some(_), .. }, _)))
     }
 
