@@ -277,6 +277,22 @@ async fn unauthenticated_connections_take_no_slots_from_clients() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn request_may_exceed_the_input_budget_of_an_unauthenticated_connection() {
+    let cluster = SecureCluster::start(1, "");
+    cluster.run("register bob").ok();
+    let payload = "x".repeat(1 << 20);
+    for (token, status) in [(cluster.admin_token(), "HTTP/1.1 20"), ("wrong".to_owned(), "HTTP/1.1 401")] {
+        let request = format!(
+            "POST /v1/clients/bob/messages HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {token}\r\n\
+             content-type: text/plain\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{payload}",
+            payload.len()
+        );
+        let response = exchange(&cluster.addresses["a"], Some(cluster.tls()), request.as_bytes()).await.unwrap();
+        assert!(response.starts_with(status), "{response}");
+    }
+}
+
 #[test]
 fn lost_admin_credential_is_recovered_through_a_disk() {
     let cluster = SecureCluster::start(3, "");
