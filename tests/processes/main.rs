@@ -6,6 +6,7 @@
 mod backup;
 mod bench;
 mod cli;
+mod cli_access;
 mod cli_chat;
 mod cli_cluster;
 mod cli_long_running;

@@ -31,13 +31,13 @@ pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A `restante` command that inherits no `RESTANTE_*` variables.
+/// A `restante` command that inherits no `RESTANTE_*` variables, and does not see the user's contexts.
 pub fn restante() -> Command {
     let mut command = Command::new(RESTANTE);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("RESTANTE_")) {
         command.env_remove(name);
     }
-    command.env("NO_COLOR", "1").stdin(Stdio::null());
+    command.env("RESTANTE_CONTEXTS", "/nonexistent/contexts.toml").env("NO_COLOR", "1").stdin(Stdio::null());
     command
 }
 

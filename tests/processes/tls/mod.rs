@@ -1,6 +1,6 @@
 //! TLS, mutual TLS between servers, and the commands that set them up.
 
-mod cluster;
+pub mod cluster;
 
 use std::fs;
 use std::io::{Read as _, Write as _};

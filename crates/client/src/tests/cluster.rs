@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
+use restante_proto::NamespaceId;
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::{OutcomeRun, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure};
 use restante_proto::command::{self, Command};
+use restante_proto::permission::Grants;
 use restante_proto::{
     CLIENT_MAGIC, ClusterId, ConsumerId, Epoch, ErrorCode, Name, Offset, Origin, ProducerId, RegistrationId,
     ServerAddress, Tag, Time, frame, limits,
@@ -181,14 +183,18 @@ impl Cluster {
 
     pub(super) fn consumer(&self, name: &str) -> ConsumerView {
         let machine = &self.replica.lock().machine;
-        machine.consumer(machine.registration(name).unwrap().registration).unwrap()
+        machine.consumer(machine.registration(NamespaceId::DEFAULT, name).unwrap().registration).unwrap()
     }
 
     /// The unacked payloads in an inbox, in order.
     pub(super) fn payloads(&self, name: &str) -> Vec<String> {
         let machine = &self.replica.lock().machine;
-        let backlog =
-            machine.backlog(machine.registration(name).unwrap().registration, Offset(0), usize::MAX, usize::MAX);
+        let backlog = machine.backlog(
+            machine.registration(NamespaceId::DEFAULT, name).unwrap().registration,
+            Offset(0),
+            usize::MAX,
+            usize::MAX,
+        );
         let mut payloads = Vec::new();
         for run in backlog.unwrap() {
             let mut contents = content(&run).clone();
@@ -280,24 +286,27 @@ impl Handler {
             Request::Ping(id) => Reply::Pong(id),
             Request::ListClients { request_id, after, .. } => {
                 // One client per page, to exercise paging.
-                let (clients, more) = self.replica.lock().machine.list_clients(after.as_ref(), 1);
+                let (clients, more) = self.replica.lock().machine.list_clients(&everything(), after.as_ref(), 1);
                 Reply::Clients { request_id, clients, more }
             }
-            Request::Inbox { request_id, client } => match self.replica.lock().machine.registration(&client) {
-                Some(view) => Reply::Inbox {
-                    request_id,
-                    registration: view.registration,
-                    settings: Default::default(),
-                    retained: 0,
-                },
-                None => Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::NotRegistered },
-            },
+            Request::Inbox { request_id, client } => {
+                match self.replica.lock().machine.registration(NamespaceId::DEFAULT, &client) {
+                    Some(view) => Reply::Inbox {
+                        request_id,
+                        registration: view.registration,
+                        settings: Default::default(),
+                        retained: 0,
+                    },
+                    None => Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::NotRegistered },
+                }
+            }
             Request::Status { request_id, .. } => {
                 Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::Malformed("unsupported".into()) }
             }
             Request::Query { request_id, query, .. } => {
                 self.replica.lock().queries += 1;
-                let answered = self.replica.lock().machine.answer(&query, Time(0), limits::QUERY_BYTES_MAX);
+                let answered =
+                    self.replica.lock().machine.answer(&everything(), &query, Time(0), limits::QUERY_BYTES_MAX);
                 match answered {
                     Ok((answer, runs)) => {
                         let messages = runs.iter().map(|run| run.deliveries.clone()).collect();
@@ -404,4 +413,8 @@ impl Handler {
             true
         });
     }
+}
+
+fn everything() -> Grants {
+    Grants::unrestricted(NamespaceId::DEFAULT)
 }

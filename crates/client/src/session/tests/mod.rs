@@ -1,5 +1,6 @@
 //! Session tests and their harness.
 
+mod access;
 mod arbitrary;
 mod flushes;
 mod link;
