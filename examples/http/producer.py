@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Send messages exactly once and read them, with nothing but `requests`.
+"""Send messages exactly once and read them, with nothing but `requests`. Start `restante cluster`, then run:
 
-    python3 examples/api/chat.py http://127.0.0.1:8080 http://127.0.0.1:8081
+    python3 examples/http/producer.py http://127.0.0.1:8080 http://127.0.0.1:8081
 
 Registers two clients and sends ten messages through a producer, each twice to imitate a retry after a lost response.
 Then reads the messages at another server, prints them and acks them.
@@ -46,7 +46,7 @@ for sequence in range(1, 11):
     again = request("PUT", f"/producers/{producer}/{sequence}", json=message, first=1)
     assert once == again, (once, again)
 
-# Without a producer, an idempotency key makes retries safe for an hour.
+# Without a producer, an idempotency key makes retries safe for a day.
 key = {"Idempotency-Key": uuid.uuid4().hex}
 for _ in range(2):
     request("POST", "/messages", json={"from": "py-alice", "to": "py-bob", "payload": "by key"}, headers=key)
