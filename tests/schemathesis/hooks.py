@@ -6,7 +6,10 @@ import os
 import schemathesis
 
 DESTINATIONS = ("to", "queue", "topic", "all")
-RAW_PARAMETERS = ("from", *DESTINATIONS, "key", "priority", "mandatory", "ttl_ms", "delay_ms")
+RAW_PARAMETERS = ("from", "key", "priority", "mandatory", "ttl_ms", "delay_ms", "deliver_at", "keep_headers")
+PAYLOADS = ("payload_base64", "payload_json", "payload")
+# Their body is a JSON message, unless the query names a destination.
+MESSAGE_ROUTES = ("/v1/messages", "/v1/requests", "/v1/producers/{producer}/{sequence}")
 STARTS = ("bookmark", "time", "offset", "start")
 # By path parameter: what the run depends on, and a harmless replacement.
 PROTECTED = {
@@ -33,7 +36,13 @@ def protect(case):
 @schemathesis.hook
 def before_call(_context, case, _kwargs):
     protect(case)
-    if case.meta is None or not case.meta.generation.mode.is_positive:
+    if case.meta is None:
+        return
+    if not case.meta.generation.mode.is_positive:
+        # A destination in the query would turn an invalid JSON message into a valid raw payload.
+        has_invalid_query = any(place == "query" and not it.mode.is_positive for place, it in case.meta.components.items())
+        if case.path in MESSAGE_ROUTES and not has_invalid_query and any(name in (case.query or {}) for name in DESTINATIONS):
+            case.query = {name: value for name, value in case.query.items() if name not in DESTINATIONS}
         return
     query = dict(case.query or {})
     takes_cursor = case.path.endswith(("/inbox", "/inbox/retained"))
@@ -41,15 +50,21 @@ def before_call(_context, case, _kwargs):
         query.setdefault("registration", 1)
     if case.path == "/v1/scheduled" and case.method == "DELETE":
         query.setdefault("all", "clients")
-    # The document describes only JSON messages, which exclude the parameters of a raw payload.
-    if case.method in ("POST", "PUT") and case.path.endswith(("/messages", "/{sequence}")):
+    if case.path in MESSAGE_ROUTES and not any(name in query for name in DESTINATIONS):
         query = {name: value for name, value in query.items() if name not in RAW_PARAMETERS}
+    keep_first(query, ("delay_ms", "deliver_at"))
     keep_first(query, DESTINATIONS)
     keep_first(query, STARTS)
     case.query = query
+    if case.path.endswith("}/messages"):
+        return
     body = case.body if isinstance(case.body, dict) else {}
     keep_first(body, STARTS)
     if body.get("action") not in (None, "retry"):
         body.pop("delay_ms", None)
     for message in [body, *body.get("messages", []), *body.get("send", [])]:
         keep_first(message, ("delay_ms", "deliver_at"))
+        if "to" in message and not case.path.endswith("/redrive"):
+            message.setdefault("payload", "")
+            for name in [name for name in PAYLOADS if name in message][1:]:
+                del message[name]
