@@ -36,6 +36,7 @@ mod membership;
 mod misbehaving_clients;
 mod observability;
 mod offline_backup;
+mod permissions;
 mod queue_failover;
 mod retention;
 mod runs;

@@ -140,6 +140,13 @@ impl Http {
         Some(response)
     }
 
+    /// Returns everything else that arrives until the server closes the connection.
+    #[track_caller]
+    pub fn read_to_end(mut self) -> String {
+        while self.fill() {}
+        String::from_utf8_lossy(&self.buffer).into_owned()
+    }
+
     /// Returns whether the server has closed the connection without sending more.
     #[track_caller]
     pub fn is_closed(&mut self) -> bool {

@@ -10,7 +10,7 @@ use restante_proto::operation::Operation;
 use restante_proto::permission::{Action, Kind};
 use restante_proto::query::Query;
 use restante_proto::queue::{QueueSetting, RetrySetting};
-use restante_proto::sharing::{Address, ClientUpdate, Delivered, Target};
+use restante_proto::sharing::{Address, ClientUpdate, Delivered, Recipients, Target};
 use restante_proto::{ConsumerId, ErrorCode, Name, ProducerId, RegistrationId};
 
 use crate::api::checker::Checker;
@@ -92,7 +92,9 @@ pub(crate) fn check_request(checker: &mut Checker<'_>, request: Request<'_>) -> 
     match request {
         Request::Command(command, content) => check_command(checker, command, content),
         Request::SendAs(sender, messages) => {
-            checker.require(Need::Sender(sender))?;
+            if messages.is_empty() || !messages.iter().all(|message| is_plain_ack_of(sender, message)) {
+                checker.require(Need::Sender(sender))?;
+            }
             messages.iter().try_for_each(|message| check_send(checker, &message.to.target(), &message.content))
         }
         Request::Query(query) => check_query(checker, query),
@@ -114,6 +116,13 @@ pub(crate) fn check_request(checker: &mut Checker<'_>, request: Request<'_>) -> 
         Request::SetPassword(user) => checker.require(Need::PasswordLogin(user)),
         Request::CreateToken(user) => checker.require(Need::PrimaryLogin(user)),
     }
+}
+
+/// Whether `message` only acks a delivery from the inbox of `sender`, so that nothing is sent under that name.
+fn is_plain_ack_of(sender: &str, message: &OutgoingMessage) -> bool {
+    let Recipients::AckAndSend(operation) = &message.to else { return false };
+    operation.results.is_empty()
+        && matches!(&operation.ack, Delivered::Inbox { client, .. } if client.as_str() == sender)
 }
 
 /// The error for a command that only servers may propose, whatever the caller's permissions.

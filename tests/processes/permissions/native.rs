@@ -1,0 +1,418 @@
+//! The native protocol.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use restante_proto::access::{AccessChange, AccessQuery, ListChange, NamespaceQuota, TokenKind};
+use restante_proto::auth::{Actor, AuthFailure, Credentials, Secret, TokenHash};
+use restante_proto::client::{Reply, Request, StatusDetail};
+use restante_proto::command::{Command, REPLY_TO, encode_content};
+use restante_proto::operation::Operation;
+use restante_proto::permission::Permission;
+use restante_proto::query::Query;
+use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Settlement};
+use restante_proto::retention::{OpenCursor, Start};
+use restante_proto::sharing::{
+    AckAndSend, Address, ClientUpdate, Delivered, InboxSettings, ResultHeader, SendOptions, Target, WhenFull,
+};
+use restante_proto::{
+    CLIENT_MAGIC, CLIENT_VERSIONS, Epoch, ErrorCode, FeatureLevel, Id, InboxQuota, Name, Offset, Quotas, RequestId,
+    SendOutcome, Sequence, ServerAddress, Tag, Time,
+};
+use serde::Deserialize;
+
+use super::fixture::{Fixture, Server};
+use super::{CLUSTER_ADMIN, Outcome, Rule, Who, needs, violations};
+use crate::support::raw::Raw;
+
+/// The request id of the command that follows one without a reply of its own.
+const FENCE: RequestId = 1;
+
+#[derive(Debug)]
+enum Input<'a> {
+    Command(Command<'a>, Vec<u8>),
+    Request(Request),
+}
+
+/// The names and ids of a fixture, in the protocol's types.
+struct Names {
+    client: Name,
+    queue: Name,
+    target: Name,
+    topic: Name,
+    cursor: Name,
+    user: Name,
+    role: Name,
+    namespace: Name,
+    new: Name,
+    nowhere: Name,
+    /// A presence cursor from before the fixture was created.
+    presence: u64,
+    /// Differs between attempts, because a repeated request id gets the first result.
+    request_id: RequestId,
+}
+
+impl Names {
+    fn of(fixture: &Fixture, presence: u64) -> Self {
+        let name = |placeholder| Name::new(&fixture.fill(placeholder)).expect("a name");
+        Self {
+            client: name("{name}"),
+            queue: name("{queue}"),
+            target: name("{target}"),
+            topic: name("{topic}"),
+            cursor: name("{cursor}"),
+            user: name("{user}"),
+            role: name("{role}"),
+            namespace: name("{namespace}"),
+            new: name("{new}"),
+            nowhere: name("{server}"),
+            presence,
+            request_id: rand::random::<u64>().max(2).into(),
+        }
+    }
+
+    fn open_cursor(&self, fixture: &Fixture) -> OpenCursor {
+        OpenCursor { topic: self.topic.clone(), name: self.cursor.clone(), epoch: Epoch(fixture.cursor_epoch) }
+    }
+}
+
+fn internal() -> Rule {
+    Rule { is_internal: true, ..Rule::default() }
+}
+
+fn consumer_of(fixture: &Fixture) -> Id {
+    Id(fixture.lease.split_once('-').and_then(|(id, _)| u64::from_str_radix(id, 16).ok()).expect("a lease"))
+}
+
+#[rustfmt::skip]
+fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)> {
+    let (name, queue, topic, server, request_id) = (&*names.client, &*names.queue, &*names.topic, &*fixture.server, names.request_id);
+    let (producer, registration, epoch, consumer) = (Id(fixture.producer), Id(fixture.registration), Epoch(fixture.epoch), consumer_of(fixture));
+    let (sequence, confirmed, started) = (Sequence(1), Sequence(0), Tag(0));
+    let send = |to| Command::SendWithOptions { producer, sequence, confirmed, to, options: SendOptions::default() };
+    let ack_and_send = |ack| {
+        let result = ResultHeader { to: Address::Queue(names.target.clone()), options: SendOptions::default(), content_bytes: 1 };
+        send(Target::AckAndSend(Arc::new(AckAndSend { ack, results: vec![result] })))
+    };
+    let update = |change| Command::UpdateClient { request_id, name, expected: fixture.registration, writer: 1, change };
+    let sends = [
+        (Command::Send { producer, sequence, confirmed, to: name }, "manage client:{name}, send client:{name}"),
+        (Command::SendBatch { producer, sequence, confirmed, to: Target::Queue(queue), sizes: vec![1] }, "manage client:{name}, send queue:{queue}"),
+        (send(Target::Client(name)), "manage client:{name}, send client:{name}"),
+        (send(Target::Clients(vec![name])), "manage client:{name}, send client:{name}"),
+        (send(Target::Queue(queue)), "manage client:{name}, send queue:{queue}"),
+        (send(Target::Topic(topic)), "manage client:{name}, publish topic:{topic}"),
+        (send(Target::Broadcast), "send client:*, manage client:{name}"),
+        (ack_and_send(Delivered::Lease { consumer, tag: Tag(1) }), "manage client:{name}, consume queue:{queue}, send queue:{target}"),
+        (ack_and_send(Delivered::Inbox { client: names.client.clone(), registration, epoch, offset: Offset(1) }), "manage client:{name}, consume client:{name}, send queue:{target}"),
+        (ack_and_send(Delivered::Cursor { cursor: names.open_cursor(fixture), offset: Offset(1) }), "manage client:{name}, subscribe topic:{topic}, send queue:{target}"),
+    ];
+    let with_reply_to = encode_content(&vec![(REPLY_TO.to_owned(), "elsewhere".to_owned())], b"").to_vec();
+    let reply_to = (Input::Command(send(Target::Queue(queue)), with_reply_to), needs("manage client:{name}, send queue:{queue}, send client:elsewhere"));
+    let (manage, subscribe) = (|| needs("manage client:{name}"), || needs("manage client:{name}, subscribe topic:{topic}"));
+    let others = [
+        (Command::Register { request_id, name: &names.new, server }, needs("manage client:{new}")),
+        (Command::Deregister { request_id, name, registration: Some(registration) }, manage()),
+        (Command::OpenProducer { request_id, name }, manage()),
+        (Command::CloseProducer { request_id, producer }, needs("").owned()),
+        (Command::Confirm { producer, confirmed }, needs("").owned()),
+        (Command::CollectReceipts { producer, up_to: 0 }, needs("").owned()),
+        (Command::Attach { request_id, name, server, expected: epoch, resumes: None, prefetch: 1 }, needs("consume client:{name}")),
+        (Command::Ack { registration, epoch, up_to: Offset(1), ranges: Vec::new() }, needs("consume client:{name}").owned().silent()),
+        (Command::Detach { request_id, registration, epoch, delivered: None }, needs("").owned()),
+        (update(ClientUpdate::Subscribe(topic, WhenFull::Skip)), subscribe()),
+        (update(ClientUpdate::SubscribeFilter(topic, WhenFull::Skip)), subscribe()),
+        (update(ClientUpdate::Unsubscribe(topic)), manage()),
+        (update(ClientUpdate::UnsubscribeFilter(topic)), manage()),
+        (update(ClientUpdate::SetInbox(InboxSettings { retain_messages: 1, ..InboxSettings::default() })), manage()),
+        (Command::CreateTopic { request_id, topic: &names.new }, needs("manage topic:{new}")),
+        (Command::DeleteTopic { request_id, topic }, needs("manage topic:{topic}")),
+        (Command::ReadClock { request_id }, needs("")),
+        (Command::Consume { request_id, queue, server, connection: 1, resumes: None, prefetch: 1, lease_ms: None, reports_starts: false }, needs("consume queue:{queue}")),
+        (Command::Settle { request_id, consumer, started, settlements: vec![(Tag(1).into(), Settlement::Ack)] }, needs("consume queue:{queue}").owned()),
+        (Command::CloseConsumer { request_id, consumer, started }, needs("").owned()),
+    ];
+    let servers_only = [
+        Command::Join { server, address: "a:1", disk: request_id },
+        Command::SetQuotas(Quotas::default()),
+        Command::Tick,
+        Command::ConsumerLost { registration, epoch, server },
+        Command::AddServer { request_id, server, address: "a:1" },
+        Command::RemoveServer { request_id, server },
+        Command::AssignServer { request_id, name, server, instead_of: None },
+        Command::ReassignClients { from: server, to: Vec::new(), until: Time(0) },
+        Command::AttachSessionless { request_id, name, registration: None, expected: epoch, prefetch: 1, stream: None },
+        Command::AckSessionless { request_id, name, registration, epoch, up_to: Offset(1), ranges: Vec::new() },
+        Command::SetDrained { request_id, server, drained: true },
+        Command::StreamOpened { registration, epoch, server },
+        Command::DeclareFeatureLevel { supported: FeatureLevel::INITIAL },
+        Command::RaiseFeatureLevel { level: FeatureLevel::INITIAL },
+        Command::SetInboxQuota { request_id, quota: InboxQuota { max_bytes: 1, max_messages: None } },
+        Command::Receive { request_id, queue, max_messages: 1, max_bytes: 1, lease_ms: None },
+        Command::QueueConsumerLost { consumer, connection: 0, closed_by_client: true },
+        Command::ActAs(Actor::default()),
+        Command::DenySends { producer, sequence, confirmed, count: 1 },
+    ];
+    let sends = sends.map(|(command, permissions)| (Input::Command(command, vec![0]), needs(permissions).owned()));
+    let others = others.into_iter().chain(servers_only.map(|command| (command, internal())));
+    sends.into_iter().chain([reply_to]).chain(others.map(|(command, rule)| (Input::Command(command, Vec::new()), rule))).collect()
+}
+
+#[rustfmt::skip]
+fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)> {
+    let (client, queue, topic, cursor) = (|| names.client.clone(), || names.queue.clone(), || names.topic.clone(), || names.cursor.clone());
+    let (user, role, namespace, new) = (|| names.user.clone(), || names.role.clone(), || names.namespace.clone(), || names.new.clone());
+    let (manage, manage_topic, subscribe) = (|| needs("manage queue:{queue}"), || needs("manage topic:{topic}"), || needs("subscribe topic:{topic}"));
+    let (admin, cluster_admin) = (|| needs("admin"), || needs(CLUSTER_ADMIN));
+    let to_target = || RetrySetting::DeadLetterQueue(Some(names.target.clone()));
+    let move_to_target = || needs("manage queue:{queue}, consume queue:{queue}, send queue:{target}");
+    let (registration, epoch, hash) = (Id(fixture.registration), Epoch(fixture.epoch), TokenHash([9; 32]));
+    let operations = [
+        (Operation::CreateQueue { queue: new(), settings: Vec::new() }, needs("manage queue:{new}")),
+        (Operation::CreateQueue { queue: new(), settings: vec![QueueSetting::Retry(to_target())] }, needs("manage queue:{new}, consume queue:{new}, send queue:{target}")),
+        (Operation::UpdateQueue { queue: queue(), settings: vec![QueueSetting::Paused(true)] }, manage()),
+        (Operation::UpdateQueue { queue: queue(), settings: vec![QueueSetting::Retry(to_target())] }, move_to_target()),
+        (Operation::DeleteQueue { queue: queue() }, manage()),
+        (Operation::Purge(Address::Queue(queue())), manage()),
+        (Operation::Purge(Address::Inbox(client())), needs("manage client:{name}")),
+        (Operation::Purge(Address::Topic(topic())), manage_topic()),
+        (Operation::DeleteMessage { queue: queue(), id: None, offset: Offset(2) }, manage()),
+        (Operation::Redrive { queue: queue(), to: None, from: Offset(0), up_to: None }, manage()),
+        (Operation::Redrive { queue: queue(), to: Some(names.target.clone()), from: Offset(0), up_to: None }, move_to_target()),
+        (Operation::SubscribeQueue { queue: queue(), filter: topic(), when_full: WhenFull::Reject }, needs("manage queue:{queue}, subscribe topic:{topic}")),
+        (Operation::UnsubscribeQueue { queue: queue(), filter: topic() }, manage()),
+        (Operation::UpdateInboxRetry { client: client(), settings: vec![to_target()] }, needs("manage client:{name}, consume client:{name}, send queue:{target}")),
+        (Operation::NackInbox { client: client(), registration, epoch, offset: Offset(1), nack: Nack::Release }, needs("consume client:{name}")),
+        (Operation::SetRetention { topic: topic(), retention: None }, manage_topic()),
+        (Operation::OpenCursor { topic: topic(), name: cursor(), start: Start::Earliest }, subscribe().owned()),
+        (Operation::MoveCursor { topic: topic(), name: cursor(), to: Start::Latest }, subscribe().unless("manage topic:{topic}")),
+        (Operation::CommitCursor { cursor: names.open_cursor(fixture), up_to: Offset(1), close: false }, subscribe().owned()),
+        (Operation::DeleteCursor { topic: topic(), name: cursor() }, subscribe().unless("manage topic:{topic}")),
+        (Operation::CancelScheduled { to: Address::Queue(queue()), id: None }, manage()),
+        (Operation::CancelScheduled { to: Address::Broadcast, id: None }, needs("manage client:*")),
+        (Operation::SetIdempotencyWindow { window_ms: 60_000 }, cluster_admin()),
+    ];
+    let changes = [
+        (AccessChange::CreateUser { user: new(), roles: Vec::new() }, admin()),
+        (AccessChange::UpdateUser { user: user(), roles: None, disabled: Some(true) }, admin()),
+        (AccessChange::DeleteUser { user: user() }, admin()),
+        (AccessChange::CreateRole { role: new(), permissions: Vec::new() }, admin()),
+        (AccessChange::UpdateRole { role: role(), permissions: ListChange::Add(vec![Permission::Admin]) }, admin()),
+        (AccessChange::DeleteRole { role: role() }, admin()),
+        (AccessChange::RevokeToken { token: fixture.token_id.parse().expect("an id") }, admin()),
+        (AccessChange::CreateNamespace { namespace: new(), quotas: Vec::new() }, cluster_admin()),
+        (AccessChange::UpdateNamespace { namespace: namespace(), quotas: vec![NamespaceQuota::Connections(Some(1))] }, cluster_admin()),
+        (AccessChange::DeleteNamespace { namespace: namespace() }, cluster_admin()),
+        (AccessChange::SetPasswordHash { user: user(), hash: Some("x".to_owned()) }, internal()),
+        (AccessChange::AddToken { hash, kind: TokenKind::Api { user: user(), description: String::new() }, expires_at: None }, internal()),
+        (AccessChange::InstallAdminToken { hash }, internal()),
+    ];
+    let all = operations.into_iter().chain(changes.map(|(change, rule)| (Operation::Access(change), rule)));
+    all.map(|(operation, rule)| (Input::Command(Command::Operate { request_id: names.request_id, operation }, Vec::new()), rule)).collect()
+}
+
+#[rustfmt::skip]
+fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)> {
+    let (client, queue, topic, user) = (|| names.client.clone(), || names.queue.clone(), || names.topic.clone(), || names.user.clone());
+    let (monitor_client, monitor_queue, monitor_topic) = (|| needs("monitor client:{name}"), || needs("monitor queue:{queue}"), || needs("monitor topic:{topic}"));
+    let (admin, cluster_admin, monitor) = (|| needs("admin"), || needs(CLUSTER_ADMIN), || needs("monitor cluster"));
+    let (request_id, limit, server) = (names.request_id, 500, || names.nowhere.clone());
+    let requests = [
+        (Request::Ping(7), needs("")),
+        (Request::Flush, needs("")),
+        (Request::ListClients { request_id, after: None, limit }, monitor_client().lists("{name}")),
+        (Request::Presence { request_id, since: Some(names.presence), wait_ms: 0 }, monitor_client().lists("{name}")),
+        (Request::Inbox { request_id, client: client() }, monitor_client()),
+        (Request::Peek { request_id, client: client(), after: Offset(0), limit }, needs("consume client:{name}")),
+        (Request::ListRetained { request_id, client: client(), from: Offset(0), limit }, needs("consume client:{name}")),
+        (Request::ListTopics { request_id, after: None, limit }, monitor_topic().lists("{topic}")),
+        (Request::ListSubscribers { request_id, topic: topic(), after: None, limit }, monitor_topic()),
+        (Request::Status { request_id, detail: StatusDetail::default() }, monitor()),
+        (Request::AddServer { request_id, server: ServerAddress { name: server(), address: "not an address".to_owned() } }, cluster_admin().may_fail()),
+        (Request::RemoveServer { request_id, server: server(), force: false }, cluster_admin().may_fail()),
+        (Request::SetDrained { request_id, server: server(), drained: true }, cluster_admin().may_fail()),
+        (Request::TransferLeadership { request_id, server: server() }, cluster_admin().may_fail()),
+        (Request::SetInboxQuota { request_id, quota: InboxQuota { max_bytes: 1 << 30, max_messages: None } }, cluster_admin()),
+        (Request::Backup { request_id }, cluster_admin()),
+        // Only the connection that has started a backup can read it.
+        (Request::ReadBackup { request_id, backup: request_id, offset: 0 }, needs("").may_fail()),
+        (Request::SetPassword { request_id, user: user(), password: Some(Secret::new("correct horse")) }, admin()),
+        (Request::CreateToken { request_id, user: user(), token: Secret::token(rand::random()), description: String::new(), expires_at: None }, admin()),
+    ];
+    let queries = [
+        (Query::Queues { after: None, limit }, monitor_queue().lists("{queue}")),
+        (Query::Queue(queue()), monitor_queue()),
+        (Query::Consumers { queue: queue(), after: None, limit }, monitor_queue()),
+        (Query::Peek { queue: queue(), after: Offset(0), limit }, needs("consume queue:{queue}")),
+        (Query::Inbox(client()), monitor_client()),
+        (Query::Topic(topic()), monitor_topic()),
+        (Query::Subscriptions { of: Address::Queue(queue()), after: None, limit }, monitor_queue()),
+        (Query::Subscriptions { of: Address::Topic(topic()), after: None, limit }, monitor_topic()),
+        (Query::Read { topic: topic(), start: Start::Earliest, cursor: None, limit }, needs("subscribe topic:{topic}")),
+        (Query::Read { topic: topic(), start: Start::Earliest, cursor: Some(names.open_cursor(fixture)), limit }, needs("subscribe topic:{topic}").owned()),
+        (Query::Cursors { topic: topic(), after: None, limit }, monitor_topic()),
+        (Query::Cursor { topic: topic(), name: names.cursor.clone() }, monitor_topic()),
+        (Query::Scheduled { to: None, after: None, limit }, needs("consume queue:{queue}").lists("{queue}")),
+        (Query::Scheduled { to: Some(Address::Queue(queue())), after: None, limit }, needs("consume queue:{queue}")),
+        (Query::Totals, monitor()),
+    ];
+    let access = [
+        (AccessQuery::Users { after: None, limit }, admin()),
+        (AccessQuery::User(user()), admin()),
+        (AccessQuery::Roles { after: None, limit }, admin()),
+        (AccessQuery::Role(names.role.clone()), admin()),
+        (AccessQuery::Tokens { user: None, after: None, limit }, admin().lists("{user}")),
+        (AccessQuery::Tokens { user: Some(user()), after: None, limit }, admin()),
+        (AccessQuery::Namespaces { after: None, limit }, monitor().lists("{namespace}")),
+        (AccessQuery::Namespace(names.namespace.clone()), monitor().lists("stored_bytes")),
+        (AccessQuery::Identity, needs("")),
+        (AccessQuery::Check { user: None, permission: Permission::Admin }, needs("")),
+        (AccessQuery::Check { user: Some(user()), permission: Permission::Admin }, admin()),
+    ];
+    let queries = queries.into_iter().chain(access.map(|(query, rule)| (Query::Access(query), rule)));
+    let queries = queries.map(|(query, rule)| (Request::Query { request_id, query, wait_ms: 0 }, rule));
+    requests.into_iter().chain(queries).map(|(request, rule)| (Input::Request(request), rule)).collect()
+}
+
+fn outcome_of(error_code: ErrorCode) -> Outcome {
+    match error_code {
+        ErrorCode::Unauthenticated(AuthFailure::OtherNamespace) => Outcome::OtherNamespace,
+        ErrorCode::Unauthenticated(_) => Outcome::Unauthenticated,
+        ErrorCode::PermissionDenied { permission, .. } => Outcome::Denied(permission),
+        ErrorCode::Malformed(reason) if reason.contains("clients may not send") => Outcome::NotForClients,
+        other => Outcome::Failed(other.to_string()),
+    }
+}
+
+fn attempt(server: &Server, who: Who<'_>, input: Input<'_>, on_open: &dyn Fn()) -> Outcome {
+    let mut raw = Raw::silent(&server.address());
+    raw.write(&CLIENT_MAGIC);
+    raw.request(&Request::Hello {
+        versions: CLIENT_VERSIONS,
+        cluster: None,
+        agent: "permissions".to_owned(),
+        credentials: who.token.map(|token| Credentials::Token(Secret::new(token))),
+        namespace: who.namespace.map(|name| Name::new(name).expect("a name")),
+    });
+    match raw.reply().expect("a reply").0 {
+        Reply::Welcome { .. } => on_open(),
+        Reply::Rejected { error_code, .. } => return outcome_of(error_code),
+        other => panic!("{other:?}"),
+    }
+    match &input {
+        Input::Command(command, content) => raw.command(command, content),
+        Input::Request(request) => raw.request(request),
+    }
+    // These either have no reply, or one that the server gives without passing the gate.
+    let needs_fence = match &input {
+        Input::Command(command, content) => command.request_id().is_none() && content.is_empty(),
+        Input::Request(request) => matches!(request, Request::Flush | Request::Ping(_)),
+    };
+    if needs_fence {
+        raw.command(&Command::ReadClock { request_id: FENCE }, &[]);
+    }
+    let mut denial = None;
+    loop {
+        let (reply, contents) = raw.reply().expect("a reply");
+        return match reply {
+            Reply::Pong(_) | Reply::Servers { .. } => continue,
+            Reply::SendDenied { permission, .. } => {
+                denial = Some(permission);
+                continue;
+            }
+            Reply::Rejected { error_code, .. } => outcome_of(error_code),
+            Reply::SendFailed { reason, .. } => Outcome::Failed(reason.to_string()),
+            Reply::PublishAcks { outcomes, .. } => match (outcomes[0].first, denial) {
+                (SendOutcome::Rejected(_), Some(permission)) => Outcome::Denied(permission),
+                (SendOutcome::Rejected(reason), None) => Outcome::Failed(reason.to_string()),
+                (accepted, _) => Outcome::Done(format!("{accepted:?}")),
+            },
+            reply => Outcome::Done(format!("{reply:?} {contents:?}")),
+        };
+    }
+}
+
+type Cases = for<'a> fn(&'a Fixture, &'a Names) -> Vec<(Input<'a>, Rule)>;
+
+fn check_all(cases: Cases) {
+    let (server, placeholder, mut found) = (Server::start(), Fixture::placeholder(), Vec::new());
+    for (number, (input, rule)) in cases(&placeholder, &Names::of(&placeholder, 0)).into_iter().enumerate() {
+        let presence =
+            server.admin("GET", "/v1/presence", serde_json::Value::Null)["up_to"].as_u64().expect("a cursor");
+        let fixture = Fixture::create(&server, number, true);
+        let attempt = |who: Who<'_>, on_open: &dyn Fn()| {
+            // A denied send uses up its sequence, so each attempt takes the producer's next one.
+            let producer =
+                server.call(&fixture.token, "GET", &fixture.fill("/v1/producers/{producer}"), serde_json::Value::Null);
+            let names = Names::of(&fixture, presence);
+            let mut input = cases(&fixture, &names).swap_remove(number).0;
+            if let Input::Command(
+                Command::Send { sequence, .. }
+                | Command::SendBatch { sequence, .. }
+                | Command::SendWithOptions { sequence, .. },
+                _,
+            ) = &mut input
+            {
+                *sequence = Sequence(producer["next"].as_u64().expect("a sequence"));
+            }
+            attempt(&server, who, input, on_open)
+        };
+        let broken = violations(&server, &fixture, &rule, &attempt);
+        found.extend(broken.into_iter().map(|violation| format!("{input:?}: {violation}")));
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn native_commands() {
+    check_all(commands);
+}
+
+#[test]
+fn native_operations() {
+    check_all(operations);
+}
+
+#[test]
+fn native_requests() {
+    check_all(requests);
+}
+
+/// The variants of the enum `T` that none of `values` has.
+fn missing_variants<'a, T: Deserialize<'a> + Debug + 'a>(values: impl Iterator<Item = &'a T>) -> Vec<String> {
+    let variant_of = |value: &T| format!("{value:?}").chars().take_while(char::is_ascii_alphanumeric).collect();
+    let present: BTreeSet<String> = values.map(variant_of).collect();
+    // serde's error for an unknown variant quotes that one, and then all that it knows.
+    let error = serde_json::from_str::<T>("\"?\"").expect_err("no such variant").to_string();
+    let known: Vec<_> = error.split('`').skip(3).step_by(2).map(str::to_owned).collect();
+    assert!(known.len() >= present.len(), "{error}");
+    known.into_iter().filter(|variant| !present.contains(variant)).collect()
+}
+
+#[test]
+fn every_native_operation_has_a_case() {
+    let fixture = Fixture::placeholder();
+    let names = Names::of(&fixture, 0);
+    let inputs: Vec<_> =
+        [commands as Cases, operations, requests].into_iter().flat_map(|cases| cases(&fixture, &names)).collect();
+    macro_rules! select {
+        ($pattern:pat => $value:expr) => {
+            missing_variants(
+                inputs.iter().filter_map(|(input, _)| if let $pattern = input { Some($value) } else { None }),
+            )
+        };
+    }
+    let missing = [
+        select!(Input::Command(command, _) => command),
+        select!(Input::Command(Command::SendWithOptions { to, .. }, _) => to),
+        select!(Input::Command(Command::UpdateClient { change, .. }, _) => change),
+        select!(Input::Command(Command::Operate { operation, .. }, _) => operation),
+        select!(Input::Command(Command::Operate { operation: Operation::Access(change), .. }, _) => change),
+        select!(Input::Request(request) => request),
+        select!(Input::Request(Request::Query { query, .. }) => query),
+        select!(Input::Request(Request::Query { query: Query::Access(query), .. }) => query),
+    ];
+    // Every attempt begins with a hello, and a goodbye only closes the connection.
+    assert_eq!(missing.concat(), ["Hello", "Goodbye"]);
+}
