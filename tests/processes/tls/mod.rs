@@ -130,7 +130,6 @@ async fn certificates_and_ca_are_replaced_under_traffic() {
         change(&format!("cert issue server {name}"), &[name]);
     }
     change("cert retire-ca server", &cluster.names());
-    cluster.wait_for_log("a", "CA is no longer trusted");
     assert_eq!(tls_error(&cluster, old_ca).await, TlsError::Untrusted(CertificateProblem::UnknownCa));
 
     // The clients have to reconnect, and so to read the new CA.
@@ -209,6 +208,22 @@ async fn only_a_server_certificate_opens_the_peer_protocol() {
     cluster.run(&format!("server add d={address}")).ok();
     cluster.addresses.insert("d", address);
     cluster.wait_until_ready();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retiring_a_ca_closes_the_connections_that_it_authenticated() {
+    let cluster = SecureCluster::start(1, "");
+    cluster.run("cert issue client admin").ok();
+    let mut settings = cluster.settings();
+    (settings.tls, settings.credentials) = (Some(identity(&cluster, "clients/admin")), None);
+    let client = Client::connect_with(settings).await.unwrap();
+    cluster.run("cert rotate-ca client").ok();
+    cluster.wait_for_log("a", "reloaded the TLS files");
+    client.clients().await.unwrap();
+    cluster.run("cert retire-ca client").ok();
+    cluster.wait_for_log("a", "CA is no longer trusted");
+    let error = client.clients().await.unwrap_err().to_string();
+    assert!(error.contains("signed by an unknown CA"), "{error}");
 }
 
 #[test]
