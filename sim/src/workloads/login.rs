@@ -32,6 +32,8 @@ const CLUSTER_ROUTES: [&str; 3] = ["/v1/status", "/v1/events", "/v1/totals"];
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// One-way trips that a login and a request may take together.
 const ATTEMPT_TRIPS: u32 = 30;
+/// The value of the pongs that a server sends by itself while it reads nothing.
+pub(super) const KEEPALIVE: u64 = 0;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a connection presents to a server.
@@ -194,7 +196,7 @@ impl<'a> Administrator<'a> {
         connection.writer.send(&mut frame).await.ok()?;
         loop {
             match connection.next().await.ok()? {
-                Reply::Servers { .. } => {}
+                Reply::Servers { .. } | Reply::Pong(KEEPALIVE) => {}
                 Reply::Redirect { .. } | Reply::Rejected { request_id: None, .. } => return None,
                 Reply::Rejected { error_code, .. } if is_temporary(&error_code) => return None,
                 reply => {

@@ -64,7 +64,7 @@ async fn execute_with_retry(ctx: &OperatorContext, action: &AdminAction) -> Resu
     if ctx.plan.mix.authenticates() {
         // A new cluster rejects the administrator's token until a server has installed it.
         let mut admin = Administrator::new(&ctx.host, &ctx.plan, &action.to_string());
-        admin.request(None, &request_frame(&Request::Ping(0))).await;
+        admin.request(None, &request_frame(&Request::Ping(1))).await;
     }
     let mut rng = seeded_rng(ctx.plan.seed, &format!("operator: {action}"));
     let force = rng.random_bool(FORCED_SHARE);

@@ -25,6 +25,8 @@ use crate::workloads::login::{command_frame, name, operation_frame, request_fram
 const LISTEN_DURATION: Duration = Duration::from_millis(150);
 /// A lease is certain to run for this long, even if its consumer is lost at once.
 const LEASE_CERTAINTY: Duration = Duration::from_secs(5);
+/// Where the victim's request ids start. The intruder repeats them, and must not mistake them for earlier ones of its own.
+const VICTIM_IDS: RequestId = 1 << 32;
 
 struct Party<'a> {
     tenant: &'a Tenant,
@@ -55,7 +57,7 @@ pub(super) async fn run(intruder: &mut Tenant) -> Option<()> {
 
 impl Party<'_> {
     fn request_id(&self) -> RequestId {
-        self.tenant.next_number().into()
+        RequestId::from(self.tenant.next_number()) + if self.tenant.user == VICTIM { VICTIM_IDS } else { 0 }
     }
 
     /// Makes a call with the party's own ids. It fails unless its reply `is_right`.

@@ -271,6 +271,7 @@ impl Tenant {
             27..30 => Attempt::Create(resource),
             30 => Attempt::Delete(resource),
             31..35 => Attempt::Subscribe(if rng.random() { client } else { queue }, pick(rng, &FILTERS)),
+            35..38 if queue == other_queue => Attempt::Describe(queue),
             35 | 36 => Attempt::DeadLetterTo(queue, other_queue),
             37 => Attempt::Redrive(queue, other_queue),
             38 => Attempt::Status,

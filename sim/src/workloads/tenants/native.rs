@@ -24,7 +24,7 @@ use restante_runtime as runtime;
 
 use super::{CALL_TIMEOUT, NAMESPACES, STAY_INTERVAL, STAY_ROUNDS, Tenant, elapsed, payload, pick};
 use crate::history::{AccessOutcome, Attempt, EVERYONE, Resource};
-use crate::workloads::login::{Login, command_frame, is_temporary, name, operation_frame, request_frame};
+use crate::workloads::login::{KEEPALIVE, Login, command_frame, is_temporary, name, operation_frame, request_frame};
 use crate::workloads::raw_connection::RawConnection;
 
 /// Large enough for all resources of a namespace, and most of their messages.
@@ -231,6 +231,7 @@ impl Session {
                 self.lease = deliveries.last().map(|(tag, _)| (consumer, *tag));
             }
             Reply::Servers { .. }
+            | Reply::Pong(KEEPALIVE)
             | Reply::SendDenied { .. }
             | Reply::Acked { .. }
             | Reply::Fenced { .. }

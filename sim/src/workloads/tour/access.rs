@@ -23,7 +23,7 @@ impl Episode {
     }
 
     /// Sends a request with other credentials than the tour's.
-    async fn expect_as(
+    pub(super) async fn expect_as(
         &mut self,
         credentials: Option<Credentials>,
         call: Call,

@@ -1,6 +1,7 @@
 //! Episodes about the native operations and queries, written as frames.
 
 use bytes::BytesMut;
+use restante_proto::access::AccessChange;
 use restante_proto::client::{Reply, Request};
 use restante_proto::command::{self, Command, encode_content};
 use restante_proto::internal::ANONYMOUS;
@@ -129,6 +130,13 @@ pub(super) async fn cursors(episode: &mut Episode) -> Step {
     episode.query(read(Start::Bookmark(bookmark), None), rejected("LogReplaced")).await.map(drop)
 }
 
+/// Whether a command carries a hash or a login, which only servers may supply.
+fn is_internal(command: &Command<'_>) -> bool {
+    use AccessChange::{AddToken, InstallAdminToken, SetPasswordHash};
+    let Command::Operate { operation: Operation::Access(change), .. } = command else { return false };
+    matches!(change, SetPasswordHash { .. } | AddToken { .. } | InstallAdminToken { .. })
+}
+
 /// Every form of the commands of these kinds is answered, and only a malformed one ends the connection.
 pub(super) async fn every_command(episode: &mut Episode, kinds: &[&str]) -> Step {
     for mut command in command_samples() {
@@ -143,7 +151,8 @@ pub(super) async fn every_command(episode: &mut Episode, kinds: &[&str]) -> Step
         }
         let (what, mut bytes) = (format!("{command:?}"), BytesMut::new());
         command.put(&mut bytes, if command.request_id().is_none() { &[0] } else { &[] });
-        let is_malformed = check_command(command::KIND, &bytes[frame::HEADER_BYTES..]).is_err();
+        let is_malformed =
+            check_command(command::KIND, &bytes[frame::HEADER_BYTES..]).is_err() || is_internal(&command);
         // A consumer must name the server that it is connected to, which may not be that of the sample.
         let may_be_malformed = is_malformed || matches!(command, Command::Consume { .. });
         match episode.native_frame(&what, &bytes).await? {

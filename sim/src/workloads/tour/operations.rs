@@ -1,6 +1,7 @@
 //! Episodes about operating a cluster: status, administration, backups, and what clients may not do.
 
 use bytes::BytesMut;
+use restante_proto::auth::{Credentials, Secret};
 use restante_proto::client::{Reply, Request, StatusDetail};
 use restante_proto::limits::IDEMPOTENCY_KEY_COST_BYTES;
 use restante_proto::{ErrorCode, InboxQuota, ServerAddress};
@@ -86,7 +87,9 @@ pub(super) async fn common_headers(episode: &mut Episode) -> Step {
     let (a, _) = episode.register("a").await?;
     let send = post("/v1/messages", json!({ "from": a, "to": a, "payload": "text" }));
     let foreign = send.clone().header("origin", "http://example.org");
-    episode.expect(foreign, 403, json!({ "code": "foreign_origin" })).await?;
+    // A foreign page may use a token, but not what a browser would add by itself.
+    let password = Credentials::Password { user: a.clone(), password: Secret::new("remembered") };
+    episode.expect_as(Some(password), foreign, 403, json!({ "code": "foreign_origin" })).await?;
     episode.expect(send.header("content-encoding", "gzip"), 415, json!({ "code": "unsupported_media_type" })).await?;
     episode.take(&a, json!([])).await?;
     // An `EventSource` gets a temporary error as an event, and a permanent one as a status that stops its reconnects.
