@@ -56,7 +56,9 @@ fn register(address: &str, name: &str) {
 fn metrics_documentation_matches_endpoint() {
     let cluster = ready_cluster(3, &[]);
     let leader = cluster.wait_for_leader();
-    // The series of queues appear only once there is one.
+    // The series of queues and of storage quotas appear only once there is one.
+    let quota = Some(r#"{"storage_bytes": 1000000}"#);
+    assert_eq!(ask(&cluster.address(leader), "PATCH", "/v1/namespaces/default/quotas", quota).status, 204);
     ask(&cluster.address(leader), "PUT", "/v1/queues/jobs", Some("{}")).expect_status(201);
     let declared = families(&metrics_page(&cluster.address(leader)));
     assert!(declared.len() > 30, "{declared:?}");
