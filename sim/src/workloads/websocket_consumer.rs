@@ -59,7 +59,7 @@ impl SocketConsumer {
             sender.http.write(Observation::Attaching { session, inbox: inbox.clone(), prefetch });
             let target = format!("/v1/clients/{inbox}/inbox/socket?attach=true&prefetch={prefetch}");
             let opening = async {
-                let mut socket = match WebSocket::open(&ctx, connection, &address(&server), &target).await? {
+                let mut socket = match WebSocket::open(ctx, connection, &address(&server), &target).await? {
                     Ok(socket) => socket,
                     Err(status) => return Ok(Err(status)),
                 };

@@ -119,7 +119,8 @@ impl<'a> Checker<'a> {
             }
         }
         let is_effective = |call: &Call<'_>| {
-            matches!(call.returned, None | Some((AccessOutcome::Allowed, ..))) && checker.may_be_permitted(call)
+            // A connection may end, for example, after its command was admitted.
+            !matches!(call.returned, Some((AccessOutcome::Denied, ..))) && checker.may_be_permitted(call)
         };
         checker.effective = checker.calls.iter().filter(|(_, call)| is_effective(call)).map(|(id, _)| *id).collect();
         checker
@@ -161,6 +162,12 @@ impl<'a> Checker<'a> {
                 (!since_opened.any(|state| state.is_limited(namespace))).then_some("in a namespace without quotas")
             }
             (_, Attempt::UseForeign(_)) => Some("with the ids of another user"),
+            // A closed producer has no name for which a permission could be missing.
+            (AccessOutcome::Failed(reason), Attempt::Send { .. })
+                if reason == "ProducerClosed" && call.user.1 != VICTIM =>
+            {
+                None
+            }
             (_, Attempt::Stay(_)) if !self.may_be_permitted(call) => Some("more than a second after a revocation"),
             _ if !self.may_be_permitted(call) => Some("without a valid credential and every permission"),
             (AccessOutcome::Allowed, _) => None,

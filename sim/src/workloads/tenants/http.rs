@@ -7,7 +7,7 @@ use restante_runtime as runtime;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 
-use super::{CALL_TIMEOUT, NAMESPACES, STAY_INTERVAL, STAY_ROUNDS, Tenant, payload, pick};
+use super::{CALL_TIMEOUT, NAMESPACES, STAY_INTERVAL, STAY_ROUNDS, Tenant, elapsed, payload, pick};
 use crate::history::{AccessOutcome, Attempt, EVERYONE, Resource};
 use crate::workloads::address;
 use crate::workloads::http::{read_body, read_head};
@@ -77,7 +77,10 @@ pub(super) async fn stay(tenant: &mut Tenant) -> Option<()> {
             let (event, data) = next.ok()?;
             if event == "message" {
                 let sent = tenant.show(call, text(&data["payload"]), text(&data["from"]));
-                tenant.end(tenant.begin_stay(Some(source.clone()), sent), Some(AccessOutcome::Allowed));
+                // An old message says nothing about the present.
+                if elapsed() < sent + STAY_INTERVAL {
+                    tenant.end(tenant.begin_stay(Some(source.clone()), sent), Some(AccessOutcome::Allowed));
+                }
             }
         }
     }
