@@ -62,12 +62,14 @@ impl Login {
             None => check_token(&mut connection).await,
         }
         .context("cannot log in")?;
-        (context.token, context.from_login) = (Some(token), self.user.is_some());
+        let is_unchanged = previous.as_ref() == Some(&token);
+        (context.token, context.from_login) = (Some(token), self.user.is_some() || is_unchanged);
         let is_current = Contexts::update(|contexts| {
             contexts.put(&name, context);
             Ok(contexts.current.as_ref() == Some(&name))
         })?;
         if let (Some(old), Some(previous)) = (old, previous)
+            && !is_unchanged
             && let Err(failure) = revoke(old, &previous).await
         {
             print_stderr(&format!("warning: cannot revoke the context's previous token: {}", failure.text));
