@@ -39,7 +39,8 @@ impl Recover {
     pub async fn run(&self) -> Result<(), Failure> {
         let disk = RealDisk::read_only(&self.data).map_err(OpenError::from);
         disk.and_then(|disk| DataDirectory::check(&disk)).map_err(|error| {
-            let text = format!("{} is not the data directory of a cluster's member: {error}", self.data.display());
+            let cause = if let OpenError::Io(error) = error { format!(": {error}") } else { String::new() };
+            let text = format!("{} is not the data directory of a cluster's member{cause}", self.data.display());
             Failure::new(Exit::Usage, text)
                 .hint("Run this on a server's machine, with that server's --data or --config.")
         })?;
@@ -54,7 +55,7 @@ impl Recover {
         };
         output::print_stderr(match runtime::timeout(self.wait, installed).await {
             Ok(()) => {
-                "The token of the user admin is valid now, and is not shown again. Store it with `restante login`."
+                "The token is valid now, and is not shown again. Store it with `restante context set NAME --token-stdin`."
             }
             Err(_) => "The token becomes valid once this server runs with --auth and the cluster has a leader.",
         });
