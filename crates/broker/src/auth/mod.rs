@@ -128,6 +128,13 @@ impl Authenticator {
     }
 
     async fn verify(&self, node: Option<&Node>, presented: &Presented) -> Result<Login, RequestError> {
+        // A restarted server serves while it replays its log, in which revoked credentials are still valid. One that
+        // does not serve can only report its status, which must work without a leader.
+        let may_be_replaying =
+            |node: &&Node| !node.read_index.has_been_current() && node.registry.lock().unavailable.is_none();
+        if let Some(node) = node.filter(may_be_replaying) {
+            catch_up(node).await?;
+        }
         let node = node.ok_or(RequestError::Unavailable(ErrorCode::NoLeader));
         let source = Source::of(&presented.remote);
         match (&presented.credentials, &presented.certificate) {

@@ -81,6 +81,11 @@ impl ReadIndex {
         self.last_passed.load(Ordering::SeqCst) > mark.0
     }
 
+    /// Whether any read has passed since this server started.
+    pub fn has_been_current(&self) -> bool {
+        self.is_current_as_of(ReadMark(0))
+    }
+
     /// Waits for a read after `id` to arrive. Cancel-safe.
     async fn arrival_after(&self, id: u64) {
         while self.last_arrived.load(Ordering::SeqCst) <= id {
