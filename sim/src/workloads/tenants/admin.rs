@@ -100,6 +100,11 @@ fn initial_changes(plan: &Plan) -> Vec<(&'static str, Change)> {
             names.into_iter().for_each(|name| add(Change::Create(Resource(kind, name.to_owned()))));
         }
     }
+    if rng.random() {
+        // A few messages more than the resources above take.
+        let quotas = NamespaceQuotas { storage_bytes: Some(15_000), ..NamespaceQuotas::default() };
+        all.push((NAMESPACES[2], Change::SetQuotas(quotas)));
+    }
     all
 }
 

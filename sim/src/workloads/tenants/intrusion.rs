@@ -25,7 +25,7 @@ use crate::workloads::login::{command_frame, name, operation_frame, request_fram
 const LISTEN_DURATION: Duration = Duration::from_millis(150);
 /// A lease is certain to run for this long, even if its consumer is lost at once.
 const LEASE_CERTAINTY: Duration = Duration::from_secs(5);
-/// Where the victim's request ids start. The intruder repeats them, and must not mistake them for earlier ones of its own.
+/// Where the victim's request ids start. The intruder repeats them, so they must differ from its own.
 const VICTIM_IDS: RequestId = 1 << 32;
 
 struct Party<'a> {

@@ -30,7 +30,7 @@ use crate::workloads::raw_connection::RawConnection;
 /// Large enough for all resources of a namespace, and most of their messages.
 const PAGE: u32 = 50;
 
-/// The open producers with their last sequence, by namespace, user and sender. They outlast connections and permissions.
+/// The open producers with their last sequence, by namespace, user and sender. They outlast permissions.
 pub(super) type Producers = BTreeMap<(&'static str, &'static str, String), (ProducerId, u64)>;
 
 /// Makes several attempts on one connection.
