@@ -2,6 +2,9 @@
 //!
 //! Cargo does not build examples for a test, so they are modules of this binary, which runs itself to start one.
 
+#[path = "../../examples/chat.rs"]
+#[expect(dead_code, reason = "its `main` would read the arguments of the test harness")]
+mod chat;
 #[path = "../../examples/job_queue.rs"]
 mod job_queue;
 #[path = "../../examples/pipeline.rs"]
@@ -9,6 +12,8 @@ mod pipeline;
 #[path = "../../examples/replay_events.rs"]
 mod replay_events;
 
+use std::collections::BTreeSet;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
 
 use restante_client::QueueOptions;
@@ -19,6 +24,8 @@ use crate::support::{Cluster, run_briefly};
 
 /// The variable that names the example to run.
 const EXAMPLE: &str = "RESTANTE_TEST_EXAMPLE";
+/// The variable with the argument of the chat example.
+const CHAT_NAME: &str = "RESTANTE_TEST_CHAT_NAME";
 
 #[test]
 #[ignore = "the entry point of the processes that the other tests start"]
@@ -27,6 +34,7 @@ fn example_process() {
         Ok("job_queue") => job_queue::main().unwrap(),
         Ok("pipeline") => pipeline::main().unwrap(),
         Ok("replay_events") => replay_events::main().unwrap(),
+        Ok("chat") => chat::chat(&std::env::var(CHAT_NAME).unwrap()).unwrap(),
         _ => {}
     }
 }
@@ -38,12 +46,17 @@ fn example(cluster: &Cluster, name: &str) -> Command {
     command
 }
 
-/// The output of an example, without that of the test harness.
+/// The output of an example, without that of the test harness. A second run must print the same.
 fn output_of(name: &str) -> Vec<String> {
     let cluster = single_server(&[]);
-    let output = run_briefly(&mut example(&cluster, name)).ok();
     let is_harness = |line: &str| matches!(line, "" | "." | "running 1 test") || line.starts_with("test result");
-    output.lines().filter(|line| !is_harness(line)).map(str::to_owned).collect()
+    let run = || -> Vec<String> {
+        let output = run_briefly(&mut example(&cluster, name)).ok();
+        output.lines().filter(|line| !is_harness(line)).map(str::to_owned).collect()
+    };
+    let (first, second) = (run(), run());
+    assert_eq!(BTreeSet::from_iter(&first), BTreeSet::from_iter(&second));
+    second
 }
 
 #[test]
@@ -120,6 +133,31 @@ async fn pipeline_example_yields_each_result_once_despite_kills() {
     let mut results: Vec<u64> = drain(&squares).await.iter().map(|square| square.parse().unwrap()).collect();
     results.sort_unstable();
     assert!(results.into_iter().eq((0..ROUNDS * PER_ROUND).map(|number| number * number)));
+}
+
+#[test]
+fn chat_example_survives_the_death_of_its_server_and_runs_again() {
+    let mut cluster = Cluster::start(3);
+    cluster.wait_for_leader();
+    for run in 0..2 {
+        let mut command = example(&cluster, "chat");
+        command.env(CHAT_NAME, "alice").stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut chat = Worker(command.spawn().unwrap());
+        let mut input = chat.0.stdin.take().unwrap();
+        let output = BufReader::new(chat.0.stdout.take().unwrap()).lines().map(Result::unwrap);
+        let mut said = output.filter_map(|line| Some(line.strip_prefix("alice: ")?.to_owned()));
+        assert_eq!(said.next().as_deref(), Some("(joined)"));
+        for number in 0..20 {
+            writeln!(input, "{number}").unwrap();
+            if (run, number) == (0, 10) {
+                cluster.kill(0);
+            }
+        }
+        drop(input);
+        let expected: Vec<String> = (0..20).map(|number| number.to_string()).chain(["(left)".to_owned()]).collect();
+        assert_eq!(said.collect::<Vec<_>>(), expected);
+        assert!(chat.0.wait().unwrap().success());
+    }
 }
 
 #[test]

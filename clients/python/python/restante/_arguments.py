@@ -1,0 +1,95 @@
+"""Brings arguments into the forms that the native module takes."""
+
+import os
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
+from typing import Any, Protocol, TypeAlias
+
+from ._errors import invalid
+from ._types import Address, Bookmark, ConnectOptions, Duration, Start, Tls
+
+DEFAULT_SERVERS = "127.0.0.1:8080,127.0.0.1:8081,127.0.0.1:8082"
+
+
+class Addressed(Protocol):
+    """An `Inbox`, a `Queue`, a `Topic` or an `Address`."""
+
+    @property
+    def address(self) -> Address: ...
+
+
+Destination: TypeAlias = str | Addressed
+"""A client's name, an `Inbox`, a `Queue`, a `Topic`, an `Address` or `BROADCAST`."""
+
+Recipients: TypeAlias = Destination | Sequence[str]
+"""A `Destination`, or the names of up to 64 clients, of which all get the message or none."""
+
+
+def destination(to: Destination) -> tuple[str, str]:
+    if isinstance(to, str):
+        return "inbox", to
+    address = to.address
+    return address.kind, address.name
+
+
+def recipients(to: Recipients) -> tuple[str, str] | list[str]:
+    if isinstance(to, str):
+        return "inbox", to
+    address = getattr(to, "address", None)
+    if address is not None:
+        return address.kind, address.name
+    if not isinstance(to, Iterable):
+        raise TypeError(f"expected a name, a list of names, an inbox, a queue or a topic, not {type(to).__name__}")
+    return list(to)
+
+
+def names(given: str | Iterable[str]) -> list[str]:
+    """A string is one name, and not a sequence of one-letter names."""
+    return [given] if isinstance(given, str) else list(given)
+
+
+def seconds(duration: Duration | None) -> float | None:
+    return duration.total_seconds() if isinstance(duration, timedelta) else duration
+
+
+def instant(time: datetime) -> datetime:
+    if time.utcoffset() is None:
+        raise invalid(f"{time} has no time zone; use datetime.now(UTC), or .astimezone() for local time")
+    return time
+
+
+def start(position: Start) -> tuple[str, object]:
+    if isinstance(position, str):
+        return position, None
+    if isinstance(position, datetime):
+        return "time", instant(position)
+    return "bookmark" if isinstance(position, Bookmark) else "offset", position
+
+
+def without_none(options: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in options.items() if value is not None}
+
+
+def servers(given: str | Iterable[str] | None) -> list[str]:
+    if given is None:
+        given = os.environ.get("RESTANTE_SERVERS") or DEFAULT_SERVERS
+    return [address.strip() for address in (given.split(",") if isinstance(given, str) else given)]
+
+
+def settings(
+    token: str | Callable[[], str] | None,
+    user: str | None,
+    password: str | None,
+    tls: Tls | bool,
+    namespace: str | None,
+    options: ConnectOptions,
+) -> dict[str, Any]:
+    if (user is None) != (password is None) or (user is not None and token is not None):
+        raise invalid("give either a token, or both a user and a password")
+    security = Tls() if tls is True else tls or None
+    if security and (security.cert is None) != (security.key is None):
+        raise invalid("a client certificate needs both cert and key")
+    credentials: object = token if user is None else (user, password)
+    if credentials is None and not (security and security.cert):
+        credentials = os.environ.get("RESTANTE_TOKEN") or None
+    return without_none({**options, "credentials": credentials, "tls": security, "namespace": namespace})

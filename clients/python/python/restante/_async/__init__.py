@@ -1,0 +1,1 @@
+"""The asyncio API. `generate_sync.py` derives the blocking API from it."""

@@ -1,0 +1,127 @@
+"""Users, roles, tokens and namespaces."""
+
+from collections.abc import Iterable
+from datetime import datetime
+from typing import Unpack
+
+from .._arguments import instant, names
+from .._decode import decode
+from .._types import Identity, NamespaceInfo, NewToken, QuotaOptions, RoleInfo, TokenInfo, UserInfo
+from .base import Handle
+
+
+class Access(Handle):
+    """Manages the users, roles and tokens of the client's namespace, and the cluster's namespaces.
+
+    A permission is a text such as `"send queue:jobs"`. Unless a method says otherwise, it needs the permission `admin`.
+    The methods raise `PermissionDeniedError`, `NotFoundError` and `AlreadyExistsError`.
+    """
+
+    async def identity(self) -> Identity:
+        """Returns who this client is, and what it may do. It needs no permission."""
+        return decode(Identity, await self._request("identity"))
+
+    async def can(self, permission: str, *, user: str | None = None) -> bool:
+        """Returns whether this client, or else a stored user, has a permission. Asking about itself needs none."""
+        if user is None:
+            return bool(await self._request("can", permission))
+        return bool(await self._request("user_can", user, permission))
+
+    async def users(self) -> list[UserInfo]:
+        """Lists the users, sorted by name."""
+        return decode(list[UserInfo], await self._request("users"))
+
+    async def user(self, name: str) -> UserInfo:
+        """Describes a user."""
+        return decode(UserInfo, await self._request("user", name))
+
+    async def create_user(self, name: str, roles: str | Iterable[str] = ()) -> None:
+        """Creates a user without a password or a token. The built-in roles are `admin`, `app` and `monitor`."""
+        await self._request("create_user", name, names(roles))
+
+    async def add_roles(self, user: str, roles: str | Iterable[str]) -> None:
+        """Gives a user more roles. Idempotent."""
+        await self._request("add_roles", user, names(roles))
+
+    async def remove_roles(self, user: str, roles: str | Iterable[str]) -> None:
+        """Takes roles from a user, who must have all of them."""
+        await self._request("remove_roles", user, names(roles))
+
+    async def set_roles(self, user: str, roles: str | Iterable[str]) -> None:
+        """Replaces a user's roles. Idempotent."""
+        await self._request("set_roles", user, names(roles))
+
+    async def set_disabled(self, user: str, disabled: bool) -> None:
+        """Locks a user out and closes its connections, or lets it back in. Its credentials are kept."""
+        await self._request("set_disabled", user, disabled)
+
+    async def set_password(self, user: str, password: str | None) -> None:
+        """Sets or removes a password of 8 to 1,024 bytes. A client that logged in with one may change its own."""
+        await self._request("set_password", user, password)
+
+    async def delete_user(self, name: str) -> None:
+        """Deletes a user with its tokens, and closes its connections."""
+        await self._request("delete_user", name)
+
+    async def roles(self) -> list[RoleInfo]:
+        """Lists the roles, including the built-in ones, sorted by name."""
+        return decode(list[RoleInfo], await self._request("roles"))
+
+    async def role(self, name: str) -> RoleInfo:
+        """Describes a role."""
+        return decode(RoleInfo, await self._request("role", name))
+
+    async def create_role(self, name: str, permissions: str | Iterable[str] = ()) -> None:
+        """Creates a role."""
+        await self._request("create_role", name, names(permissions))
+
+    async def grant(self, role: str, permissions: str | Iterable[str]) -> None:
+        """Adds permissions to a role. Idempotent."""
+        await self._request("grant", role, names(permissions))
+
+    async def revoke(self, role: str, permissions: str | Iterable[str]) -> None:
+        """Removes permissions from a role, which must have all of them. Its users reconnect with what remains."""
+        await self._request("revoke", role, names(permissions))
+
+    async def set_permissions(self, role: str, permissions: str | Iterable[str]) -> None:
+        """Replaces a role's permissions. Idempotent."""
+        await self._request("set_permissions", role, names(permissions))
+
+    async def delete_role(self, name: str) -> None:
+        """Deletes a role that is not built in and that no user has."""
+        await self._request("delete_role", name)
+
+    async def tokens(self, user: str | None = None) -> list[TokenInfo]:
+        """Lists the API tokens of one user or of all. A user may list its own."""
+        return decode(list[TokenInfo], await self._request("tokens", user))
+
+    async def create_token(self, user: str, description: str = "", *, expires_at: datetime | None = None) -> NewToken:
+        """Creates an API token. A client that logged in with a password or a certificate may create its own."""
+        return NewToken(*await self._request("create_token", user, description, expires_at and instant(expires_at)))
+
+    async def revoke_token(self, id: str) -> None:
+        """Revokes a token and closes its connections. A user may revoke its own."""
+        await self._request("revoke_token", id)
+
+    async def namespaces(self) -> list[NamespaceInfo]:
+        """Lists the client's own namespace, or all of them if it has `monitor cluster`."""
+        return decode(list[NamespaceInfo], await self._request("namespaces"))
+
+    async def namespace(self, name: str) -> NamespaceInfo:
+        """Describes a namespace that `namespaces` would list."""
+        return decode(NamespaceInfo, await self._request("namespace", name))
+
+    async def create_namespace(self, name: str, **quotas: Unpack[QuotaOptions]) -> None:
+        """Creates a namespace. To add its first user, connect with `namespace=name`.
+
+        This and the other changes of namespaces need `admin` in the default namespace.
+        """
+        await self._request("create_namespace", name, quotas)
+
+    async def set_quotas(self, namespace: str, **quotas: Unpack[QuotaOptions]) -> None:
+        """Changes the given quotas of a namespace. Idempotent."""
+        await self._request("set_quotas", namespace, quotas)
+
+    async def delete_namespace(self, name: str) -> None:
+        """Deletes a namespace with its users, roles and tokens. It must have no clients, queues or topics."""
+        await self._request("delete_namespace", name)

@@ -1,0 +1,192 @@
+"""What the handles have in common."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from types import TracebackType
+from typing import Any, ClassVar, Generic, Literal, Protocol, Self, TypeVar, Unpack
+
+from .. import _arguments, _errors, _native
+from .._arguments import Destination
+from .._background import Connection
+from .._decode import decode
+from .._errors import ClosedError, ForkError
+from .._message import Delivery, Message, MessageOptions, Payload, StoredMessage, encode
+from .._types import Address, Bookmark, Duration, PublishAck, Subscription, WhenFull
+from .waiting import wait
+
+T = TypeVar("T")
+Stored = TypeVar("Stored", bound=StoredMessage)
+
+PAGE_SIZE = 500
+
+
+def nothing(_: object) -> None:
+    return None
+
+
+def ended() -> Exception:
+    return _errors.build("closed", "Closed", "there is nothing more to receive: it was stopped or closed", [])
+
+
+class Handle:
+    """Something that uses a client's connection."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    async def _request(self, name: str, *arguments: object) -> Any:
+        return await wait(self._connection.native.request(name, *arguments))
+
+
+class Named(Handle):
+    """An inbox, a queue or a topic. Creating the handle does not contact the cluster."""
+
+    _kind: ClassVar[Literal["inbox", "queue", "topic"]]
+
+    def __init__(self, connection: Connection, name: str) -> None:
+        super().__init__(connection)
+        self.name = name
+        self.address = Address(self._kind, name)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name!r}>"
+
+    async def _call(self, request: str, *arguments: object) -> Any:
+        return await self._request(f"{self._kind}_{request}", self.name, *arguments)
+
+    async def _send(self, payload: Payload | Message, options: MessageOptions) -> PublishAck:
+        return PublishAck(*await self._request("send", _arguments.destination(self), encode(payload, options)))
+
+    async def purge(self) -> int:
+        """Removes all messages that are neither leased nor scheduled, and returns their number."""
+        return int(await self._call("purge"))
+
+    async def subscriptions(self) -> list[Subscription]:
+        """Lists the subscriptions of this inbox or queue, or those that match this topic."""
+        return decode(list[Subscription], await self._call("subscriptions"))
+
+
+class Subscriber(Named):
+    """An inbox or a queue."""
+
+    async def send(self, payload: Payload | Message, **options: Unpack[MessageOptions]) -> PublishAck:
+        """Sends one message as the anonymous sender, and waits until it is durable. For many, use a `Producer`.
+
+        Raises:
+            RejectedError: The message was not stored, for example because the destination is missing or full.
+            OutcomeUnknownError: It may have been stored. So it may if the wait is interrupted.
+        """
+        return await self._send(payload, options)
+
+    async def subscribe(self, filter: str, *, when_full: WhenFull = "skip") -> None:
+        """Copies the messages that are published to a topic from now on to here. Idempotent.
+
+        In `filter`, `*` stands for one level and a trailing `>` for one or more, as in `orders.*.eu` or `orders.>`.
+        A message that matches several subscriptions arrives once.
+        """
+        await self._call("subscribe", filter, when_full)
+
+    async def unsubscribe(self, filter: str) -> None:
+        """Removes the subscription to a topic or a filter, if there is one."""
+        await self._call("unsubscribe", filter)
+
+    async def _pages(self, request: str, after: Bookmark | None, wrap: Callable[..., Stored]) -> AsyncIterator[Stored]:
+        more = True
+        while more:
+            page, more = await self._call(request, after, PAGE_SIZE)
+            for fields in page:
+                message = wrap(*fields)
+                after = message.bookmark
+                yield message
+
+
+class _Closable(Protocol):
+    def close(self) -> _native.Operation[object]: ...
+
+
+class _Stoppable(_Closable, Protocol):
+    def stop(self) -> None: ...
+
+
+class Resource(Handle):
+    """A handle that is closed at the end of a `with` block, or else in the background when it is garbage collected."""
+
+    _inner: _Closable
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        # A forked child leaves its parent's handles alone.
+        with suppress(ForkError):
+            if error is None:
+                await self.close()
+            else:
+                self._inner.close().detach()
+
+    async def close(self) -> None:
+        """Closes the handle once its acks and nacks are durable. Unacked messages go to the next consumer. Idempotent.
+
+        A `with` block that ends with an exception closes it in the background instead.
+        """
+        with suppress(ClosedError):
+            await wait(self._inner.close())
+
+
+class Source(Resource, Generic[T]):
+    """An iterator whose items arrive over time. Several threads or tasks may share it."""
+
+    _inner: _Stoppable
+
+    async def _next(self, timeout: Duration | None) -> T | None:
+        raise NotImplementedError
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        item = await self._next(None)
+        if item is None:
+            raise StopAsyncIteration
+        return item
+
+    async def receive(self, timeout: Duration | None = None) -> T:
+        """Waits for the next item. A wait that is interrupted, cancelled or timed out takes none.
+
+        Raises:
+            TimeoutError: Nothing arrived within `timeout`.
+            ClosedError: The iterator has ended.
+        """
+        item = await self._next(timeout)
+        if item is None:
+            raise ended()
+        return item
+
+    def stop(self) -> None:
+        """Ends the iteration, but leaves what was received to be acked. Any thread or signal handler may call this."""
+        self._inner.stop()
+
+
+class Ackable(Delivery):
+    """A message from a consumer or a cursor."""
+
+    __slots__ = ()
+
+    async def ack_and_send(self, *results: tuple[Destination, Payload | Message]) -> None:
+        """Acks this message and sends `results` atomically, so that they appear exactly once, and waits for that.
+
+        Each result is a destination and a message. There may be 32, with about 1 MiB in total and without idempotency
+        keys. They come from the inbox's client, from the `sender` of a queue's consumer, or else from `anonymous`. The
+        operation proceeds even if the wait is interrupted.
+
+            await job.ack_and_send((totals, {"sum": 7}), (progress, "done"))
+
+        Raises:
+            LeaseEndedError: The message is no longer this consumer's. Nothing was sent.
+            RejectedError: A result was rejected. Nothing was sent, and the message is still unacked.
+        """
+        await wait(self._inner.ack_and_send([(_arguments.destination(to), encode(sent, {})) for to, sent in results]))

@@ -1,0 +1,224 @@
+"""The client, from which all other handles are made."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import suppress
+from types import TracebackType
+from typing import Self, Unpack
+
+from .. import _arguments, _native
+from .._arguments import Destination, Recipients
+from .._background import Connection, token_source
+from .._decode import decode
+from .._errors import ForkError
+from .._message import Message, MessageOptions, Payload, ScheduledMessage, encode
+from .._types import (
+    ClientInfo,
+    ConnectOptions,
+    Counters,
+    Duration,
+    PresenceChange,
+    PublishAck,
+    QueueInfo,
+    Registration,
+    ServerAddress,
+    Tls,
+    TopicInfo,
+    Totals,
+)
+from .access import Access
+from .admin import Admin
+from .base import Handle, Source
+from .inbox import Inbox
+from .producer import Producer, Requester
+from .queue import Queue
+from .topic import Topic
+from .waiting import opening, wait
+
+
+@opening
+async def connect(
+    servers: str | Iterable[str] | None = None,
+    *,
+    token: str | Callable[[], str] | None = None,
+    user: str | None = None,
+    password: str | None = None,
+    tls: Tls | bool = False,
+    namespace: str | None = None,
+    **options: Unpack[ConnectOptions],
+) -> Client:
+    """Connects to a cluster.
+
+        async with restante.aio.connect("10.0.0.1:8080", tls=True, token=token) as client:
+            await client.queue("jobs").send("hello")
+
+    Args:
+        servers: The `host:port` of one or more servers, as a list or separated by commas. The others are discovered.
+            Default: `RESTANTE_SERVERS`, or else the three local servers of `restante cluster`.
+        token: An API token or a JWT. For one that expires, give a function; it is called on a thread of its own before
+            each connection. Default: `RESTANTE_TOKEN`, unless there is a password or a client certificate.
+        user: `USER` or `NAMESPACE/USER`, for logging in with `password`.
+        tls: `True` to trust the operating system's CAs, or a `Tls`.
+        namespace: The namespace to act in. Only administrators of the cluster may choose another than their own.
+
+    Raises:
+        UnreachableError: No server answered within the timeout.
+        AuthenticationError: The credentials were not accepted.
+        TlsError: A certificate is not valid, or TLS is required.
+    """
+    settings = _arguments.settings(token, user, password, tls, namespace, options)
+    if callable(token):
+        settings["credentials"] = token_source(token)
+    return Client(Connection(await wait(_native.connect(_arguments.servers(servers), settings))))
+
+
+class Client(Handle):
+    """A connection to a cluster that fails over between its servers. One client can serve all threads or tasks.
+
+    Requests raise `TimedOutError` or `UnreachableError` after the client's `timeout`, 10 s by default. Only a
+    producer's sends, acks and nacks, and receiving wait through longer outages. A client does not survive a `fork`.
+
+    Attributes:
+        admin: Status, membership and backups.
+        access: Users, roles, tokens and namespaces.
+    """
+
+    def __init__(self, connection: Connection) -> None:
+        super().__init__(connection)
+        self.admin = Admin(connection)
+        self.access = Access(connection)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        # A forked child leaves its parent's connection alone.
+        with suppress(ForkError):
+            await self.close()
+
+    async def close(self) -> None:
+        """Closes the client with all its handles. This also happens when the interpreter exits. Idempotent.
+
+        It waits up to `close_timeout` for queued sends and acks. To be sure of a producer's sends, close that first.
+        """
+        await wait(self._connection.native.close())
+
+    @property
+    def server(self) -> ServerAddress | None:
+        """The connected server, or `None` during a failover."""
+        server = self._connection.native.server()
+        return None if server is None else ServerAddress(**server)
+
+    def inbox(self, name: str) -> Inbox:
+        """Returns a handle for the inbox of a registered client."""
+        return Inbox(self._connection, name)
+
+    def queue(self, name: str) -> Queue:
+        """Returns a handle for a queue."""
+        return Queue(self._connection, name)
+
+    def topic(self, name: str) -> Topic:
+        """Returns a handle for a topic."""
+        return Topic(self._connection, name)
+
+    async def register(self, name: str) -> Registration:
+        """Registers a name and creates its inbox. Both last until `deregister`, also while no program is connected.
+
+        Raises:
+            AlreadyExistsError: The name is taken.
+        """
+        return Registration(*await self._request("register", name))
+
+    async def ensure_registered(self, name: str) -> Inbox:
+        """Registers a name unless it is registered, and returns its inbox. Call this at the start of a program."""
+        await self._request("ensure_registered", name)
+        return self.inbox(name)
+
+    async def deregister(self, client: str | Registration) -> None:
+        """Ends a registration and discards its inbox. Given a `Registration`, it never ends a newer one."""
+        if isinstance(client, Registration):
+            await self._request("deregister_exactly", client.name, client.id, client.server)
+        else:
+            await self._request("deregister", client)
+
+    async def send(self, to: Recipients, payload: Payload | Message, **options: Unpack[MessageOptions]) -> PublishAck:
+        """Sends one message as the anonymous sender, and waits until it is durable. For many, use `producer`.
+
+        Args:
+            to: A client's name, an `Inbox`, a `Queue`, a `Topic`, `BROADCAST`, or a list of clients' names.
+
+        Raises:
+            RejectedError: The message was not stored.
+            OutcomeUnknownError: It may have been stored. So it may if the wait is interrupted.
+        """
+        return PublishAck(*await self._request("send", _arguments.recipients(to), encode(payload, options)))
+
+    @opening
+    async def producer(self, sender: str = "anonymous") -> Producer:
+        """Opens a producer that sends as a registered client. Reuse it, because opening is a replicated write."""
+        return Producer(self._connection, await wait(self._connection.native.producer(sender)), sender)
+
+    @opening
+    async def requester(self, sender: str = "anonymous") -> Requester:
+        """Opens a requester that sends as a registered client. If it is not closed, its inboxes last for an hour."""
+        return Requester(self._connection, await wait(self._connection.native.requester(sender)))
+
+    def presence(self) -> Presence:
+        """Watches clients register, connect and leave. The existing clients are reported first."""
+        return Presence(self._connection, self._connection.native.presence())
+
+    async def clients(self) -> list[ClientInfo]:
+        """Lists the registered clients, sorted by name."""
+        return decode(list[ClientInfo], await self._request("clients"))
+
+    async def queues(self) -> list[QueueInfo]:
+        """Lists the queues, sorted by name."""
+        return decode(list[QueueInfo], await self._request("queues"))
+
+    async def topics(self) -> list[TopicInfo]:
+        """Lists the topics, sorted by name."""
+        return decode(list[TopicInfo], await self._request("topics"))
+
+    async def scheduled(self, to: Destination | None = None) -> AsyncIterator[ScheduledMessage]:
+        """Iterates over the delayed messages that are not due yet, for one destination or for all."""
+        messages = self._connection.native.scheduled(None if to is None else _arguments.destination(to))
+        while fields := await wait(messages.next()):
+            yield ScheduledMessage(*fields)
+
+    async def cancel_scheduled(self, what: ScheduledMessage | Destination) -> int:
+        """Cancels one delayed message, or all for a destination, and returns their number.
+
+        Raises:
+            NotFoundError: The message is no longer scheduled.
+        """
+        to, only = (what.to, what.schedule_id) if isinstance(what, ScheduledMessage) else (what, None)
+        return int(await self._request("cancel_scheduled", _arguments.destination(to), only))
+
+    async def totals(self) -> Totals:
+        """Returns how many messages the cluster has received and how they ended."""
+        counters, keys, window = await self._request("totals")
+        return Totals(decode(Counters, counters), keys, window)
+
+    async def set_idempotency_window(self, window: Duration) -> None:
+        """Sets how long the cluster remembers idempotency keys, including those that it has. Default: 24 hours."""
+        await self._request("set_idempotency_window", window)
+
+
+class Presence(Source[PresenceChange]):
+    """Iterates over changes of presence in order. After a timeout of the client, it can be iterated again."""
+
+    _inner: _native.Stream
+
+    def __init__(self, connection: Connection, native: _native.Stream) -> None:
+        super().__init__(connection)
+        self._inner = native
+
+    async def _next(self, timeout: Duration | None) -> PresenceChange | None:
+        change = await wait(self._inner.next(), timeout)
+        if change is None:
+            return None
+        kind, client, previous_server = change
+        return PresenceChange(kind, decode(ClientInfo, client), previous_server)

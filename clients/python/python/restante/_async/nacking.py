@@ -1,0 +1,43 @@
+"""The ways to settle a message that inboxes and queues share."""
+
+from typing import Unpack
+
+from .._handling import describe
+from .._message import Message, MessageOptions, Payload, encode
+from .._types import Duration
+from .base import Ackable, nothing
+from .waiting import Pending, wait
+
+
+class Nackable(Ackable):
+    """A message from an inbox or a queue.
+
+    A nack is queued at once and is resent across failovers. Waiting for its result is optional. A nacked message
+    returns to the end of an inbox, under a new offset.
+    """
+
+    __slots__ = ()
+
+    def retry(self, error: object = None, *, delay: Duration | None = None) -> Pending[None]:
+        """Counts a failed attempt. The message returns after the backoff, or is dead-lettered after its last attempt.
+
+        Args:
+            error: An exception or a text, of which 256 bytes are stored as the message's `last_error`.
+            delay: Replaces the backoff.
+        """
+        return Pending(self._inner.retry(None if error is None else describe(error), delay), nothing)
+
+    def release(self) -> Pending[None]:
+        """Makes the message available again at once, without counting the attempt."""
+        return Pending(self._inner.release(), nothing)
+
+    def dead_letter(self, reason: object) -> Pending[None]:
+        """Moves the message to the dead-letter queue now, with 256 bytes of `reason`."""
+        return Pending(self._inner.dead_letter(describe(reason)), nothing)
+
+    async def reply(self, payload: Payload | Message, **options: Unpack[MessageOptions]) -> None:
+        """Acks this request and replies to it atomically, like `ack_and_send`.
+
+        It is a plain ack if the message is not a request, or if its requester is gone.
+        """
+        await wait(self._inner.reply(encode(payload, options)))

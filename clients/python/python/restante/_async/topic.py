@@ -1,0 +1,190 @@
+"""Topics and the readers of retained topics."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Unpack
+
+from .. import _arguments, _native
+from .._background import Connection, log
+from .._decode import decode
+from .._errors import RejectedError
+from .._message import Message, MessageOptions, Payload
+from .._types import Bookmark, CursorInfo, Duration, Missed, Moved, PublishAck, Start, TopicDetails
+from .base import Ackable, Named, Source, ended
+from .waiting import opening, wait
+
+
+class Topic(Named):
+    """A topic, such as `orders.new.eu`. Publishing needs no topic, and subscribing or retaining creates it.
+
+    The methods that concern stored messages or cursors raise `RejectedError` unless `retain` was called.
+    """
+
+    _kind = "topic"
+
+    async def publish(self, payload: Payload | Message, **options: Unpack[MessageOptions]) -> PublishAck:
+        """Publishes one message as the anonymous sender, and waits until it is durable. For many, use a `Producer`.
+
+        Raises:
+            RejectedError: The message was not stored.
+            OutcomeUnknownError: It may have been stored. So it may if the wait is interrupted.
+        """
+        return await self._send(payload, options)
+
+    async def create(self) -> None:
+        """Creates the topic, so that it is listed before it has a subscriber.
+
+        Raises:
+            AlreadyExistsError: It exists.
+        """
+        await self._call("create")
+
+    async def delete(self) -> None:
+        """Deletes the topic with its messages, its cursors, and the subscriptions that name it without wildcards."""
+        await self._call("delete")
+
+    async def info(self) -> TopicDetails:
+        """Returns the retention, the offsets and the statistics, if the topic is retained."""
+        return decode(TopicDetails, await self._call("info"))
+
+    async def retain(
+        self,
+        *,
+        max_age: Duration | None = None,
+        max_messages: int | None = None,
+        max_bytes: int | None = None,
+        last_per_key: bool = False,
+    ) -> None:
+        """Keeps the messages that are published from now on. Calling it again replaces all limits.
+
+        The oldest messages are removed first. Without a size limit, the cluster's quota for inboxes applies. With
+        `last_per_key`, a message replaces the previous one with its key.
+        """
+        await self._call("retain", max_age, max_messages, max_bytes, last_per_key)
+
+    async def stop_retaining(self) -> None:
+        """Deletes the stored messages and the cursors, and keeps no more. Subscriptions stay."""
+        await self._call("stop_retaining")
+
+    @opening
+    async def read(self, start: Start = "earliest") -> TopicReader:
+        """Reads the topic from `start`. To continue later, store `TopicReader.bookmark`, or use `cursor`."""
+        return await self._open(None, start)
+
+    @opening
+    async def cursor(self, name: str, start: Start = "earliest") -> TopicReader:
+        """Reads the topic through a durable cursor, which acks advance. It is created at `start` if it does not exist.
+
+        A cursor has one reader, so the previous one gets `FencedError`.
+        """
+        return await self._open(name, start)
+
+    async def _open(self, cursor: str | None, start: Start) -> TopicReader:
+        native = await wait(self._connection.native.read_topic(self.name, cursor, _arguments.start(start)))
+        return TopicReader(self._connection, native, self.name)
+
+    async def cursors(self) -> list[CursorInfo]:
+        """Lists the cursors, sorted by name."""
+        return decode(list[CursorInfo], await self._call("cursors"))
+
+    async def cursor_info(self, name: str) -> CursorInfo:
+        """Returns a cursor's position and lag."""
+        return decode(CursorInfo, await self._call("cursor_info", name))
+
+    async def move_cursor(self, name: str, to: Start) -> Bookmark:
+        """Moves or creates a cursor, and returns its position. Its reader, if it has one, continues from there."""
+        return decode(Bookmark, await self._call("move_cursor", name, _arguments.start(to)))
+
+    async def delete_cursor(self, name: str) -> None:
+        """Deletes a cursor. Its reader, if it has one, gets `NotFoundError`."""
+        await self._call("delete_cursor", name)
+
+
+class TopicMessage(Ackable):
+    """A message from a retained topic. Through a cursor, wait for each `ack_and_send` before the next."""
+
+    __slots__ = ()
+
+    def ack(self) -> None:
+        """Advances the cursor past this message and all before it. It returns at once, and needs a cursor to matter."""
+        self._inner.ack()
+
+
+class TopicReader(Source[TopicMessage]):
+    """Iterates over a retained topic's stored messages and then its new ones, each once, through failovers.
+
+    Attributes:
+        missed: How many offsets retention or a purge removed before they were read. Iterating logs a warning for each
+            such gap; `receive_event` returns it instead.
+    """
+
+    _inner: _native.TopicReader
+
+    def __init__(self, connection: Connection, native: _native.TopicReader, topic: str) -> None:
+        super().__init__(connection)
+        self._inner = native
+        self._topic = topic
+        self.missed = 0
+
+    async def _event(self, timeout: Duration | None, follow: bool) -> TopicMessage | Missed | Moved | None:
+        event = await wait(self._inner.next(follow), timeout)
+        if isinstance(event, int):
+            self.missed += event
+            return Missed(event)
+        if isinstance(event, dict):
+            return Moved(decode(Bookmark, event))
+        return None if event is None else TopicMessage(event)
+
+    async def _next(self, timeout: Duration | None, follow: bool = True) -> TopicMessage | None:
+        while True:
+            event = await self._event(timeout, follow)
+            if isinstance(event, Missed):
+                log.warning("%d messages of topic %s were removed before they were read", event.count, self._topic)
+            elif isinstance(event, Moved):
+                log.info("the cursor of topic %s was moved; continuing after offset %d", self._topic, event.to.after)
+            else:
+                return event
+
+    async def receive_event(self, timeout: Duration | None = None) -> TopicMessage | Missed | Moved:
+        """Like `receive`, and also returns gaps and moves of the cursor."""
+        event = await self._event(timeout, follow=True)
+        if event is None:
+            raise ended()
+        return event
+
+    async def history(self) -> AsyncIterator[TopicMessage]:
+        """Iterates until the reader has caught up, instead of waiting for new messages."""
+        while (message := await self._next(None, follow=False)) is not None:
+            yield message
+
+    @property
+    def bookmark(self) -> Bookmark:
+        """The position after the last message that was returned."""
+        return Bookmark(**self._inner.position()[0])
+
+    @property
+    def end(self) -> int:
+        """The topic's last offset at the time of the latest read."""
+        return self._inner.position()[1]
+
+    @property
+    def caught_up(self) -> bool:
+        """Whether everything up to `end` was returned."""
+        return self._inner.position()[2]
+
+    async def commit(self) -> None:
+        """Acks everything that was returned so far, and waits until the cursor's new position is durable."""
+        await wait(self._inner.commit())
+
+    async def close(self) -> None:
+        """Commits the acks so far, and closes the reader. Unacked messages go to the cursor's next reader. Idempotent.
+
+        It also succeeds if the cursor was moved, taken or deleted, although the last acks were then ignored. Call
+        `commit` first to find out.
+        """
+        try:
+            await super().close()
+        except RejectedError as error:
+            if error.code not in ("cursor_moved", "cursor_taken", "no_such_cursor"):
+                raise

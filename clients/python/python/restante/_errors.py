@@ -1,0 +1,148 @@
+"""The exceptions, arranged by what they say about the outcome."""
+
+import re
+from collections.abc import Sequence
+from typing import Any
+
+from ._decode import snake_case
+from ._types import PublishAck
+
+
+class RestanteError(Exception):
+    """The base of this package's exceptions.
+
+    Attributes:
+        code: The cause in snake case, such as `"no_such_queue"` or `"queue_full"`.
+    """
+
+    code: str = ""
+
+
+class RejectedError(RestanteError):
+    """The cluster rejected the request or the message. Nothing was changed."""
+
+
+class NotFoundError(RejectedError):
+    """The client, queue, topic, cursor, message, server, user, role, token or namespace does not exist."""
+
+
+class AlreadyExistsError(RejectedError):
+    """The name is taken, or the queue exists with other settings."""
+
+
+class LimitExceededError(RejectedError):
+    """An inbox, a queue or the disk is full, or a quota is used up."""
+
+
+class AuthenticationError(RejectedError):
+    """The credentials are missing, wrong, expired or revoked. The client has shut down."""
+
+
+class PermissionDeniedError(RejectedError):
+    """The user lacks a permission, which the text names."""
+
+
+class LeaseEndedError(RejectedError):
+    """An ack, nack or extension changed nothing, because the job was already settled or its lease had expired."""
+
+
+class FencedError(RejectedError):
+    """Another consumer took over the inbox or the cursor."""
+
+
+class NotSentError(RestanteError):
+    """The message was not stored, although the cluster has not rejected it. Sending it again creates no duplicate."""
+
+
+class OutcomeUnknownError(RestanteError):
+    """The request may or may not have taken effect.
+
+    Repeating a send can create a duplicate, unless the message has an `idempotency_key`.
+    """
+
+
+class TimedOutError(OutcomeUnknownError, TimeoutError):
+    """The connected server did not answer in time."""
+
+
+class UnreachableError(OutcomeUnknownError, ConnectionError):
+    """No server was reachable when the timeout expired. A request may have reached one before that."""
+
+
+class NoReplyError(OutcomeUnknownError, TimeoutError):
+    """A request was stored, but got no reply in time. A responder may have processed it."""
+
+
+class BatchError(RestanteError):
+    """At least one message of a batch got no publish ack. The others were stored.
+
+    Attributes:
+        outcomes: The publish ack or the error of each message, in the order of the batch.
+    """
+
+    outcomes: Sequence[PublishAck | RestanteError] = ()
+
+
+class InvalidArgumentError(RestanteError, ValueError):
+    """A name, a size or an option is not valid. Nothing was sent."""
+
+
+class TlsError(RestanteError, ConnectionError):
+    """A certificate is not valid, or the client and the servers disagree about TLS. The request had no effect."""
+
+
+class ClosedError(RestanteError):
+    """The client, producer, consumer or reader has ended. A request that was in progress may have taken effect."""
+
+
+class BackupError(RestanteError):
+    """A backup is damaged or could not be written. No file is left behind."""
+
+
+class ForkError(RestanteError, RuntimeError):
+    """The object was created before a `fork`. Connect again in the child process."""
+
+
+_BY_KIND: dict[str, type[RestanteError]] = {
+    "backup": BackupError,
+    "batch": BatchError,
+    "closed": ClosedError,
+    "forked": ForkError,
+    "invalid": InvalidArgumentError,
+    "lease_ended": LeaseEndedError,
+    "no_reply": NoReplyError,
+    "not_sent": NotSentError,
+    "timed_out": TimedOutError,
+    "tls": TlsError,
+    "unknown": OutcomeUnknownError,
+    "unreachable": UnreachableError,
+}
+
+_REJECTIONS: list[tuple[str, type[RejectedError]]] = [
+    (r"no_such_\w+|not_found|not_registered|registration_ended", NotFoundError),
+    (r"already_\w+|\w+_exists|address_taken", AlreadyExistsError),
+    (r"too_many\w*|\w+_full|quota_exceeded|storage_quota|no_capacity_for_receipt", LimitExceededError),
+    (r"unauthenticated", AuthenticationError),
+    (r"permission_denied|not_owner", PermissionDeniedError),
+    (r"delivery_ended", LeaseEndedError),
+    (r"fenced|cursor_taken", FencedError),
+]
+
+
+def build(kind: str, variant: str, message: str, batch: list[Any]) -> RestanteError:
+    """Makes the exception for an error of the native module."""
+    code = snake_case(variant)
+    if kind == "rejected":
+        matches = (error_type for pattern, error_type in _REJECTIONS if re.fullmatch(pattern, code))
+        error: RestanteError = next(matches, RejectedError)(message)
+    else:
+        error = _BY_KIND[kind](message)
+    error.code = code
+    if isinstance(error, BatchError):
+        error.outcomes = [item if isinstance(item, RestanteError) else PublishAck(*item) for item in batch]
+    return error
+
+
+def invalid(message: str) -> RestanteError:
+    """Makes the exception for an argument that is rejected in Python."""
+    return build("invalid", "InvalidArgument", message, [])

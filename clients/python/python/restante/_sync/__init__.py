@@ -1,0 +1,1 @@
+"""The blocking API. Only `waiting` and `worker` are written by hand."""

@@ -1,0 +1,641 @@
+"""The values that both APIs take and return."""
+
+import os
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import Annotated, Any, Final, Literal, Self, TypeAlias, TypedDict
+
+from ._decode import hexadecimal, variant
+
+Duration: TypeAlias = timedelta | float
+"""A `timedelta`, or a number of seconds."""
+
+Overflow: TypeAlias = Literal["reject", "drop_oldest"]
+"""What happens to a message that is sent to a full inbox or queue."""
+
+WhenFull: TypeAlias = Literal["skip", "reject"]
+"""What a publish does if a subscriber is full: it skips that subscriber, or it is rejected and nobody gets it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Address:
+    """A destination, by kind and name."""
+
+    kind: Literal["inbox", "queue", "topic", "broadcast"]
+    name: str = ""
+
+    @property
+    def address(self) -> Self:
+        """This address, so that it can be used wherever an inbox, a queue or a topic can."""
+        return self
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.name}".rstrip()
+
+    @classmethod
+    def _decode(cls, data: Any) -> Self:
+        kind: Any
+        kind, name = variant(data)
+        return cls(kind, name or "")
+
+
+BROADCAST: Final = Address("broadcast")
+"""Every registered client, including the sender. Full inboxes are skipped."""
+
+
+@dataclass(frozen=True, slots=True)
+class Bookmark:
+    """A position in a retained topic, a queue or an inbox.
+
+    It is safe to store. If its log was deleted or restored from a backup, it is rejected instead of being applied to
+    other messages.
+    """
+
+    log: int
+    """The id of the topic's log, the queue or the registration."""
+    after: int
+    """The last offset that was passed."""
+
+
+Start: TypeAlias = Literal["earliest", "latest"] | int | datetime | Bookmark
+"""Where to read a retained topic from: either end, an offset, an instant, or where an earlier read ended."""
+
+
+@dataclass(frozen=True, slots=True)
+class Tls:
+    """How to use TLS. `bytes` are PEM text. Anything else names a PEM file, which is read for each connection."""
+
+    ca: str | os.PathLike[str] | bytes | None = None
+    """The only CAs to trust. Default: those of the operating system."""
+    cert: str | os.PathLike[str] | bytes | None = None
+    """A client certificate to authenticate with."""
+    key: str | os.PathLike[str] | bytes | None = field(default=None, repr=False)
+    """The certificate's unencrypted private key, in the same form as `cert`."""
+    server_name: str | None = None
+    """The name that every server's certificate must list. Default: the host that is dialed."""
+
+
+class ConnectOptions(TypedDict, total=False):
+    """The rarely needed keyword arguments of `connect`."""
+
+    timeout: Duration
+    """The timeout of requests other than a producer's sends, including failovers. Default: 10 s."""
+    send_timeout: Duration | None
+    """A producer's send fails with `TimedOutError` after this long, although it is still retried. Default: never."""
+    preferred_server: str | None
+    """The name of the server to connect to first."""
+    cluster: str | None
+    """The expected `Status.cluster`. Default: that of the first server reached."""
+    agent: str
+    """The name and version of the application, for the servers' logs."""
+    allow_plaintext_credentials: bool
+    """Whether to send credentials to other machines without TLS. Set it only if something else encrypts the traffic."""
+    heartbeat_timeout: Duration
+    """The client fails over when its server is silent for this long. Default: 1 s."""
+    connect_timeout: Duration
+    """The client tries the next server when connecting takes this long. Default: 500 ms."""
+    backoff_min: Duration
+    """The first delay between rounds of connection attempts. Default: 10 ms."""
+    backoff_max: Duration
+    """The longest such delay. Default: 2 s."""
+    close_timeout: Duration
+    """How long closing the client waits for outstanding operations. Default: 2 s."""
+    confirm_after: Duration
+    """An idle producer lets the cluster discard its outcomes after this long. Default: 200 ms."""
+    max_in_flight: int
+    """The most sends without a publish ack, per producer. Default: 3,840."""
+    max_pending_bytes: int
+    """The most bytes of such sends, over all producers. Default: 32 MiB."""
+
+
+class RetryOptions(TypedDict, total=False):
+    """How a queue or an inbox retries failed messages. What is left out keeps its default or current value."""
+
+    max_attempts: int | None
+    """A message is dead-lettered after this many failed attempts. Default: 5 in a queue, and no limit in an inbox."""
+    backoff: Duration
+    """The delay after the first failed attempt, which doubles with each further one. Default: 1 s."""
+    max_backoff: Duration
+    """The longest delay that the backoff reaches. Default: 5 minutes."""
+    dead_letter_queue: str | None
+    """An existing queue. Default: `NAME.dlq`, or `NAME.inbox.dlq` for an inbox, which is created when it is needed."""
+
+
+class QueueOptions(RetryOptions, total=False):
+    """The settings of a queue. What is left out keeps its default or current value."""
+
+    lease: Duration
+    """How long a lease lasts unless it is extended: at most 12 hours. Default: 30 s."""
+    grace: Duration
+    """How long a consumer keeps its leases after its server has failed. Default: 10 s."""
+    ttl: Duration | None
+    """A message expires this long after it entered the queue. Default: never."""
+    max_messages: int | None
+    """The most messages, including leased and delayed ones. Default: the cluster's quota."""
+    max_bytes: int | None
+    """The most bytes. Each message counts 256 bytes more than its content. Default: the cluster's quota."""
+    overflow: Overflow
+    """Default: `"reject"`."""
+    paused: bool
+    """A paused queue accepts messages but leases none."""
+
+
+class QuotaOptions(TypedDict, total=False):
+    """Changes to the `NamespaceQuotas`. `None` removes a limit."""
+
+    storage_bytes: int | None
+    connections: int | None
+    messages_per_second: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class PublishAck:
+    """The cluster's confirmation that a message is durable on a majority of servers."""
+
+    sequence: int
+    """The message's number within its producer."""
+    offset: int
+    """Its offset in the inbox, queue or retained topic. 0 for any other destination, and if it is delayed."""
+    retained: bool
+    """Whether a retained topic stored it."""
+    inboxes: int
+    """The number of inboxes and queues that received it, or 0 if it is delayed."""
+    skipped_full: int
+    """The number of subscribers or broadcast recipients that were skipped because they were full."""
+    scheduled: datetime | None
+    """When a delayed message is due."""
+
+
+@dataclass(frozen=True, slots=True)
+class DeliveryOutcome:
+    """How many copies of a message ended in each way."""
+
+    acked: int
+    ended: int
+    """The recipient deregistered, or the queue was deleted."""
+    expired: int
+    dropped: int
+    """Dropped from a full destination, purged, deleted, redriven or cancelled."""
+    dead_lettered: int
+
+    @property
+    def delivered(self) -> bool:
+        """Whether every copy was acked."""
+        return not (self.ended or self.expired or self.dropped or self.dead_lettered)
+
+
+@dataclass(frozen=True, slots=True)
+class DeliveryReceipt:
+    """A delivery receipt that went to the sender's inbox, because its producer had been closed."""
+
+    producer: int
+    sequence: int
+    outcome: DeliveryOutcome
+
+
+@dataclass(frozen=True, slots=True)
+class DeadLetter:
+    """Where a dead-lettered message came from, and why."""
+
+    origin: Address
+    attempts: int
+    error: str | None
+    at: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class Missed:
+    """Retention or a purge removed this many offsets before a reader got to them."""
+
+    count: int
+
+
+@dataclass(frozen=True, slots=True)
+class Moved:
+    """A reader's cursor was moved. Acks of the messages before this event are ignored."""
+
+    to: Bookmark
+
+
+@dataclass(frozen=True, slots=True)
+class Registration:
+    """A registered name."""
+
+    name: str
+    id: int
+    """Distinguishes this registration from earlier and later ones of the name."""
+    server: str
+
+
+@dataclass(frozen=True, slots=True)
+class ClientInfo:
+    """A registered client."""
+
+    name: str
+    registration: int
+    server: str
+    """The server where it is, or was last, attached."""
+    online: bool
+    """Whether its inbox has a connected consumer."""
+    last_seen: timedelta
+    """When it last attached, detached, sent or acked, on the clock of `Status.time`."""
+    backlog: int
+    backlog_bytes: int
+    producers: int
+
+
+@dataclass(frozen=True, slots=True)
+class PresenceChange:
+    """A change in a client's presence."""
+
+    kind: Literal["registered", "online", "offline", "reassigned", "deregistered"]
+    client: ClientInfo
+    previous_server: str | None
+    """Set if the client was reassigned."""
+
+
+@dataclass(frozen=True, slots=True)
+class Counters:
+    """How many messages came in, and how many ended in each way."""
+
+    received: int
+    acked: int
+    expired: int
+    dropped: int
+    dead_lettered: int
+    redriven: int
+    purged: int
+    skipped: int
+    cancelled: int
+    replaced: int
+
+
+@dataclass(frozen=True, slots=True)
+class Rates:
+    """Averages over the last 5 to 10 seconds."""
+
+    received_per_minute: int
+    acked_per_minute: int
+
+
+@dataclass(frozen=True, slots=True)
+class Stats:
+    """The messages of an inbox, a queue, a retained topic or a cursor."""
+
+    ready: int
+    in_flight: int
+    """Leased, or within the prefetch of an inbox's consumer."""
+    blocked: int
+    """Waiting for an earlier message with the same key."""
+    retrying: int
+    delayed: int
+    bytes: int
+    oldest_age: timedelta | None
+    consumers: int
+    counters: Counters
+    rates: Rates
+
+    @property
+    def held(self) -> int:
+        """The number of messages that were received and have not ended."""
+        return self.ready + self.in_flight + self.blocked + self.retrying
+
+
+@dataclass(frozen=True, slots=True)
+class Totals:
+    """The counters and settings of the whole cluster."""
+
+    counters: Counters
+    idempotency_keys: int
+    idempotency_window: timedelta
+
+
+@dataclass(frozen=True, slots=True)
+class RetryPolicy:
+    """The current values of the `RetryOptions`."""
+
+    max_attempts: int | None
+    backoff: timedelta
+    max_backoff: timedelta
+    dead_letter_queue: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class QueueSettings:
+    """The current values of the `QueueOptions`."""
+
+    lease: timedelta
+    grace: timedelta
+    retry: RetryPolicy
+    ttl: timedelta | None
+    max_messages: int | None
+    max_bytes: int | None
+    overflow: Overflow
+    paused: bool
+
+
+@dataclass(frozen=True, slots=True)
+class QueueInfo:
+    """A queue."""
+
+    name: str
+    id: int
+    settings: QueueSettings
+    dead_letter_queue: str
+    """The name of its dead-letter queue, which may not exist yet."""
+    stats: Stats
+
+
+@dataclass(frozen=True, slots=True)
+class ConsumerInfo:
+    """A consumer of a queue."""
+
+    id: int
+    server: str | None
+    prefetch: int
+    in_flight: int
+    delivered: int
+    stalled: timedelta
+    """How long it has held leases without acking or nacking one."""
+
+
+@dataclass(frozen=True, slots=True)
+class Redriven:
+    """The result of a redrive."""
+
+    moved: int
+    skipped: int
+    """Messages that stay, because they have no origin or their destination is missing or full."""
+
+
+@dataclass(frozen=True, slots=True)
+class InboxInfo:
+    """An inbox."""
+
+    retry: RetryPolicy
+    dead_letter_queue: str
+    """The name of its dead-letter queue, which may not exist yet."""
+    stats: Stats
+
+
+@dataclass(frozen=True, slots=True)
+class InboxSettings:
+    """The arguments of `Inbox.configure`, and the number of acked messages that the inbox retains now."""
+
+    overflow: Overflow
+    max_bytes: int | None
+    retain_messages: int
+    retain_for: Annotated[timedelta | None, lambda data: data["retain_ms"] or None]
+    retained: int
+
+
+@dataclass(frozen=True, slots=True)
+class Subscription:
+    """A subscription of an inbox or a queue."""
+
+    subscriber: Address
+    subscriber_id: int
+    filter: str
+    when_full: WhenFull
+    suspended: bool
+    """Whether publishes skip it, because the user who made it may no longer subscribe to the filter."""
+
+
+@dataclass(frozen=True, slots=True)
+class TopicInfo:
+    """A topic in a listing."""
+
+    name: str
+    subscribers: int
+    """The number of subscriptions without wildcards."""
+    retained: int | None
+    """The number of messages, if the topic is retained."""
+
+
+@dataclass(frozen=True, slots=True)
+class Retention:
+    """The arguments of `Topic.retain`."""
+
+    max_age: timedelta | None
+    max_messages: int | None
+    max_bytes: int | None
+    last_per_key: bool
+
+
+@dataclass(frozen=True, slots=True)
+class TopicLog:
+    """The log of a retained topic."""
+
+    id: int
+    retention: Retention
+    first: int
+    """The offset of the oldest message, or one past `end` if there is none."""
+    end: int
+    """The last assigned offset."""
+    stats: Stats
+
+
+@dataclass(frozen=True, slots=True)
+class TopicDetails:
+    """A topic, with its log if it is retained."""
+
+    name: str
+    log: TopicLog | None
+
+
+@dataclass(frozen=True, slots=True)
+class CursorInfo:
+    """A named cursor of a retained topic."""
+
+    name: str
+    bookmark: Bookmark
+    missed: int
+    """The number of offsets after the bookmark that retention has already removed."""
+    idle: timedelta
+    stats: Stats
+    """`stats.ready` is the lag."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServerAddress:
+    """A server's name and its `host:port`."""
+
+    name: str
+    address: str
+
+
+@dataclass(frozen=True, slots=True)
+class ServerInfo:
+    """A server, as the connected server sees it."""
+
+    server: ServerAddress
+    replica_id: int | None
+    voter: bool
+    reachable: bool
+    lag: int | None
+    """How many log entries it is behind. Only the leader reports this."""
+    problem: str | None
+    drained: bool
+    clock_skew: timedelta | None
+    """How far its wall clock is ahead of the cluster's. Only the leader reports this."""
+
+
+@dataclass(frozen=True, slots=True)
+class QuarantineInfo:
+    """Damaged data that a server has moved aside."""
+
+    directory: str
+    at: Annotated[datetime | None, lambda data: data["unix_ms"]]
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class DiskStatus:
+    """A server's disk."""
+
+    path: str
+    free_bytes: int | None
+    checkpoint_bytes: int
+    segment_bytes: int
+    segment_live_bytes: int
+    condition: Literal["healthy", "full", "stalled", "damaged"]
+    damage: Annotated[str | None, lambda data: variant(data["condition"])[1]]
+    quarantine: list[QuarantineInfo]
+
+
+@dataclass(frozen=True, slots=True)
+class MemoryStatus:
+    """A server's memory."""
+
+    limit_bytes: int
+    unflushed_bytes: int
+    catalog_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class InboxQuota:
+    """The cluster's limits for each inbox."""
+
+    max_bytes: int
+    max_messages: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """One server's view of the cluster."""
+
+    server: str
+    cluster: Annotated[str | None, lambda data: hexadecimal(data["cluster"], 32)]
+    replica_id: int | None
+    role: Literal["leader", "follower", "candidate", "learner", "joining", "bootstrapping"]
+    leader: str | None
+    term: int
+    last_index: int
+    committed_index: int
+    applied_index: int
+    digest: int | None
+    """Equal on all servers at the same `applied_index`."""
+    time: timedelta
+    """The cluster's elapsed time."""
+    clients: int
+    backlog: int
+    checkpoint_index: int
+    log_bytes: int
+    servers: list[ServerInfo]
+    problems: list[str]
+    sessions: int
+    ready: bool
+    disk: DiskStatus | None
+    feature_level: int | None
+    supported_feature_level: int
+    inbox_quota: InboxQuota | None
+    memory: MemoryStatus | None
+
+
+@dataclass(frozen=True, slots=True)
+class BackupSummary:
+    """A complete backup."""
+
+    cluster: Annotated[str, lambda data: hexadecimal(data["cluster"], 32)]
+    server: str
+    applied: int
+    """The backup has the effects of exactly the log entries up to this index."""
+    created_at: Annotated[datetime, lambda data: data["created_unix_ms"]]
+    software: str
+    records: int
+    file_bytes: int
+    digest: Annotated[str, lambda data: hexadecimal(data["digest"], 32)]
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """Who a client is, and what it may do."""
+
+    user: str | None
+    """`None` if authentication is off."""
+    namespace: str
+    roles: list[str]
+    permissions: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class UserInfo:
+    """A stored user."""
+
+    name: str
+    roles: list[str]
+    disabled: bool
+    has_password: bool
+    created_at: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class RoleInfo:
+    """A role. A built-in one cannot be changed."""
+
+    name: str
+    permissions: list[str]
+    built_in: bool
+
+
+@dataclass(frozen=True, slots=True)
+class TokenInfo:
+    """An API token, without its secret."""
+
+    id: Annotated[str, lambda data: hexadecimal(data["id"], 16)]
+    user: str
+    description: str
+    created_at: datetime
+    expires_at: datetime | None
+
+
+@dataclass(frozen=True, slots=True)
+class NewToken:
+    """An API token that was just created. The cluster stores only its hash, so this is the only copy."""
+
+    id: str
+    secret: str = field(repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class NamespaceQuotas:
+    """The limits of a namespace. `None` means no limit."""
+
+    storage_bytes: int | None
+    connections: int | None
+    """Per server."""
+    messages_per_second: int | None
+    """Per server."""
+
+
+@dataclass(frozen=True, slots=True)
+class NamespaceInfo:
+    """A namespace, with its usage."""
+
+    name: str
+    quotas: NamespaceQuotas
+    stored_bytes: int
+    clients: int
+    queues: int
+    topics: int
+    users: int

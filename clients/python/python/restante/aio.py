@@ -1,0 +1,40 @@
+"""The asyncio API. Its values and exceptions are those of `restante`.
+
+    async with restante.aio.connect("127.0.0.1:8080") as client:
+        await client.queue("jobs").send({"resize": "cat.png"})
+
+A call that opens a handle can be awaited, or used in `async with`. Cancelling a task that waits to receive takes no
+message, and cancelling one that waits for a pending result does not affect the operation.
+"""
+
+from ._async.access import Access
+from ._async.admin import Admin, Backup
+from ._async.client import Client, Presence, connect
+from ._async.inbox import Consumer, Inbox, InboxMessage
+from ._async.producer import Producer, Requester, TrackedSend
+from ._async.queue import Job, Queue, QueueConsumer
+from ._async.topic import Topic, TopicMessage, TopicReader
+from ._async.waiting import Opening, Pending
+
+__all__ = [
+    "Access",
+    "Admin",
+    "Backup",
+    "Client",
+    "Consumer",
+    "Inbox",
+    "InboxMessage",
+    "Job",
+    "Opening",
+    "Pending",
+    "Presence",
+    "Producer",
+    "Queue",
+    "QueueConsumer",
+    "Requester",
+    "Topic",
+    "TopicMessage",
+    "TopicReader",
+    "TrackedSend",
+    "connect",
+]

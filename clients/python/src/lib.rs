@@ -1,0 +1,32 @@
+//! The native part of the Python package `restante`: a thin layer over [`restante_client`].
+//!
+//! Each call that can wait returns an [`Operation`](operation::Operation), which holds a Rust future. The Python thread
+//! or asyncio task that waits for the operation also polls that future. So:
+//!
+//! * the blocking and the asyncio API share every call;
+//! * cancelling a wait drops the future, and is exactly as safe as it is in Rust;
+//! * an operation that is ready, such as a send without backpressure, costs no thread switch;
+//! * no Rust thread ever enters the interpreter, so none can disturb its exit.
+//!
+//! Argument defaults, types and documentation belong to the Python modules.
+
+mod client;
+mod engine;
+mod failure;
+mod operation;
+mod receive;
+mod requests;
+mod send;
+mod values;
+
+#[pyo3::pymodule(gil_used = true)]
+mod _native {
+    #[pymodule_export]
+    use crate::client::{Client, TokenSource, connect};
+    #[pymodule_export]
+    use crate::operation::{Notifier, Operation, Outcome};
+    #[pymodule_export]
+    use crate::receive::{Consumer, Delivery, QueueConsumer, Stream, TopicReader};
+    #[pymodule_export]
+    use crate::send::{Message, Producer, Requester};
+}

@@ -1,0 +1,248 @@
+//! The calls of a client that take plain arguments and return plain data, by name.
+
+use std::time::{Duration, SystemTime};
+
+use pyo3::exceptions::PyLookupError;
+use pyo3::prelude::*;
+use pyo3::types::PyTuple;
+use restante_client::{
+    Address, Bookmark, Client, Cursor, Id, InboxPage, InboxQuota, InboxSettings, Message, Name, NamespaceQuota,
+    Overflow, QueueOptions, QueueSetting, Recipients, Registration, Retention, RetrySetting, Start, StatusDetail,
+    WhenFull,
+};
+
+use crate::engine::Engine;
+use crate::failure::Failure;
+use crate::operation::Operation;
+use crate::receive::Delivery;
+use crate::values::{Ack, Arg, Data, argument, duration, fold_keywords, millis, optional};
+
+/// Matches on the name of a request. Each arm extracts its arguments, and evaluates its body in an [`Operation`].
+macro_rules! dispatch {
+    ($engine:ident, $name:ident, $arguments:ident; $($request:ident($($argument:ident: $type:ty),*) => $body:expr,)*) => {
+        match $name {
+            $(stringify!($request) => {
+                #[allow(unused_mut, unused_variables, reason = "some requests have no arguments")]
+                let mut given = $arguments.iter();
+                $(let $argument: $type = extract(given.next(), stringify!($argument))?;)*
+                Ok(Operation::new($engine, async move { Ok($body) }))
+            })*
+            other => Err(PyLookupError::new_err(format!("there is no request named {other}"))),
+        }
+    };
+}
+
+fn extract<'py, T: FromPyObjectOwned<'py>>(given: Option<Bound<'py, PyAny>>, name: &str) -> PyResult<T> {
+    let given = given.ok_or_else(|| PyLookupError::new_err(format!("the argument '{name}' is missing")))?;
+    let extracted: PyResult<T> = given.extract().map_err(Into::into);
+    extracted.inspect_err(|error| _ = error.add_note(given.py(), format!("in the argument '{name}'")))
+}
+
+pub fn start(engine: &'static Engine, client: Client, name: &str, given: &Bound<'_, PyTuple>) -> PyResult<Operation> {
+    dispatch! { engine, name, given;
+        send(to: Arg<Recipients>, message: Arg<Message>) => Ack(client.send_to(to.0, message.0).await?),
+        cancel_scheduled(to: Arg<Address>, id: Option<u64>) => client.cancel_scheduled(to.0, id.map(Id)).await?,
+        totals() => {
+            let totals = client.totals().await?;
+            (Data(totals.counters), totals.idempotency_keys, totals.idempotency_window)
+        },
+        set_idempotency_window(window: Arg<Duration>) => client.set_idempotency_window(window.0).await?,
+
+        clients() => Data(client.clients().await?),
+        register(name: String) => {
+            let Registration { name, id, server } = client.register(&name).await?;
+            Data((name, id, server))
+        },
+        ensure_registered(name: String) => client.ensure_registered(&name).await?,
+        deregister(name: String) => client.deregister(&name).await?,
+        deregister_exactly(name: String, id: u64, server: String) => {
+            let registration = Registration { name: Name::new(&name)?, id: Id(id), server: Name::new(&server)? };
+            client.deregister_exactly(&registration).await?
+        },
+
+        inbox_info(name: String) => Data(client.inbox_info(&name).await?),
+        inbox_settings(name: String) => Data(client.inbox_settings(&name).await?),
+        inbox_configure(
+            name: String, overflow: Arg<Overflow>, max_bytes: Option<u64>, retain_messages: u32,
+            retain_for: Option<Arg<Duration>>
+        ) => {
+            let retain_ms = retain_for.map_or(0, |time| millis(time.0));
+            client.set_inbox(&name, InboxSettings { overflow: overflow.0, retain_messages, retain_ms, max_bytes }).await?
+        },
+        inbox_set_retry(name: String, options: Arg<Vec<RetrySetting>>) => client.set_inbox_retry(&name, options.0).await?,
+        inbox_purge(name: String) => client.purge_inbox(&name).await?,
+        inbox_peek(name: String, after: Option<Arg<Bookmark>>, limit: u32) =>
+            inbox_page(engine, client.peek(&name, after.map(cursor), limit).await?),
+        inbox_retained(name: String, after: Option<Arg<Bookmark>>, limit: u32) =>
+            inbox_page(engine, client.retained(&name, after.map(cursor), limit).await?),
+        inbox_subscribe(name: String, filter: String, when_full: Arg<WhenFull>) =>
+            client.subscribe_with(&name, &filter, when_full.0).await?,
+        inbox_unsubscribe(name: String, filter: String) => client.unsubscribe(&name, &filter).await?,
+        inbox_subscriptions(name: String) => Data(client.subscriptions(&name).await?),
+
+        queues() => Data(client.queues().await?),
+        queue_create(name: String, options: Arg<QueueOptions>) => client.queue(&name).create(options.0).await?,
+        queue_update(name: String, options: Arg<QueueOptions>) => client.queue(&name).update(options.0).await?,
+        queue_info(name: String) => Data(client.queue(&name).info().await?),
+        queue_delete(name: String) => client.queue(&name).delete().await?,
+        queue_purge(name: String) => client.queue(&name).purge().await?,
+        queue_peek(name: String, after: Option<Arg<Bookmark>>, limit: u32) => {
+            let page = client.queue(&name).peek(after.map(|after| after.0), limit).await?;
+            let messages = (page.messages.into_iter())
+                .map(|found| (Delivery::new(engine, found.message), found.bookmark.log.0, Data(found.state)));
+            (messages.collect::<Vec<_>>(), page.next.is_some())
+        },
+        queue_delete_message(name: String, message: Arg<Bookmark>) =>
+            client.queue(&name).delete_message(message.0).await?,
+        queue_redrive(name: String, to: Option<String>) => {
+            let redriven = client.queue(&name).redrive(to.as_deref()).await?;
+            (redriven.moved, redriven.skipped)
+        },
+        queue_subscribe(name: String, filter: String, when_full: Arg<WhenFull>) =>
+            client.queue(&name).subscribe(&filter, when_full.0).await?,
+        queue_unsubscribe(name: String, filter: String) => client.queue(&name).unsubscribe(&filter).await?,
+        queue_subscriptions(name: String) => Data(client.queue(&name).subscriptions().await?),
+        queue_consumers(name: String) => Data(client.queue(&name).consumers().await?),
+
+        topics() => Data(client.topics().await?),
+        topic_create(name: String) => client.topic(&name).create().await?,
+        topic_delete(name: String) => client.topic(&name).delete().await?,
+        topic_retain(
+            name: String, max_age: Option<Arg<Duration>>, max_messages: Option<u64>, max_bytes: Option<u64>,
+            last_per_key: bool
+        ) => {
+            let max_age_ms = max_age.map(|age| millis(age.0));
+            client.topic(&name).retain(Retention { max_age_ms, max_messages, max_bytes, last_per_key }).await?
+        },
+        topic_stop_retaining(name: String) => client.topic(&name).stop_retaining().await?,
+        topic_info(name: String) => Data(client.topic(&name).info().await?),
+        topic_purge(name: String) => client.topic(&name).purge().await?,
+        topic_subscriptions(name: String) => Data(client.topic(&name).subscriptions().await?),
+        topic_cursors(name: String) => Data(client.topic(&name).cursors().await?),
+        topic_cursor_info(name: String, cursor: String) => Data(client.topic(&name).cursor_info(&cursor).await?),
+        topic_move_cursor(name: String, cursor: String, to: Arg<Start>) =>
+            Data(client.topic(&name).move_cursor(&cursor, to.0).await?),
+        topic_delete_cursor(name: String, cursor: String) => client.topic(&name).delete_cursor(&cursor).await?,
+
+        status(disk: bool, digest: bool) => Data(client.admin().status_with(StatusDetail { disk, digest }).await?),
+        add_server(name: String, address: String) => client.admin().add_server(&name, address).await?,
+        remove_server(name: String) => client.admin().remove_server(&name).await?,
+        remove_server_by_force(name: String) => client.admin().remove_server_by_force(&name).await?,
+        transfer_leadership(name: String) => client.admin().transfer_leadership(&name).await?,
+        drain_server(name: String) => client.admin().drain_server(&name).await?,
+        undrain_server(name: String) => client.admin().undrain_server(&name).await?,
+        set_inbox_quota(max_bytes: u64, max_messages: Option<u64>) =>
+            client.admin().set_inbox_quota(InboxQuota { max_bytes, max_messages }).await?,
+
+        identity() => Data(client.access().identity().await?),
+        can(permission: String) => client.access().can(&permission).await?,
+        user_can(user: String, permission: String) => client.access().user_can(&user, &permission).await?,
+        users() => Data(client.access().users().await?),
+        user(name: String) => Data(client.access().user(&name).await?),
+        create_user(name: String, roles: Vec<String>) => client.access().create_user(&name, &strs(&roles)).await?,
+        add_roles(user: String, roles: Vec<String>) => client.access().add_roles(&user, &strs(&roles)).await?,
+        remove_roles(user: String, roles: Vec<String>) => client.access().remove_roles(&user, &strs(&roles)).await?,
+        set_roles(user: String, roles: Vec<String>) => client.access().set_roles(&user, &strs(&roles)).await?,
+        set_disabled(user: String, disabled: bool) => client.access().set_disabled(&user, disabled).await?,
+        set_password(user: String, password: Option<String>) =>
+            client.access().set_password(&user, password.as_deref()).await?,
+        delete_user(name: String) => client.access().delete_user(&name).await?,
+
+        roles() => Data(client.access().roles().await?),
+        role(name: String) => Data(client.access().role(&name).await?),
+        create_role(name: String, permissions: Vec<String>) =>
+            client.access().create_role(&name, &strs(&permissions)).await?,
+        grant(role: String, permissions: Vec<String>) => client.access().grant(&role, &strs(&permissions)).await?,
+        revoke(role: String, permissions: Vec<String>) => client.access().revoke(&role, &strs(&permissions)).await?,
+        set_permissions(role: String, permissions: Vec<String>) =>
+            client.access().set_permissions(&role, &strs(&permissions)).await?,
+        delete_role(name: String) => client.access().delete_role(&name).await?,
+
+        tokens(user: Option<String>) => Data(client.access().tokens(user.as_deref()).await?),
+        create_token(user: String, description: String, expires_at: Option<SystemTime>) => {
+            let token = client.access().create_token(&user, &description, expires_at.map(Into::into)).await?;
+            (token.id.to_string(), token.secret.expose().to_owned())
+        },
+        revoke_token(id: String) => {
+            let id = id.parse().map_err(|error| Failure::invalid(format_args!("invalid token id: {error}")))?;
+            client.access().revoke_token(id).await?
+        },
+
+        namespaces() => Data(client.access().namespaces().await?),
+        namespace(name: String) => Data(client.access().namespace(&name).await?),
+        create_namespace(name: String, quotas: Arg<Vec<NamespaceQuota>>) =>
+            client.access().create_namespace(&name, &quotas.0).await?,
+        set_quotas(name: String, quotas: Arg<Vec<NamespaceQuota>>) => client.access().set_quotas(&name, &quotas.0).await?,
+        delete_namespace(name: String) => client.access().delete_namespace(&name).await?,
+    }
+}
+
+fn strs(strings: &[String]) -> Vec<&str> {
+    strings.iter().map(String::as_str).collect()
+}
+
+/// Python has one type for positions in inboxes, queues and topics.
+fn cursor(Arg(bookmark): Arg<Bookmark>) -> Cursor {
+    Cursor { registration: bookmark.log, after: bookmark.after }
+}
+
+/// The messages, each with the id of its inbox, and whether more follow.
+fn inbox_page(engine: &'static Engine, page: InboxPage) -> (Vec<(Delivery, u64)>, bool) {
+    let messages = page.messages.into_iter().map(|message| (Delivery::new(engine, message), page.registration.0));
+    (messages.collect(), page.next.is_some())
+}
+
+/// Converts a dictionary of keyword arguments to a list of changes. `change` returns `None` for an unknown name.
+fn changes<T>(
+    keywords: &Bound<'_, PyAny>,
+    change: fn(&str, &Bound<'_, PyAny>) -> PyResult<Option<T>>,
+) -> PyResult<Vec<T>> {
+    fold_keywords(keywords, Vec::new(), |mut all, name, value| {
+        Ok(change(name, value)?.map(|change| {
+            all.push(change);
+            all
+        }))
+    })
+}
+
+fn milliseconds(value: &Bound<'_, PyAny>) -> PyResult<u64> {
+    duration(value).map(millis)
+}
+
+fn retry_setting(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Option<RetrySetting>> {
+    Ok(Some(match name {
+        "max_attempts" => RetrySetting::MaxAttempts(value.extract()?),
+        "backoff" => RetrySetting::BackoffMs(milliseconds(value)?),
+        "max_backoff" => RetrySetting::MaxBackoffMs(milliseconds(value)?),
+        "dead_letter_queue" => RetrySetting::DeadLetterQueue(optional(value, |name| {
+            Ok(Name::new(name.extract()?).map_err(Failure::from)?)
+        })?),
+        _ => return Ok(None),
+    }))
+}
+
+fn queue_setting(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Option<QueueSetting>> {
+    Ok(Some(match name {
+        "lease" => QueueSetting::LeaseMs(milliseconds(value)?),
+        "grace" => QueueSetting::GraceMs(milliseconds(value)?),
+        "ttl" => QueueSetting::TtlMs(optional(value, milliseconds)?),
+        "max_messages" => QueueSetting::MaxMessages(value.extract()?),
+        "max_bytes" => QueueSetting::MaxBytes(value.extract()?),
+        "overflow" => QueueSetting::Overflow(value.extract::<Arg<Overflow>>()?.0),
+        "paused" => QueueSetting::Paused(value.extract()?),
+        _ => return Ok(retry_setting(name, value)?.map(QueueSetting::Retry)),
+    }))
+}
+
+fn namespace_quota(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Option<NamespaceQuota>> {
+    Ok(Some(match name {
+        "storage_bytes" => NamespaceQuota::StorageBytes(value.extract()?),
+        "connections" => NamespaceQuota::Connections(value.extract()?),
+        "messages_per_second" => NamespaceQuota::MessagesPerSecond(value.extract()?),
+        _ => return Ok(None),
+    }))
+}
+
+argument!(Vec<RetrySetting>, |object| changes(&object, retry_setting)?);
+argument!(QueueOptions, |object| changes(&object, queue_setting)?.into());
+argument!(Vec<NamespaceQuota>, |object| changes(&object, namespace_quota)?);

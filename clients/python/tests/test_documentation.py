@@ -1,0 +1,100 @@
+"""Runs the guide, the README and the examples, and checks the package's source."""
+
+import inspect
+import re
+import runpy
+import signal
+import urllib.request
+from pathlib import Path
+
+import pytest
+from support import REPOSITORY, Cluster
+
+import restante
+import restante.aio
+
+EXAMPLES = REPOSITORY / "examples/python"
+PACKAGE = REPOSITORY / "clients/python"
+
+
+def programs(document: Path) -> list[object]:
+    text = document.read_text()
+    found = re.findall(r"```python\n([^`]*(?:`[^`]+)*)```\n\n```text\n(.*?)```", text, re.DOTALL)
+    assert len(found) == text.count("```python"), f"a program in {document} is not followed by its output"
+    return [pytest.param(*program, id=f"{document.stem}-{index}") for index, program in enumerate(found)]
+
+
+@pytest.mark.parametrize(
+    ("code", "output"), programs(PACKAGE / "README.md") + programs(REPOSITORY / "docs/how-to/use-python.md")
+)
+def test_documented_program(code: str, output: str, request: pytest.FixtureRequest) -> None:
+    cluster: Cluster = request.getfixturevalue("secure_cluster" if "Tls(" in code else "cluster")
+    with cluster.python("-c", code) as program:
+        assert [program.line() for _ in output.splitlines()] == output.splitlines()
+        if "until Ctrl-C" in code:
+            program.process.send_signal(signal.SIGINT)
+        assert (program.finish(), program.errors) == ([], "")
+
+
+def test_job_queue_example(cluster: Cluster) -> None:
+    for _ in range(2):
+        with cluster.python(EXAMPLES / "job_queue.py") as example:
+            lines = example.finish()
+        assert "bob@example.com: attempt 3" in lines
+        assert lines[-2:] == ["failed in queue python-emails: the address has no @", "2 sent"]
+
+
+def test_replay_example(cluster: Cluster) -> None:
+    for _ in range(2):
+        with cluster.python(EXAMPLES / "replay_events.py") as example:
+            assert example.finish() == [
+                "sold: {'chair': 5, 'table': 1}",
+                "new at offset 4: lamp",
+                "invoices: 4, lag: 0",
+                "lag after rewinding: 4",
+            ]
+
+
+def test_webhook_example(cluster: Cluster) -> None:
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    for run in range(2):
+        with cluster.python(EXAMPLES / "webhook_receiver.py", "0") as example:
+            url = example.line().split()[-1]
+            for event in [2 * run, 2 * run, 2 * run + 1]:
+                with opener.open(urllib.request.Request(url, b"%d" % event, {"Webhook-Id": str(event)})) as response:
+                    assert response.status == 204
+            assert {example.line(), example.line()} == {f"processing {2 * run}", f"processing {2 * run + 1}"}
+            example.process.send_signal(signal.SIGINT)
+            assert example.finish() == []
+
+
+def test_chat_example_survives_the_death_of_its_server(three_servers: Cluster) -> None:
+    for run in range(2):
+        with three_servers.python(EXAMPLES / "chat.py", "bob") as bob:
+            assert bob.line() == "bob: (joined)"
+            with three_servers.python(EXAMPLES / "chat.py", "alice") as alice:
+                assert bob.line() == "alice: (joined)"
+                for number in range(100):
+                    print(number, file=alice.input)
+                    if (run, number) == (0, 50):
+                        three_servers.kill("a")
+                said = [f"alice: {line}" for line in [*range(100), "(left)"]]
+                assert alice.finish()[-101:] == said
+            assert bob.finish() == [*said, "bob: (left)"]
+
+
+def test_blocking_api_is_up_to_date() -> None:
+    for path, text in runpy.run_path(str(PACKAGE / "generate_sync.py"))["generate"]().items():
+        assert path.read_text() == text, "run generate_sync.py"
+
+
+def test_public_api_is_documented() -> None:
+    for module in [restante, restante.aio]:
+        for name in module.__all__:
+            value = getattr(module, name)
+            if inspect.isfunction(value) or (inspect.isclass(value) and value.__module__.startswith("restante")):
+                members = inspect.getmembers(
+                    value, lambda member: inspect.isfunction(member) or isinstance(member, property)
+                )
+                public = [(name, value), *((key, member) for key, member in members if not key.startswith("_"))]
+                assert [key for key, member in public if not member.__doc__] == [], name

@@ -1,0 +1,114 @@
+"""Signals, threads, forks and the interpreter's exit."""
+
+import signal
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from support import Cluster, free_ports
+
+import restante
+from restante import Client, Inbox
+
+
+@pytest.mark.parametrize(
+    "wait",
+    [
+        "next(client.inbox(name).consume())",
+        "client.requester().request(name, 'x', timeout=3600)",
+        "client.producer(name).send_with_receipt(name, 'x').receipt.result()",
+        "restante.connect('127.0.0.1:1', timeout=3600)",
+    ],
+)
+def test_ctrl_c_interrupts_a_wait(cluster: Cluster, inbox: Inbox, wait: str) -> None:
+    program = f"""
+import os, signal, sys, threading, restante
+client, name = restante.connect(), sys.argv[1]
+try:
+    threading.Timer(0.3, os.kill, [os.getpid(), signal.SIGINT]).start()
+    {wait}
+except KeyboardInterrupt:
+    print(client.inbox(name).info().dead_letter_queue)
+"""
+    with cluster.python("-c", program, inbox.name) as child:
+        assert child.finish() == [f"{inbox.name}.inbox.dlq"]
+
+
+def test_waiting_threads_share_a_consumer_and_end_when_it_is_closed(client: Client, inbox: Inbox) -> None:
+    def drain() -> list[int]:
+        offsets = []
+        for message in consumer:
+            offsets.append(message.offset)
+            message.ack()
+            if message.text == "last":
+                consumer.close()
+        return offsets
+
+    with ThreadPoolExecutor(4) as pool, inbox.consume() as consumer, client.producer() as producer:
+        threads = [pool.submit(drain) for _ in range(4)]
+        producer.send_batch(inbox, ["x"] * 999 + ["last"])
+        assert sorted(offset for thread in threads for offset in thread.result()) == list(range(1, 1001))
+
+
+def test_closing_the_client_ends_its_waits(client: Client, inbox: Inbox) -> None:
+    with ThreadPoolExecutor(1) as pool, inbox.consume() as consumer:
+        waiting = pool.submit(lambda: list(consumer))
+        client.close()
+        assert waiting.result() == []
+    with pytest.raises(restante.ClosedError):
+        inbox.info()
+
+
+def test_forked_child_gets_an_error_and_can_connect_again(cluster: Cluster, inbox: Inbox) -> None:
+    program = """
+import os, sys, restante
+name = sys.argv[1]
+with restante.connect() as client, client.producer() as producer, client.inbox(name).consume() as consumer:
+    pending = producer.send(name, "before")
+    message = consumer.receive()
+    if (child := os.fork()) == 0:
+        for use in [client.queues, lambda: producer.send(name, "x"), consumer.receive, pending.result, message.ack]:
+            try:
+                use()
+            except restante.ForkError:
+                print("refused")
+        restante.connect().send(name, "child of " + message.text)
+    else:
+        print(os.waitpid(child, 0)[1], consumer.receive().text)
+"""
+    with cluster.python("-W", "ignore::DeprecationWarning", "-c", program, inbox.name) as parent:
+        assert (parent.finish(), parent.errors) == (["refused"] * 5 + ["0 child of before"], "")
+
+
+@pytest.mark.parametrize("end", ["pass", "del client, producer"])
+def test_exit_is_clean_and_completes_queued_sends(cluster: Cluster, inbox: Inbox, end: str) -> None:
+    program = f"""
+import sys, threading, restante
+threading.Thread(target=list, args=[restante.connect().presence()], daemon=True).start()
+client = restante.connect(close_timeout=60)
+producer = client.producer()
+for _ in range(1000):
+    producer.send(sys.argv[1], "x")
+{end}
+"""
+    with cluster.python("-X", "dev", "-c", program, inbox.name) as child:
+        assert (child.finish(), child.errors) == ([], "")
+    assert inbox.info().stats.ready == 1000
+
+
+def test_worker_leaves_the_programs_signal_handlers_alone(client: Client, queue: restante.Queue) -> None:
+    queue.send("x")
+    with queue.consume() as consumer:
+        previous = signal.signal(signal.SIGTERM, lambda *_: consumer.stop())
+        try:
+            ours = signal.getsignal(signal.SIGTERM)
+            consumer.work(lambda job: signal.raise_signal(signal.SIGTERM))
+            assert signal.getsignal(signal.SIGTERM) is ours
+            assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+        finally:
+            signal.signal(signal.SIGTERM, previous)
+
+
+def test_unreachable_cluster_is_a_connection_error() -> None:
+    with pytest.raises(ConnectionError, match="is the cluster running") as error:
+        restante.connect(f"127.0.0.1:{free_ports(1)[0]}", timeout=0.1)
+    assert isinstance(error.value, restante.UnreachableError)

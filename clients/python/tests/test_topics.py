@@ -1,0 +1,79 @@
+"""Subscriptions, retained topics and cursors."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+import restante
+from restante import Client, Inbox, Queue, Topic
+
+
+@pytest.fixture
+def topic(client: Client, name: str) -> Topic:
+    topic = client.topic(name)
+    topic.retain(max_age=timedelta(days=1), max_messages=3, last_per_key=True)
+    for payload in "abc":
+        topic.publish(payload)
+    return topic
+
+
+def history(topic: Topic, start: restante.Start) -> str:
+    with topic.read(start) as reader:
+        return "".join(message.text for message in reader.history())
+
+
+def test_subscriptions(client: Client, inbox: Inbox, queue: Queue, name: str) -> None:
+    topic = client.topic(f"{name}.eu")
+    topic.create()
+    inbox.subscribe(topic.name)
+    queue.subscribe(f"{name}.>", when_full="reject")
+    assert topic.publish("x").inboxes == 2
+    assert next(queue.peek()).topic == topic.name
+    assert {found.subscriber for found in topic.subscriptions()} == {inbox.address, queue.address}
+    assert [found.when_full for found in inbox.subscriptions() + queue.subscriptions()] == ["skip", "reject"]
+    assert restante.TopicInfo(topic.name, 1, None) in client.topics()
+    inbox.unsubscribe(topic.name)
+    queue.unsubscribe(f"{name}.>")
+    with pytest.raises(restante.RejectedError, match="no subscription"):
+        topic.publish("x", mandatory=True)
+    topic.delete()
+
+
+def test_reading_starts_anywhere(topic: Topic) -> None:
+    with topic.read() as reader:
+        reader.receive()
+        assert (reader.end, reader.caught_up) == (3, False)
+        assert history(topic, reader.bookmark) == "bc"
+    starts: list[restante.Start] = ["earliest", "latest", 3, datetime(2000, 1, 1, tzinfo=UTC)]
+    assert [history(topic, start) for start in starts] == ["abc", "", "c", "abc"]
+    log = topic.info().log
+    assert log and log.retention == restante.Retention(timedelta(days=1), 3, None, True)
+    assert topic.purge() == 3
+    topic.stop_retaining()
+    assert topic.info().log is None
+
+
+def test_gaps_are_reported(topic: Topic, caplog: pytest.LogCaptureFixture) -> None:
+    topic.publish("d")
+    with topic.read(1) as reader:
+        assert reader.receive_event() == restante.Missed(1)
+    with topic.read(1) as reader:
+        assert (next(reader).text, reader.missed) == ("b", 1)
+    assert "removed before they were read" in caplog.text
+
+
+def test_cursor_continues_after_its_acks(topic: Topic, queue: Queue) -> None:
+    with topic.cursor("c") as reader:
+        reader.receive().ack()
+    with topic.cursor("c") as reader:
+        reader.receive().ack_and_send((queue, "of b"))
+        assert reader.receive().text == "c"
+        reader.commit()
+        assert topic.cursor_info("c").stats.ready == 0
+        position = topic.move_cursor("c", "earliest")
+        assert reader.receive_event() == restante.Moved(position)
+        with topic.cursor("c"), pytest.raises(restante.FencedError):
+            list(reader)
+    assert [cursor.name for cursor in topic.cursors()] == ["c"]
+    topic.delete_cursor("c")
+    assert queue.info().stats.ready == 1
