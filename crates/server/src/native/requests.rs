@@ -26,6 +26,8 @@ const RESERVE_TIMEOUT: Duration = Duration::from_secs(4);
 const POLLS_PER_SESSION: usize = 16;
 /// Maximum concurrent reads of retained topics per session.
 const READS_PER_SESSION: usize = 1024;
+/// Maximum number of tokens that a session creates at once. They share log entries, which makes provisioning fast.
+const TOKENS_PER_SESSION: usize = 256;
 
 /// Handles the requests of one connection.
 pub(crate) struct RequestHandler<'a> {
@@ -34,6 +36,8 @@ pub(crate) struct RequestHandler<'a> {
     replier: Replier,
     /// One permit per presence poll.
     poll_slots: Arc<Semaphore>,
+    /// One permit per token that is being created.
+    token_slots: Arc<Semaphore>,
     /// The reads of retained topics, which end with the connection.
     reads: Vec<AbortOnDrop<()>>,
     /// Started by the first backup request.
@@ -47,13 +51,14 @@ impl<'a> RequestHandler<'a> {
             pipeline,
             replier: pipeline.replier(),
             poll_slots: Arc::new(Semaphore::new(POLLS_PER_SESSION)),
+            token_slots: Arc::new(Semaphore::new(TOKENS_PER_SESSION)),
             reads: Vec::new(),
             backups: None,
         }
     }
 
-    /// Answers a request. Presence polls, reads of retained topics and backups continue in the background, so that they
-    /// do not block the client's other requests.
+    /// Answers a request. Presence polls, reads of retained topics, new tokens and backups continue in the background,
+    /// so that they do not block the client's other requests.
     pub async fn handle(&mut self, request: Request) {
         let max_rows = self.caller.broker().settings().batch_limits.response_rows;
         let rows = |limit: u32| max_rows.min(limit as usize);
@@ -71,8 +76,16 @@ impl<'a> RequestHandler<'a> {
                 self.answer(request_id, set.map(|()| Reply::Done { request_id }));
             }
             Request::CreateToken { request_id, user, token, description, expires_at } => {
-                let id = self.pipeline.session().create_token(request_id, &user, &token, description, expires_at).await;
-                self.answer(request_id, id.map(|id| Reply::TokenCreated { request_id, id }));
+                let slot = self.token_slots.clone().acquire_owned().await;
+                let (session, replier) = (self.pipeline.session(), self.replier.clone());
+                drop(runtime::spawn(async move {
+                    let id = session.create_token(request_id, &user, &token, description, expires_at).await;
+                    drop(slot);
+                    replier.send(match id {
+                        Ok(id) => Reply::TokenCreated { request_id, id },
+                        Err(error) => rejection(request_id, error),
+                    });
+                }));
             }
             Request::ListClients { request_id, after, limit } => {
                 let query = |session: Session| async move {
