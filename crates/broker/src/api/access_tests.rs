@@ -313,9 +313,11 @@ async fn gained_permission_applies_at_once_and_a_lost_one_closes_the_pipeline() 
 async fn caller_is_revoked_when_its_token_expires_or_its_user_is_disabled() {
     let server = start().await;
     let lasting = user(&server.caller, "bob", &[]).await;
-    let expires_at = Timestamp(server.session().node.replica.clock.utc().0 + 3000);
+    // The test's wall clock stands still, so UTC advances only until the leader corrects it, after half a second.
+    let expires_at = Timestamp(runtime::unix_millis() + 200);
     let expiring = log_in(&server.caller, "bob", Some(expires_at)).await;
-    assert_eq!(expiring.revoked().await, ErrorCode::Unauthenticated(AuthFailure::Expired(expires_at)));
+    let reason = runtime::timeout(LONG, expiring.revoked()).await;
+    assert_eq!(reason, Ok(ErrorCode::Unauthenticated(AuthFailure::Expired(expires_at))));
     assert!(lasting.connect().is_ok());
     let disable = AccessChange::UpdateUser { user: name("bob"), roles: None, disabled: Some(true) };
     let (reason, ()) = tokio::join!(lasting.revoked(), change(&server.caller, disable));
