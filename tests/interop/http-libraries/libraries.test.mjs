@@ -79,7 +79,7 @@ test("a WebSocket's close frame says why", options, async (context) => {
     ["large", (socket) => socket.send("x".repeat(3 << 20)), [1009, "too_large"]],
     ["garbled", (socket) => socket.send(Buffer.from([0xff]), { binary: false }), [1007, "invalid"]],
     ["unmasked", (socket) => socket.send("{}", { mask: false }), [1002, "invalid"]],
-    ["gone", () => call("DELETE", "/clients/gone"), [4404, "not_registered"]],
+    ["gone", () => call("DELETE", "/clients/gone"), [4409, "registration_ended"]],
   ]) {
     const { socket, next, closed } = await openSocket(context, name);
     await provoke(socket);

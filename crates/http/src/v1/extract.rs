@@ -110,7 +110,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Json<T> {
     }
 }
 
-/// Like [`Json`], for a type whose fields are all optional: an empty body or `null` counts as `{}`.
+/// Like [`Json`], for a type whose fields are all optional: an empty body counts as `{}`.
 pub(super) struct OptionalJson<T>(pub T, pub BufferPermit);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for OptionalJson<T> {
@@ -120,7 +120,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for OptionalJson<T> {
         let (head, body) = request.into_parts();
         guard::check_content_type(&head)?;
         let (bytes, permit) = budget::read_body(&Context::of(&head).broker, body).await?;
-        Ok(Self(parse_json(if matches!(bytes.trim_ascii(), b"" | b"null") { b"{}" } else { &bytes })?, permit))
+        Ok(Self(parse_json(if bytes.trim_ascii().is_empty() { b"{}" } else { &bytes })?, permit))
     }
 }
 

@@ -127,7 +127,7 @@ struct IdempotencyParams {
 /// The payload, which is stored byte for byte. It may have any content type, not only JSON.
 // Listing more content types would make openapi-python-client generate code that fails at run time.
 #[derive(ToSchema)]
-#[schema(value_type = Value, examples(json!({"resize": 17})))]
+#[schema(value_type = Value)]
 #[allow(dead_code, reason = "only describes the schema")]
 struct RawPayload(Vec<u8>);
 
@@ -179,7 +179,7 @@ pub(super) async fn send(
         ("name" = String, Path, description = "The recipient's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         SenderParams, OrderParams, TimingParams, KeptHeaderParams, ReceiptParams, IdempotencyParams,
     ),
-    request_body(content = RawPayload, content_type = "application/json"),
+    request_body(content = RawPayload, content_type = "application/json", example = json!({"resize": 17})),
     responses(
         (status = 201, description = "The message is durable.", body = PublishAck),
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
@@ -213,7 +213,7 @@ pub(super) async fn send_to_client(
         ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
         SenderParams, OrderParams, TimingParams, KeptHeaderParams, ReceiptParams, IdempotencyParams,
     ),
-    request_body(content = RawPayload, content_type = "application/json"),
+    request_body(content = RawPayload, content_type = "application/json", example = json!({"resize": 17})),
     responses(
         (status = 201, description = "The message is durable.", body = PublishAck),
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
@@ -247,7 +247,7 @@ pub(super) async fn send_to_queue(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
         SenderParams, OrderParams, TimingParams, KeptHeaderParams, ReceiptParams, IdempotencyParams,
     ),
-    request_body(content = RawPayload, content_type = "application/json"),
+    request_body(content = RawPayload, content_type = "application/json", example = json!({"resize": 17})),
     responses(
         (status = 201, description = "The message is durable.", body = PublishAck),
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),

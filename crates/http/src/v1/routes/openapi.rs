@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 use axum::http::{Method, StatusCode};
 use restante_broker::metrics::event_log::ServerEvent;
 use utoipa::OpenApi;
-use utoipa::openapi::RefOr;
 use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
+use utoipa::openapi::{RefOr, Schema};
 
 use super::{
     access, admin, clients, cursors, deliveries, events, frames, inbox, leases, messages, presence, queues, replay,
@@ -137,9 +137,26 @@ fn build() -> utoipa::openapi::OpenApi {
     let mut document = access::complete_document(Document::openapi());
     for item in document.paths.paths.values_mut() {
         let operations = [&mut item.get, &mut item.post, &mut item.put, &mut item.patch, &mut item.delete];
-        operations.into_iter().flatten().for_each(prepare_for_reading);
+        for operation in operations.into_iter().flatten() {
+            prepare_for_reading(operation);
+            remove_null_body(operation);
+        }
     }
     document
+}
+
+/// utoipa describes an optional request body as one that may be `null`. openapi-python-client then fails to omit it.
+fn remove_null_body(operation: &mut Operation) {
+    for body in operation.request_body.iter_mut() {
+        let RefOr::T(body) = body else { continue };
+        for content in body.content.values_mut() {
+            if let RefOr::T(content) = content
+                && let Some(RefOr::T(Schema::OneOf(choice))) = &content.schema
+            {
+                content.schema = choice.items.iter().find(|item| matches!(item, RefOr::Ref(_))).cloned();
+            }
+        }
+    }
 }
 
 /// Values for path parameters, which fit the examples of the request bodies. The API browser fills them in.
