@@ -245,7 +245,7 @@ fn idempotency_key_deduplicates_across_failover() {
     }
     let seen = expect_status(&call(&cluster.address((leader + 1) % 3), "GET", "/clients/bob/inbox", None), 200);
     assert_eq!(payloads(&seen), ["one", "two"]);
-    for bad in ["", "white space", &"x".repeat(256)] {
+    for bad in ["", "\"unclosed", &"x".repeat(256)] {
         assert_eq!(send(&cluster.address((leader + 1) % 3), bad, "x").status, 400, "{bad:?}");
     }
 }
@@ -383,7 +383,7 @@ fn cors_allows_only_cluster_origins() {
     let origin = format!("http://{a}");
     let asked = request(&b, "GET", "/v1/status", &[("Origin", &origin)], None);
     assert_eq!((asked.status, asked.header("access-control-allow-origin")), (200, Some(origin.as_str())));
-    assert_eq!(asked.header("vary"), Some("origin"));
+    assert_eq!(asked.header("vary"), Some("origin, access-control-request-headers"));
     // A user may have opened the console as `localhost`.
     let by_name = format!("http://localhost:{}", a.rsplit_once(':').expect("a port").1);
     let asked = request(&b, "GET", "/v1/status", &[("Origin", &by_name)], None);
