@@ -11,7 +11,16 @@ use crate::support::http::Response;
 pub const SECRET: &str = "classified";
 
 /// Members of a description that change by themselves, and a producer's next sequence, which a denied send uses up.
-const VOLATILE: [&str; 7] = ["next", "oldest_age_ms", "idle_ms", "stalled_ms", "last_seen", "rates", "deliver_at"];
+const VOLATILE: [&str; 8] = [
+    "next",
+    "oldest_age_ms",
+    "idle_ms",
+    "stalled_ms",
+    "last_seen",
+    "received_per_minute",
+    "acked_per_minute",
+    "deliver_at",
+];
 
 /// One server with authentication, and the users that all fixtures share.
 pub struct Server {
