@@ -3,6 +3,7 @@
 //! They form one test binary to save link time. Filter by module, as in `cargo test --test processes corruption`.
 #![expect(clippy::disallowed_methods, reason = "these tests observe real processes in real time")]
 
+mod authentication;
 mod backup;
 mod bench;
 mod cli;

@@ -2,7 +2,9 @@
 
 mod backup;
 mod checkpoint;
+mod credentials;
 mod http;
+mod jwt;
 mod model;
 mod peer;
 mod plan;
@@ -18,7 +20,9 @@ mod wire;
 
 pub use self::backup::backup;
 pub use self::checkpoint::checkpoint;
+pub use self::credentials::credentials;
 pub use self::http::http;
+pub use self::jwt::jwt;
 pub use self::model::model;
 pub use self::peer::peer;
 pub use self::plan::plan;
@@ -35,7 +39,7 @@ pub use self::wire::wire;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every fuzz target.
-pub const TARGETS: [Target; 14] = [
+pub const TARGETS: [Target; 16] = [
     ("wire", wire),
     ("peer", peer),
     ("state_machine", state_machine),
@@ -50,4 +54,6 @@ pub const TARGETS: [Target; 14] = [
     ("session", session),
     ("plan", plan),
     ("http", http),
+    ("credentials", credentials),
+    ("jwt", jwt),
 ];
