@@ -94,6 +94,7 @@ pub(super) fn secured_cluster(servers: usize) -> (Cluster, Agent) {
     cluster.start_all();
     let admin = Agent { address: cluster.address(0), headers: Vec::new() }.bearer(admin_token().expose());
     for address in cluster.addresses() {
+        wait_for("the server to listen", || Http::try_connect(&address));
         let admin = admin.at(address);
         let is_ok = |target| admin.send("GET", target, &Value::Null).status == 200;
         wait_for("the admin token to be installed", || (is_ok("/health/ready") && is_ok("/v1/users")).then_some(()));
