@@ -1,4 +1,4 @@
-"""A job queue: sends three jobs, works on them with retries, and shows the one that failed for good.
+"""A job queue: sends three jobs, works on them with retries, and shows the one that was dead-lettered.
 
 Start `restante cluster` and install the package (`pip install ./clients/python`), then run:
 

@@ -8,7 +8,7 @@ mod budget;
 mod eviction;
 mod listener;
 mod native;
-mod refusal;
+mod rejection;
 mod task;
 
 use std::future::Future;

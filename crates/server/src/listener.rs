@@ -17,7 +17,7 @@ use restante_runtime::{Connection, Event, Listener, TlsInfo, WatchReceiver};
 use crate::budget;
 use crate::eviction::evictable;
 use crate::native::handshake::serve_client;
-use crate::refusal::{Refusal, RefusalLog};
+use crate::rejection::{Rejection, RejectionLog};
 
 /// How long a connection may take to send its first four bytes.
 const DETECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,7 +50,7 @@ impl Protocol {
 
 /// Accepts connections until the task is aborted. They are all closed when `closed` changes.
 pub(crate) async fn accept(broker: Broker, port: Port, mut listener: Box<dyn Listener>, closed: WatchReceiver<bool>) {
-    let refusals = Arc::new(RefusalLog::default());
+    let rejections = Arc::new(RejectionLog::default());
     loop {
         let connection = match listener.accept().await {
             Ok(connection) => connection,
@@ -62,7 +62,7 @@ pub(crate) async fn accept(broker: Broker, port: Port, mut listener: Box<dyn Lis
         };
         let Some(permit) = broker.admit_connection(&connection.peer, port) else { continue };
         let is_unauthenticated = permit.broker().is_unauthenticated();
-        runtime::spawn(Accepted { permit, port, refusals: refusals.clone() }.run(connection, closed.clone()));
+        runtime::spawn(Accepted { permit, port, rejections: rejections.clone() }.run(connection, closed.clone()));
         if is_unauthenticated {
             // Let handshakes advance and evicted connections close, or a burst would displace its own beginning.
             tokio::task::yield_now().await;
@@ -74,7 +74,7 @@ pub(crate) async fn accept(broker: Broker, port: Port, mut listener: Box<dyn Lis
 struct Accepted {
     permit: ConnectionPermit,
     port: Port,
-    refusals: Arc<RefusalLog>,
+    rejections: Arc<RejectionLog>,
 }
 
 impl Accepted {
@@ -116,9 +116,9 @@ impl Accepted {
             tracing::debug!(peer, "unknown protocol: the connection started with {first:02x?}");
             return Ok(());
         };
-        if let Err(refusal) = check(broker.settings(), self.port, protocol, tls.as_ref()) {
-            self.refusals.record(&peer, refusal.text());
-            return Box::pin(refusal.send(protocol, reader, writer)).await;
+        if let Err(rejection) = check(broker.settings(), self.port, protocol, tls.as_ref()) {
+            self.rejections.record(&peer, rejection.text());
+            return Box::pin(rejection.send(protocol, reader, writer)).await;
         }
         if over_limit && matches!(protocol, Protocol::Client | Protocol::Http) {
             broker.metrics().hit(Limit::Connections);
@@ -162,7 +162,7 @@ impl Accepted {
             let accepted = runtime::timeout(HANDSHAKE_TIMEOUT, Box::pin(tls.accept(&prefix, connection))).await?;
             let (connection, trust) = accepted.inspect_err(|error| {
                 if let Some(error) = TlsError::of(error) {
-                    self.refusals.record(&peer, &error.to_string());
+                    self.rejections.record(&peer, &error.to_string());
                 }
             })?;
             // The protocol sees a withdrawn CA as an eviction, so that it cleans up as for any broken connection.
@@ -182,20 +182,20 @@ impl Accepted {
 }
 
 /// Decides whether `port` serves `protocol`. `tls` is `None` if it arrived in plain text.
-fn check(settings: &Settings, port: Port, protocol: Protocol, tls: Option<&TlsInfo>) -> Result<(), Refusal> {
+fn check(settings: &Settings, port: Port, protocol: Protocol, tls: Option<&TlsInfo>) -> Result<(), Rejection> {
     let is_server = tls.and_then(|tls| tls.certificate.as_ref()).is_some_and(|certificate| certificate.is_server);
     let serves_clients = port == Port::Clients;
     let serves_peers = port == Port::Peers || settings.peer_port.is_none();
     let (client_tls, peer_tls) = (settings.client_tls().is_some(), settings.peer_tls().is_some());
     match protocol {
         Protocol::Tls if tls.is_none() && ((serves_clients && client_tls) || (serves_peers && peer_tls)) => Ok(()),
-        Protocol::Tls => Err(Refusal::TlsNotConfigured),
-        Protocol::Peer if !serves_peers => Err(Refusal::PeerOnClientPort),
-        Protocol::Peer if peer_tls && !is_server => Err(Refusal::PeerCertificateRequired),
-        Protocol::Peer if !peer_tls && !settings.accepts_plain_peers => Err(Refusal::PeersDisabled),
+        Protocol::Tls => Err(Rejection::TlsNotConfigured),
+        Protocol::Peer if !serves_peers => Err(Rejection::PeerOnClientPort),
+        Protocol::Peer if peer_tls && !is_server => Err(Rejection::PeerCertificateRequired),
+        Protocol::Peer if !peer_tls && !settings.accepts_plain_peers => Err(Rejection::PeersDisabled),
         Protocol::Peer => Ok(()),
-        Protocol::Client | Protocol::Http if !serves_clients || is_server => Err(Refusal::ClientOnPeerPort),
-        Protocol::Client | Protocol::Http if client_tls && tls.is_none() => Err(Refusal::TlsRequired),
+        Protocol::Client | Protocol::Http if !serves_clients || is_server => Err(Rejection::ClientOnPeerPort),
+        Protocol::Client | Protocol::Http if client_tls && tls.is_none() => Err(Rejection::TlsRequired),
         Protocol::Client | Protocol::Http => Ok(()),
     }
 }

@@ -170,7 +170,7 @@ impl Serve {
         let mut settings = self.settings()?;
         settings.connections = raise_open_file_limit(settings.connections, settings.unauthenticated_connections());
         if settings.auth.is_some() && settings.accepts_plain_peers {
-            tracing::warn!("without --peer-ca, whoever can reach the port for other servers needs no credentials");
+            tracing::warn!("without --peer-ca, anyone who can reach the port for other servers needs no credentials");
         }
         let mut interrupt = Interrupt::new()?;
         let disk = RealDisk::new(&self.data).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
@@ -308,7 +308,7 @@ mod tests {
         assert_eq!(settings, expected);
     }
 
-    /// Returns whether the peer protocol is open to anybody, or the error.
+    /// Returns whether the peer protocol is open to anyone, or the error.
     fn accepts_plain_peers(cluster: &str, flags: &str) -> Result<bool, String> {
         let line = format!("restante serve --name a --data a --cluster {cluster} {flags}");
         let Command::Serve(serve) = Arguments::try_parse_from(line.split_whitespace()).unwrap().command else {

@@ -65,7 +65,7 @@ impl TransportArgs {
         settings.accepts_plain_peers = files.peers.is_none() && (insecure || self.allows_plain_peers(settings));
         if files.peers.is_none() && !settings.accepts_plain_peers && settings.cluster.len() > 1 {
             return Err(usage("the servers of this cluster cannot authenticate each other without --peer-ca").hint(
-                "Whoever can use the peer protocol has full access. Set --peer-ca; `restante init` creates one.\n\
+                "Anyone who can use the peer protocol has full access. Set --peer-ca; `restante init` creates one.\n\
                  Or use --peer-port-offset with --insecure-peers, and let only your servers reach that port.",
             ));
         }

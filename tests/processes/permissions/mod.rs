@@ -53,7 +53,7 @@ struct Rule {
     lists: Option<&'static str>,
     /// It names something that belongs to the fixture's user, and that no permission lets another user touch.
     is_owned: bool,
-    /// It is made to fail behind the gate, because it would disturb the server, or because nobody answers it.
+    /// It is made to fail behind the gate, because it would disturb the server, or because no one answers it.
     may_fail: bool,
     /// It has no reply, so a denial shows only in that nothing changes.
     is_silent: bool,

@@ -14,7 +14,7 @@ Overflow: TypeAlias = Literal["reject", "drop_oldest"]
 """What happens to a message that is sent to a full inbox or queue."""
 
 WhenFull: TypeAlias = Literal["skip", "reject"]
-"""What a publish does if a subscriber is full: it skips that subscriber, or it is rejected and nobody gets it."""
+"""What a publish does if a subscriber is full: it skips that subscriber, or it is rejected and no one gets it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -154,7 +154,7 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
         | Command::AttachSessionless { name, .. }
         | Command::AckSessionless { name, .. } => checker.require(Need::On(Action::Consume, Kind::Client, name)),
         Command::Ack { registration, .. } => checker.require(Need::Inbox(*registration)),
-        // The state machine lets only their owner use these, and nobody is kept from freeing what they hold.
+        // The state machine lets only their owner use these, and no one is kept from freeing what they hold.
         Command::Confirm { .. }
         | Command::CollectReceipts { .. }
         | Command::CloseProducer { .. }
@@ -278,7 +278,7 @@ fn check_retry_setting(checker: &mut Checker<'_>, of: (Kind, &str), setting: &Re
     }
 }
 
-/// Whoever has the server move messages to the queue `to` must be able to receive and resend them.
+/// Anyone who has the server move messages to the queue `to` must be able to receive and resend them.
 fn check_move(checker: &mut Checker<'_>, (kind, from): (Kind, &str), to: &str) -> Result<(), ErrorCode> {
     checker.require(Need::On(Action::Consume, kind, from))?;
     checker.require(Need::On(Action::Send, Kind::Queue, to))
@@ -296,7 +296,7 @@ fn check_access_change(checker: &mut Checker<'_>, change: &AccessChange) -> Resu
         AccessChange::CreateNamespace { .. }
         | AccessChange::UpdateNamespace { .. }
         | AccessChange::DeleteNamespace { .. } => checker.require(Need::ClusterAdmin),
-        // A hash or a login that a client chose could stand for anybody.
+        // A hash or a login that a client chose could stand for anyone.
         AccessChange::SetPasswordHash { .. }
         | AccessChange::AddToken { .. }
         | AccessChange::InstallAdminToken { .. } => Err(not_for_clients()),

@@ -279,7 +279,7 @@ async fn users_with_the_same_request_id_or_sender_get_their_own_results() {
     }
     let pooled = server.session().node.registry.pooled_producer_ids();
     assert_eq!(pooled.len(), 2);
-    // A failed send on the id of somebody else's pooled producer must not remove it from the pool.
+    // A failed send on the id of someone else's pooled producer must not remove it from the pool.
     first.pipeline.submit(&[run_to(Target::Queue("jobs"), Id(pooled[1]), 2, &[b"\0"])]).await.unwrap();
     assert!(matches!(first.next().await, Reply::SendFailed { .. }));
     assert_eq!(server.session().node.registry.pooled_producer_ids(), pooled);

@@ -37,7 +37,7 @@ const CHECKED_IDS_MAX: usize = 4096;
 /// to clone.
 ///
 /// Permissions that the user gains apply at once. If the user loses one, or the login ends, the caller is
-/// [revoked](Self::revoked) for good, and the client must authenticate again.
+/// [revoked](Self::revoked) permanently, and the client must authenticate again.
 #[derive(Clone)]
 pub struct Caller(Arc<Inner>);
 
@@ -199,7 +199,7 @@ impl Caller {
     /// [`RequestError::Rejected`] with [`ErrorCode::QuotaExceeded`].
     pub fn count_connection(&self) -> Result<NamespacePermit, RequestError> {
         let Standing { grants, quotas } = self.latest();
-        // While authentication is off, whoever acts in the default namespace stands for that administrator.
+        // While authentication is off, anyone who acts in the default namespace stands for that administrator.
         let is_exempt = grants.is_cluster_admin() && (self.login().is_some() || !self.is_revocable());
         let limit = quotas.connections.filter(|_| !is_exempt);
         self.broker().0.namespaces.try_connect(grants.namespace(), limit).ok_or_else(|| {

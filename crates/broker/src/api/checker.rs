@@ -1,7 +1,7 @@
 //! Decides whether a caller has what an operation [needs](Need).
 //!
 //! Permissions are on names, so an id is first resolved in the local state. An id that is unknown here, or belongs to
-//! somebody else, passes: the state machine treats a foreign id as missing, and a denial would reveal its name.
+//! someone else, passes: the state machine treats a foreign id as missing, and a denial would reveal its name.
 
 use std::sync::Arc;
 

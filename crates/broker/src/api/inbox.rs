@@ -299,7 +299,7 @@ impl Session {
         }
     }
 
-    /// Detaches a consumer. `delivered` is the last offset that its application received. Whoever attached the consumer
+    /// Detaches a consumer. `delivered` is the last offset that its application received. Anyone who attached the consumer
     /// needs no permission for this.
     pub async fn detach(
         &self,

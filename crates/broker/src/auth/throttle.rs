@@ -1,7 +1,7 @@
 //! Limits how fast passwords can be guessed.
 //!
 //! Failures are counted per user and address, per user, and per address. Tokens are never throttled: they cannot be
-//! guessed, and so nobody can lock out their owners.
+//! guessed, and so no one can lock out their owners.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

@@ -38,7 +38,7 @@ pub struct Settings {
     pub allowed_origins: Vec<String>,
     /// A separate port for other servers. The listen address then refuses them.
     pub peer_port: Option<PeerPort>,
-    /// Whether anybody may use the peer protocol if `tls` has no certificate for it. Otherwise nobody may.
+    /// Whether anyone may use the peer protocol if `tls` has no certificate for it. Otherwise no one may.
     pub accepts_plain_peers: bool,
     /// How clients are authenticated. With `None`, every client may do everything.
     pub auth: Option<AuthSettings>,

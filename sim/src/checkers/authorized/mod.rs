@@ -178,7 +178,7 @@ impl<'a> Checker<'a> {
                 let deletes =
                     |other: &Call<'_>| matches!(other.attempt, Attempt::Delete(deleted) if deleted == resource);
                 (existed && !self.effects_in(namespace).any(deletes))
-                    .then_some("although nobody was allowed to delete it")
+                    .then_some("although no one was allowed to delete it")
             }
             _ => None,
         };
@@ -194,7 +194,7 @@ impl<'a> Checker<'a> {
         };
         let was_created = self.created.keys().any(|key| *key == (namespace, &origin));
         if !was_created && !self.effects_in(namespace).any(creates) {
-            return Some(format!("{call} listed {resource}, which nobody in that namespace was allowed to create"));
+            return Some(format!("{call} listed {resource}, which no one in that namespace was allowed to create"));
         }
         let is_visible = self.possible(call, call.applied).any(|state| state.may(call.user, "monitor", resource));
         (!is_visible).then(|| format!("{call} listed {resource}, which the user may not see"))
@@ -206,7 +206,7 @@ impl<'a> Checker<'a> {
             return Some("although it reads nothing".to_owned());
         };
         let Some(send @ Call { attempt: Attempt::Send { from, to, .. }, .. }) = self.calls.get(&message) else {
-            return Some("which nobody sent".to_owned());
+            return Some("which no one sent".to_owned());
         };
         let problem = if !self.may_be_permitted(call) {
             "without the permission to read it"
@@ -217,7 +217,7 @@ impl<'a> Checker<'a> {
         } else if from != shown_from {
             "under another sender's name"
         } else if !self.reach(send, to).contains(place) && *to != Resource(place.0, EVERYONE.to_owned()) {
-            "although nobody was allowed to lead it there"
+            "although no one was allowed to lead it there"
         } else {
             return None;
         };

@@ -42,7 +42,7 @@ class Producer(Resource):
     """Sends messages in order and without duplicates, through failovers. Several threads or tasks may share it.
 
     A send only queues its message, so that thousands can be on their way at once. `flush` and the end of a `with` block
-    wait for all of them, and raise the first failure that nobody has seen.
+    wait for all of them, and raise the first failure that no one has seen.
 
         async with client.producer() as producer:
             for number in range(100_000):

@@ -79,7 +79,7 @@ async def _wait_until_woken(operation: _native.Operation[T], timeout: float | No
 
 
 class Pending(Generic[T]):
-    """The result of something that is already queued, and that proceeds whether or not anybody awaits it."""
+    """The result of something that is already queued, and that proceeds whether or not anyone awaits it."""
 
     __slots__ = ("_convert", "_outcome", "_reported")
 

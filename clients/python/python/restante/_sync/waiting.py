@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class Pending(Generic[T]):
-    """The result of something that is already queued, and that proceeds whether or not anybody waits for it."""
+    """The result of something that is already queued, and that proceeds whether or not anyone waits for it."""
 
     __slots__ = ("_convert", "_outcome", "_reported")
 

@@ -27,7 +27,7 @@ use crate::task::AbortOnDrop;
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Keys are used for this long while the provider cannot be reached.
 pub(super) const KEYS_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
-/// Minimum time between fetches, which anybody can cause with an unknown `kid`.
+/// Minimum time between fetches, which anyone can cause with an unknown `kid`.
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a login waits for a fetch, which then continues without it.

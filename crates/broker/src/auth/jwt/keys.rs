@@ -28,7 +28,7 @@ pub enum JwtKeyError {
     /// The secret could be guessed.
     #[error("the secret must have at least {SECRET_BYTES_MIN} bytes")]
     ShortSecret,
-    /// The secret is a PEM file, with which anybody could sign tokens if it is public.
+    /// The secret is a PEM file, with which anyone could sign tokens if it is public.
     #[error("the secret is a PEM file; give it as a public key instead")]
     SecretIsPem,
     /// The text is not a JSON Web Key Set.

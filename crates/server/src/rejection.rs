@@ -15,16 +15,16 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::listener::Protocol;
 
-/// Limits on sending a refusal and waiting for the other side to close.
+/// Limits on sending a rejection and waiting for the other side to close.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 const LINGER_BYTES: u64 = 1 << 20;
-/// At most [`LOG_LINES_MAX`] distinct refusals are logged per interval.
+/// At most [`LOG_LINES_MAX`] distinct rejections are logged per interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 const LOG_LINES_MAX: usize = 20;
 
 /// Why a port does not serve a connection. The texts suit the logs of both sides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum Rejection {
     TlsRequired,
     TlsNotConfigured,
     PeerCertificateRequired,
@@ -33,7 +33,7 @@ pub(crate) enum Refusal {
     ClientOnPeerPort,
 }
 
-impl Refusal {
+impl Rejection {
     pub fn text(self) -> &'static str {
         match self {
             Self::TlsRequired => "plain text on a TLS port; connect with TLS, or use https://",
@@ -49,7 +49,7 @@ impl Refusal {
         }
     }
 
-    /// Encodes the refusal for a connection that speaks `protocol`.
+    /// Encodes the rejection for a connection that speaks `protocol`.
     fn encode(self, protocol: Protocol) -> BytesMut {
         let mut buffer = BytesMut::new();
         match protocol {
@@ -71,7 +71,7 @@ impl Refusal {
         buffer
     }
 
-    /// Sends the refusal and discards the input, because closing with unread input would reset the connection.
+    /// Sends the rejection and discards the input, because closing with unread input would reset the connection.
     pub async fn send(self, protocol: Protocol, reader: FrameReader, mut writer: FrameWriter) -> io::Result<()> {
         let sent = async {
             writer.send(&mut self.encode(protocol)).await?;
@@ -82,9 +82,9 @@ impl Refusal {
     }
 }
 
-/// Logs refused connections at a bounded rate, because anybody can cause them.
+/// Logs rejected connections at a bounded rate, because anyone can cause them.
 #[derive(Default)]
-pub(crate) struct RefusalLog(Mutex<Interval>);
+pub(crate) struct RejectionLog(Mutex<Interval>);
 
 #[derive(Default)]
 struct Interval {
@@ -93,7 +93,7 @@ struct Interval {
     logged: BTreeSet<(String, String)>,
 }
 
-impl RefusalLog {
+impl RejectionLog {
     /// Logs that the connection from `peer` (`host:port`) was refused.
     pub fn record(&self, peer: &str, reason: &str) {
         let (mut interval, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), runtime::now());
