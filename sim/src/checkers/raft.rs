@@ -2,8 +2,8 @@
 //!
 //! * Each term has at most one leader. Each replica votes once per term, and its vote never goes back, even across
 //!   restarts.
-//! * A synced entry survives a restart. A committed entry is never truncated. All servers apply the same entry at an
-//!   index and reach the same state.
+//! * A synced entry survives a restart. A committed entry is truncated only from a log that conflicts with a later
+//!   committed entry. All servers apply the same entry at an index and reach the same state.
 //! * An entry is applied only after a majority has synced it. A process applies each index once, in order.
 //! * There is only one cluster, unless the previous one committed nothing.
 //! * A new leader has every entry committed in earlier terms.
@@ -227,10 +227,15 @@ impl RaftChecker {
         disk.durable = disk.durable.min(after);
         disk.truncating = None;
         let host = disk.host.clone();
-        let lost = cut.iter().find(|(index, term)| self.committed.get(index).is_some_and(|one| one.term == **term));
-        match lost {
-            Some((index, term)) => Err(format!("{host} truncated entry {index} of term {term}, which was committed")),
-            None => Ok(()),
+        // A follower whose log conflicts with a snapshot's last entry truncates all that it does not know to be
+        // committed. That loses nothing: a majority without this follower has synced the committed entry that it
+        // conflicts with, and so all earlier ones. Therefore only the last entry with a known outcome matters.
+        let last = cut.iter().rev().find_map(|(index, term)| Some((index, *term, self.committed.get(index)?.term)));
+        match last {
+            Some((index, term, committed)) if term == committed => {
+                Err(format!("{host} truncated entry {index} of term {term}, which was committed"))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -507,6 +512,25 @@ mod tests {
         let later = [append, &vote, &committed[4..], &[("c", Follows(2, 3))]].concat();
         assert_eq!(after_bootstrap(&later), Ok(()));
         assert_eq!(after_bootstrap(&then(&[("c", Purged(1)), ("c", Follows(2, 3))])), Ok(()));
+    }
+
+    #[test]
+    fn committed_entry_may_be_truncated_only_before_a_committed_conflict() {
+        let diverged = [
+            ("a", Appended(1, 3, 1)),
+            ("a", Synced(3)),
+            ("b", Appended(1, 1, 1)),
+            ("b", Synced(1)),
+            ("b", Applied(1, 1, 1)),
+            ("b", Appended(2, 2, 2)),
+            ("b", Synced(2)),
+        ];
+        let then = |steps: &[Step]| [&diverged[..], steps].concat();
+        assert_violation(&then(&[("a", Truncated(0))]), "a truncated entry 1 of term 1, which was committed");
+        let committed = [("c", Appended(1, 1, 1)), ("c", Appended(2, 2, 2)), ("c", Synced(2)), ("b", Applied(2, 2, 2))];
+        let truncates = |host| [then(&committed), vec![(host, Truncated(0))]].concat();
+        assert_eq!(after_bootstrap(&truncates("a")), Ok(()));
+        assert_violation(&truncates("c"), "c truncated entry 2 of term 2, which was committed");
     }
 
     #[test]
