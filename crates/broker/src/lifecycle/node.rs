@@ -92,8 +92,6 @@ impl Node {
             settings.batch_commands,
             settings.batch_limits,
         ));
-        // An idle cluster may apply no entry after this start, and presence watchers need a cursor nevertheless.
-        registry.lock().journal.installed(state_machine.applied());
         registry.set_access_revision(state_machine.access_revision());
         let clock = Arc::new(LocalClock::new(boot, state_machine.stamp()));
 
@@ -102,7 +100,10 @@ impl Node {
         let state =
             StateStore::open(checkpoint, state_machine, disk.clone(), Arc::new(listener), settings.unflushed_bytes)?
                 .with_unflushed_max(settings.unflushed_bytes_max());
-        runtime::observe(|| Event::StateLoaded { index: state.applied().0.map_or(0, |id| id.index) });
+        let index = state.applied().0.map_or(0, |id| id.index);
+        runtime::observe(|| Event::StateLoaded { index });
+        // An idle cluster may apply no entry after this start, and presence watchers need a cursor nevertheless.
+        registry.lock().journal.installed(index);
         let state = Arc::new(state);
         let me =
             LocalServer { cluster: identity.cluster, name: identity.name.clone(), replica_id: identity.replica_id };

@@ -60,7 +60,8 @@ impl PresenceJournal {
         self.events.back().is_some_and(|(_, last)| last.index == index)
     }
 
-    /// Resets the journal after the state at `index` was loaded from a checkpoint or snapshot.
+    /// Resets the journal after the state at `index` was loaded from a checkpoint or snapshot. `index` is Raft's applied
+    /// index. The state machine's own can be lower, because it skips blank and membership entries.
     pub fn installed(&mut self, index: u64) {
         *self = Self { events: VecDeque::new(), complete_after: Some(index), applied: index };
     }

@@ -74,7 +74,7 @@ impl crate::raft::ApplyListener for EffectRouter {
         let mut registry = self.registry.lock();
         let applied = state.last_sequence(registry.batcher.origin);
         registry.on_snapshot_installed(applied, state);
-        registry.journal.installed(state.applied());
+        registry.journal.installed(last.map_or(0, |id| id.index));
         drop(registry);
         self.registry.set_access_revision(state.access_revision());
         self.registry.presence.notify_waiters();
