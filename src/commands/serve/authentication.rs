@@ -40,7 +40,7 @@ struct JwtArgs {
     #[arg(long, value_name = "FILE", env = "RESTANTE_JWT_SECRET_FILE")]
     jwt_secret_file: Option<PathBuf>,
     /// Accept JWTs signed by the key set at this URL
-    #[arg(long, value_name = "URL", env = "RESTANTE_JWT_JWKS_URL")]
+    #[arg(long, value_name = "URL", env = "RESTANTE_JWT_JWKS_URL", hide_env_values = true)]
     jwt_jwks_url: Option<JwksUrl>,
     /// CA certificates (PEM) for --jwt-jwks-url [default: the system's]
     #[arg(long, value_name = "FILE", env = "RESTANTE_JWT_JWKS_CA")]

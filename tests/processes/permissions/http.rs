@@ -103,7 +103,7 @@ fn queues_and_topics() -> Vec<Case> {
         ("POST /v1/queues/{queue}/redrive", json!({ "to": "{target}" }), move_to_target()),
         ("GET /v1/queues/{queue}/consumers", NONE, monitor()),
         ("GET /v1/queues/{queue}/subscriptions", NONE, monitor()),
-        ("PUT /v1/queues/{queue}/subscriptions/{filter}?when_full=reject", NONE, needs("manage queue:{queue}, subscribe topic:{topic}")),
+        ("PUT /v1/queues/{queue}/subscriptions/{filter}?when_full=reject", NONE, needs("manage queue:{queue}, subscribe topic:{topic}, manage topic:{topic}")),
         ("DELETE /v1/queues/{queue}/subscriptions/{filter}", NONE, manage()),
         ("POST /v1/queues/{queue}/receive", NONE, consume()),
         ("POST /v1/leases/{lease}/ack", NONE, consume().owned()),

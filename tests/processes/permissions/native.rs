@@ -180,7 +180,7 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::DeleteMessage { queue: queue(), id: None, offset: Offset(2) }, manage()),
         (Operation::Redrive { queue: queue(), to: None, from: Offset(0), up_to: None }, manage()),
         (Operation::Redrive { queue: queue(), to: Some(names.target.clone()), from: Offset(0), up_to: None }, move_to_target()),
-        (Operation::SubscribeQueue { queue: queue(), filter: topic(), when_full: WhenFull::Reject }, needs("manage queue:{queue}, subscribe topic:{topic}")),
+        (Operation::SubscribeQueue { queue: queue(), filter: topic(), when_full: WhenFull::Reject }, needs("manage queue:{queue}, subscribe topic:{topic}, manage topic:{topic}")),
         (Operation::UnsubscribeQueue { queue: queue(), filter: topic() }, manage()),
         (Operation::UpdateInboxRetry { client: client(), settings: vec![to_target()] }, needs("manage client:{name}, consume client:{name}, send queue:{target}")),
         (Operation::NackInbox { client: client(), registration, epoch, offset: Offset(1), nack: Nack::Release }, needs("consume client:{name}")),

@@ -10,7 +10,7 @@ use restante_proto::operation::Operation;
 use restante_proto::permission::{Action, Kind};
 use restante_proto::query::Query;
 use restante_proto::queue::{QueueSetting, RetrySetting};
-use restante_proto::sharing::{Address, ClientUpdate, Delivered, Recipients, Target};
+use restante_proto::sharing::{Address, ClientUpdate, Delivered, Recipients, Target, WhenFull};
 use restante_proto::{ConsumerId, ErrorCode, Name, ProducerId, RegistrationId};
 
 use crate::api::checker::Checker;
@@ -167,8 +167,8 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
         Command::UpdateClient { name, change, .. } => {
             checker.require(Need::On(Action::Manage, Kind::Client, name))?;
             match change {
-                ClientUpdate::Subscribe(filter, _) | ClientUpdate::SubscribeFilter(filter, _) => {
-                    checker.require(Need::On(Action::Subscribe, Kind::Topic, filter))
+                ClientUpdate::Subscribe(filter, when_full) | ClientUpdate::SubscribeFilter(filter, when_full) => {
+                    check_subscription(checker, filter, *when_full)
                 }
                 ClientUpdate::Unsubscribe(_) | ClientUpdate::UnsubscribeFilter(_) | ClientUpdate::SetInbox(_) => Ok(()),
             }
@@ -247,9 +247,9 @@ fn check_operation(checker: &mut Checker<'_>, operation: &Operation) -> Result<(
             checker.require(manage_queue(queue))?;
             to.iter().try_for_each(|to| check_move(checker, (Kind::Queue, queue), to))
         }
-        Operation::SubscribeQueue { queue, filter, .. } => {
+        Operation::SubscribeQueue { queue, filter, when_full } => {
             checker.require(manage_queue(queue))?;
-            checker.require(Need::On(Action::Subscribe, Kind::Topic, filter))
+            check_subscription(checker, filter, *when_full)
         }
         Operation::Purge(address) | Operation::CancelScheduled { to: address, .. } => {
             checker.require(on_address(address, Action::Manage, Action::Manage))
@@ -265,6 +265,15 @@ fn check_operation(checker: &mut Checker<'_>, operation: &Operation) -> Result<(
         }
         Operation::SetIdempotencyWindow { .. } => checker.require(Need::ClusterAdmin),
         Operation::Access(change) => check_access_change(checker, change),
+    }
+}
+
+/// A subscription that rejects publishes can stop the topic for all other subscribers, so it also needs `manage`.
+fn check_subscription(checker: &mut Checker<'_>, filter: &str, when_full: WhenFull) -> Result<(), ErrorCode> {
+    checker.require(Need::On(Action::Subscribe, Kind::Topic, filter))?;
+    match when_full {
+        WhenFull::Skip => Ok(()),
+        WhenFull::Reject => checker.require(Need::On(Action::Manage, Kind::Topic, filter)),
     }
 }
 

@@ -223,7 +223,9 @@ impl StateMachine {
             return Err(ErrorCode::AlreadyExists { kind: AccessKind::Token, name: hash.id().to_string() });
         }
         let token = Token { hash, namespace, kind, added_by, created_at: self.utc, expires_at };
-        let others = self.access.tokens_of(namespace, token.user()).filter(|other| other.usage() == token.usage());
+        let others = self.access.tokens_of(namespace, token.user());
+        let others =
+            others.filter(|other| other.usage() == token.usage() && other.is_external() == token.is_external());
         let others: Vec<_> = others.map(|other| (other.added_by, other.hash.id())).collect();
         if let Some((_, oldest)) = others.iter().min().filter(|_| others.len() >= TOKENS_PER_USER_MAX) {
             match token.usage() {
@@ -245,10 +247,17 @@ impl StateMachine {
     /// Ignores the limits on users and tokens, because it is the way back in.
     fn install_admin_token(&mut self, added_by: Id, hash: TokenHash) -> AccessKey {
         let (namespace, admin, created_at) = (NamespaceId::DEFAULT, constant(ADMIN), self.utc);
+        // If the user was disabled or demoted, its credentials may be compromised, and must not regain access.
+        let is_locked_out =
+            self.access.user(namespace, &admin).is_some_and(|user| user.disabled || !user.roles.contains(&admin));
+        if is_locked_out {
+            self.remove_tokens(self.access.tokens_of(namespace, &admin).map(|token| token.hash.id()).collect());
+        }
         if let Some(default) = self.access.namespaces.get_mut(&namespace) {
             let new = User { roles: Vec::new(), disabled: false, password: None, created_at };
             let user = default.users.entry(admin.clone()).or_insert(new);
             (user.roles, user.disabled) = (vec![admin.clone()], false);
+            user.password.take_if(|_| is_locked_out);
         }
         self.access.summary.installed.insert(hash.id());
         self.access.remove_token(hash.id());

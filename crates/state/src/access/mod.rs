@@ -100,6 +100,11 @@ impl Token {
         }
     }
 
+    /// Whether its user is one of an identity provider, who is not the stored user of the same name.
+    fn is_external(&self) -> bool {
+        matches!(&self.kind, TokenKind::Session(login) | TokenKind::Ticket(login) if login.subject.claimed_roles.is_some())
+    }
+
     fn usage(&self) -> TokenUse {
         match self.kind {
             TokenKind::Api { .. } => TokenUse::Api,

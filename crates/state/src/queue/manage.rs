@@ -35,6 +35,10 @@ impl StateMachine {
             let is_same = self.changed_settings(namespace, &name, current.clone(), changes)? == *current;
             return if is_same { Ok(Outcome::Done) } else { Err(ErrorCode::QueueExists.into()) };
         }
+        if name.ends_with(".inbox") {
+            let reason = "a queue's name must not end in .inbox, or it would share its dead-letter queue with a client";
+            return Err(ErrorCode::InvalidSetting(reason.into()).into());
+        }
         let settings = self.changed_settings(namespace, &name, QueueSettings::default(), changes)?;
         if self.registry.count(Role::Queue) >= QUEUES_MAX {
             return Err(ErrorCode::TooManyQueues { limit: QUEUES_MAX }.into());

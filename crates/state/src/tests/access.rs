@@ -1,7 +1,7 @@
 //! Namespaces, the ownership of ids, logins and the storage quota.
 
 use restante_proto::access::{AccessChange, ListChange, NamespaceQuota, TokenKind};
-use restante_proto::auth::{Actor, AuthFailure, Login, Subject, TokenHash};
+use restante_proto::auth::{Actor, AuthFailure, Login, Proof, Subject, TokenHash};
 use restante_proto::client::SendFailure;
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::limits::{DESTINATION_COST_BYTES, MESSAGE_OVERHEAD_BYTES, TOKENS_PER_USER_MAX};
@@ -281,6 +281,25 @@ fn new_ticket_replaces_the_oldest_at_the_limit() {
 }
 
 #[test]
+fn user_of_an_identity_provider_does_not_replace_the_sessions_of_its_namesake() {
+    let mut fixture = Fixture::default();
+    fixture.add_user("alice", &[]);
+    let token = fixture.add_token(0, TokenKind::Api { user: name("alice"), description: String::new() });
+    let session = fixture.add_token(1, TokenKind::Session(token));
+    let subject = Arc::new(Subject { namespace: DEFAULT, name: name("alice"), claimed_roles: Some(Vec::new()) });
+    let external = Login { subject, proof: Proof::Jwt, expires_at: None };
+    (2..TOKENS_PER_USER_MAX as u8 + 4)
+        .for_each(|number| drop(fixture.add_token(number, TokenKind::Session(external.clone()))));
+    assert_eq!(fixture.login_error(&session), None);
+}
+
+#[test]
+fn queue_cannot_share_the_dead_letter_queue_of_an_inbox() {
+    let create = Operation::CreateQueue { queue: name("mail.inbox"), settings: Vec::new() };
+    assert!(matches!(Fixture::default().operate_as(&server(DEFAULT), create), Err(ErrorCode::InvalidSetting(_))));
+}
+
+#[test]
 fn revoked_admin_token_is_not_installed_again() {
     let mut fixture = Fixture::default();
     let mut is_admin_after = |change, number| {
@@ -292,6 +311,12 @@ fn revoked_admin_token_is_not_installed_again() {
     assert!(!is_admin_after(AccessChange::DeleteUser { user: name("admin") }, 1));
     assert!(!is_admin_after(AccessChange::InstallAdminToken { hash: hash(1) }, 1));
     assert!(is_admin_after(AccessChange::InstallAdminToken { hash: hash(2) }, 2));
+    assert!(is_admin_after(AccessChange::InstallAdminToken { hash: hash(3) }, 2));
+    assert!(!is_admin_after(AccessChange::UpdateUser { user: name("admin"), roles: None, disabled: Some(true) }, 2));
+    assert!(
+        !is_admin_after(AccessChange::InstallAdminToken { hash: hash(4) }, 2),
+        "a disabled admin's tokens stay dead"
+    );
 }
 
 #[test]
