@@ -92,4 +92,7 @@ def settings(
     credentials: object = token if user is None else (user, password)
     if credentials is None and not (security and security.cert):
         credentials = os.environ.get("RESTANTE_TOKEN") or None
+    if isinstance(credentials, str):
+        # A token that was read from a file usually ends in a newline.
+        credentials = credentials.strip()
     return without_none({**options, "credentials": credentials, "tls": security, "namespace": namespace})
