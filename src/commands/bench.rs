@@ -223,7 +223,7 @@ impl Bench {
         // timeout.
         let connection = flags.resolve()?;
         connection.connect(None).await?.close().await;
-        Ok(Target::External(connection))
+        Ok(Target::External(Box::new(connection)))
     }
 
     async fn local_cluster(&self, count: u16, tls: bool) -> Result<LocalCluster, Failure> {
@@ -431,7 +431,7 @@ fn results_table(results: &[Value]) -> String {
 /// The cluster being benchmarked.
 enum Target {
     Local(Box<LocalCluster>),
-    External(Connection),
+    External(Box<Connection>),
 }
 
 struct LocalCluster {

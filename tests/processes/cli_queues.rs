@@ -251,8 +251,7 @@ fn subscriptions_feed_queues_and_choose_what_happens_when_full() {
     cli(&cluster, "queue subscribe billing orders.> --when-full reject").ok();
     cli(&cluster, "send --topic orders.new c").fails(3, "is full and rejects publishes");
     let subscriber = json!({ "kind": "queue", "name": "billing" });
-    let expected =
-        json!({ "subscriptions": [{ "subscriber": subscriber, "topic": "orders.>", "when_full": "reject" }] });
+    let expected = json!({ "subscriptions": [{ "subscriber": subscriber, "topic": "orders.>", "when_full": "reject", "suspended": false }] });
     assert_eq!(cli(&cluster, "topic subscriptions orders.new --json").json(), expected);
     assert_eq!(cli(&cluster, "queue subscriptions billing --json").json(), expected);
     cli(&cluster, "queue unsubscribe billing orders.>").ok();

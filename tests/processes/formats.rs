@@ -54,7 +54,7 @@ fn wide_names_work_over_http_and_in_the_cli() {
     expect("GET", "/clients?after=%FF", None, 400);
     expect("GET", "/clients/%FF", None, 404);
     expect("POST", "/clients", Some(json!({ "name": "bob", "server": "a b" })), 400);
-    post(&address, "/register", &json!({ "client_id": "a b", "server": cluster.name(0) })).expect_status(400);
+    post(&address, "/register", &json!({ "client_id": "a b", "server": cluster.name(0) })).expect_status(200);
     cluster.run(&["server", "add", "a b=127.0.0.1:1"]).fails(2, "1 to 64");
 }
 

@@ -391,7 +391,7 @@ fn cors_allows_only_cluster_origins() {
     let preflight = [
         ("Origin", origin.as_str()),
         ("Access-Control-Request-Method", "PUT"),
-        ("Access-Control-Request-Headers", "content-type"),
+        ("Access-Control-Request-Headers", "content-type, idempotency-key"),
     ];
     let asked = request(&b, "OPTIONS", "/v1/producers/1/1", &preflight, None);
     assert_eq!(asked.status, 200, "{asked:?}");

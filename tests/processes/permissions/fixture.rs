@@ -11,7 +11,9 @@ use crate::support::http::Response;
 pub const SECRET: &str = "classified";
 
 /// Members of a description that change by themselves, and a producer's next sequence, which a denied send uses up.
-const VOLATILE: [&str; 8] = [
+/// A subscription is suspended whenever a test takes `subscribe` from its maker.
+const VOLATILE: [&str; 9] = [
+    "suspended",
     "next",
     "oldest_age_ms",
     "idle_ms",

@@ -189,7 +189,7 @@ fn streams() -> Vec<Case> {
         ("GET /v1/presence/events?since={presence}", NONE, needs("monitor client:{name}").lists("{name}")),
         ("GET /v1/clients/{name}/inbox/events", NONE, consume()),
         ("GET /v1/topics/{topic}/events?start=earliest", NONE, needs("subscribe topic:{topic}")),
-        ("GET /v1/clients/{name}/inbox/socket?attach=true", NONE, consume()),
+        ("GET /v1/clients/{name}/inbox/socket?attach=true", NONE, consume().attaches()),
         ("GET /v1/clients/{name}/inbox/socket", json!({ "type": "ack", "up_to": 1 }), consume()),
         ("GET /v1/clients/{name}/inbox/socket", json!({ "type": "nack", "offset": 1 }), consume()),
         ("GET /v1/clients/{name}/inbox/socket", send, needs("consume client:{name}, manage client:{name}, send queue:{queue}")),

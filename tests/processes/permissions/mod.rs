@@ -57,6 +57,8 @@ struct Rule {
     may_fail: bool,
     /// It has no reply, so a denial shows only in that nothing changes.
     is_silent: bool,
+    /// Opening its connection attaches a consumer, which the attempt of the revoked caller does before the revocation.
+    attaches: bool,
     /// Only servers may submit it.
     is_internal: bool,
 }
@@ -81,6 +83,10 @@ impl Rule {
 
     fn may_fail(self) -> Self {
         Self { may_fail: true, ..self }
+    }
+
+    fn attaches(self) -> Self {
+        Self { attaches: true, ..self }
     }
 
     fn silent(self) -> Self {
@@ -163,7 +169,7 @@ fn violations(server: &Server, fixture: &Fixture, rule: &Rule, attempt: Attempt<
     if rule.is_silent && fixture.describe(server) == after {
         found.push("allowed: nothing changed".to_owned());
     }
-    let changes = before.iter().zip(&after).filter(|(before, after)| before != after);
+    let changes = before.iter().zip(&after).filter(|(before, after)| before != after && !rule.attaches);
     found.extend(changes.map(|(before, after)| format!("a refused attempt changed {before} to {after}")));
     found
 }

@@ -300,6 +300,17 @@ fn attempt(server: &Server, who: Who<'_>, input: Input<'_>, on_open: &dyn Fn()) 
         Reply::Rejected { error_code, .. } => return outcome_of(error_code),
         other => panic!("{other:?}"),
     }
+    // A revoked connection can still get an empty answer to these until it is closed, so a command goes first.
+    if matches!(input, Input::Request(Request::Presence { .. } | Request::ReadBackup { .. })) {
+        raw.command(&Command::ReadClock { request_id: FENCE }, &[]);
+        loop {
+            match raw.reply().expect("a reply").0 {
+                Reply::Clock { .. } => break,
+                Reply::Rejected { error_code, .. } => return outcome_of(error_code),
+                _ => {}
+            }
+        }
+    }
     match &input {
         Input::Command(command, content) => raw.command(command, content),
         Input::Request(request) => raw.request(request),

@@ -201,9 +201,8 @@ async fn look_up<T>(
         let now = node.replica.clock.utc();
         read(&node.replica.store.state_machine.lock(), now)
     };
-    match attempt() {
-        result @ (Ok(_) | Err(AuthFailure::Expired(_))) => return result.map_err(rejected),
-        Err(_) => {}
+    if let result @ (Ok(_) | Err(AuthFailure::Expired(_))) = attempt() {
+        return result.map_err(rejected);
     }
     catch_up(node).await?;
     attempt().map_err(rejected)
