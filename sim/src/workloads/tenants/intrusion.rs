@@ -131,8 +131,9 @@ impl Scene<'_> {
             ];
             let attempt = Attempt::Send { from: ANONYMOUS.to_owned(), to: to.clone(), reply_to: None };
             let sending = self.victim.session.send(self.victim.tenant, attempt, producer, sequence);
-            let forging =
-                self.intruder.forge("a producer", &frames, |reply| matches!(reply, Reply::PublishAcks { .. }));
+            // A late publish ack of the intruder's own producer reveals nothing.
+            let reveals = |reply: &Reply| matches!(reply, Reply::PublishAcks { producer: of, .. } if *of == producer);
+            let forging = self.intruder.forge("a producer", &frames, reveals);
             let Reply::PublishAcks { outcomes, .. } = join(sending, forging).await.0? else { return None };
             offset = if let SendOutcome::Accepted(offset) = outcomes.first()?.first { Some(offset) } else { None };
         }
