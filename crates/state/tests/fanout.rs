@@ -7,7 +7,7 @@ use restante_proto::command::Command;
 use restante_proto::limits;
 use restante_proto::sharing::{ClientUpdate, SendOptions, Target, WhenFull};
 use restante_proto::{ErrorCode, NamespaceId, Origin, ProducerId, Quotas, SendOutcome, SendRejection, Sequence, Time};
-use restante_state::{Change, Effect, Principal, Response, StateMachine};
+use restante_state::{Change, Effect, Response, StateMachine};
 
 const CONTENT: [u8; 1001] = [0; 1001];
 
