@@ -89,7 +89,7 @@ def test_producer_keeps_order_and_reaches_every_kind_of_destination(client: Clie
     assert received == [*map(str, range(5000)), "both", "all"]
 
 
-def test_flush_raises_the_failures_that_nobody_has_seen(client: Client, queue: Queue) -> None:
+def test_flush_raises_the_failures_that_were_not_seen(client: Client, queue: Queue) -> None:
     queue.update(max_messages=2)
     with client.producer() as producer:
         with pytest.raises(restante.BatchError) as batch:

@@ -148,7 +148,7 @@ class Feed {
 /** The stream from the page's own origin. Never closed, because another server may take over that address. */
 const first = new Feed(location.origin);
 
-/** Closes the streams of all servers for good, because the user may not read them. */
+/** Closes the streams of all servers permanently, because the user may not read them. */
 export function stopWatching() {
   for (const feed of feeds) if (feed instanceof Feed) feed.close();
   state.servers.clear();
