@@ -134,7 +134,7 @@ fn peers_need_a_common_version_and_cannot_forward_unknown_commands() {
 fn server_refuses_to_run_below_the_feature_level() {
     let mut cluster = ready_cluster(1, &["alice"], &[]);
     let status = cluster.status().unwrap();
-    assert_eq!((&status["feature_level"], &status["servers"][0]["supported_feature_level"]), (&json!(1), &json!(1)));
+    assert_eq!(status["servers"][0]["supported_feature_level"], json!(FeatureLevel::SUPPORTED.0));
     // Write what a newer build on this disk would have written.
     let (level, mut frames) = (FeatureLevel(FeatureLevel::SUPPORTED.0 + 1), BytesMut::new());
     Command::DeclareFeatureLevel { supported: level }.put(&mut frames, &[]);

@@ -215,6 +215,37 @@ pub enum Request {
     },
 }
 
+impl Request {
+    /// The oldest client protocol version that has this request. A server of an earlier one cannot decode it, so a
+    /// client must not send it there.
+    pub fn min_version(&self) -> u16 {
+        match self {
+            Self::Query { query, .. } => query.min_version(),
+            Self::Hello { .. }
+            | Self::Ping(_)
+            | Self::ListClients { .. }
+            | Self::Status { .. }
+            | Self::Goodbye
+            | Self::AddServer { .. }
+            | Self::RemoveServer { .. }
+            | Self::TransferLeadership { .. }
+            | Self::Backup { .. }
+            | Self::ReadBackup { .. }
+            | Self::SetDrained { .. }
+            | Self::Flush
+            | Self::ListTopics { .. }
+            | Self::ListSubscribers { .. }
+            | Self::ListRetained { .. }
+            | Self::Inbox { .. }
+            | Self::Presence { .. }
+            | Self::Peek { .. }
+            | Self::SetInboxQuota { .. }
+            | Self::SetPassword { .. }
+            | Self::CreateToken { .. } => 5,
+        }
+    }
+}
+
 /// A frame from a server to a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {

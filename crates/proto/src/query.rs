@@ -97,6 +97,27 @@ pub enum Query {
     Access(AccessQuery),
 }
 
+impl Query {
+    /// The oldest client protocol version that has this query and its answer.
+    pub fn min_version(&self) -> u16 {
+        match self {
+            Self::Queues { .. }
+            | Self::Queue(_)
+            | Self::Consumers { .. }
+            | Self::Peek { .. }
+            | Self::Inbox(_)
+            | Self::Topic(_)
+            | Self::Subscriptions { .. }
+            | Self::Read { .. }
+            | Self::Cursors { .. }
+            | Self::Cursor { .. }
+            | Self::Scheduled { .. }
+            | Self::Totals
+            | Self::Access(_) => 5,
+        }
+    }
+}
+
 /// The answer to a [`Query`]. Messages, if it has any, accompany it as a list of runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {

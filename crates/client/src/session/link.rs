@@ -35,6 +35,8 @@ enum Phase {
 pub(super) struct Link {
     phase: Phase,
     pub(super) servers: Servers,
+    /// The protocol versions that the connected server supports.
+    pub(super) server_versions: restante_proto::VersionRange,
     login: Login,
     cluster: Option<ClusterId>,
     last_received: Duration,
@@ -71,6 +73,7 @@ impl Link {
         Self {
             phase: Phase::Waiting { at: Duration::ZERO },
             servers: Servers::new(&settings.servers, settings.backoff_min, settings.backoff_max),
+            server_versions: CLIENT_VERSIONS,
             login: Login::new(settings),
             cluster: settings.cluster,
             last_received: Duration::ZERO,

@@ -255,7 +255,10 @@ impl Session {
             Reply::Welcome { versions, .. } if versions.negotiate(CLIENT_VERSIONS).is_none() => {
                 self.on_connection_rejected(now, ErrorCode::Version { supported: versions, requested: CLIENT_VERSIONS })
             }
-            Reply::Welcome { cluster, server, servers, .. } => self.on_welcome(now, cluster, server, &servers)?,
+            Reply::Welcome { versions, cluster, server, servers } => {
+                self.link.server_versions = versions;
+                self.on_welcome(now, cluster, server, &servers)?
+            }
             Reply::Pong(sequence) => self.link.on_pong(now, sequence),
             Reply::Redirect { reason } => self.on_redirect(now, &reason),
             Reply::Rejected { request_id: None, error_code } => self.on_connection_rejected(now, error_code),

@@ -13,8 +13,8 @@ use restante_proto::operation::Operation;
 use restante_proto::queue::Nack;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, WhenFull};
 use restante_proto::{
-    ConsumerId, ErrorCode, Id, InboxQuota, Name, Offset, ProducerId, RegistrationId, RequestId, ServerAddress, Tag,
-    Timestamp, frame,
+    CLIENT_VERSIONS, ConsumerId, ErrorCode, Id, InboxQuota, Name, Offset, ProducerId, RegistrationId, RequestId,
+    ServerAddress, Tag, Timestamp, VersionRange, frame,
 };
 
 /// The operation that a request performs.
@@ -350,6 +350,14 @@ impl Requests {
     }
 }
 
+/// Appends `request`, unless it is newer than the versions that the server supports.
+fn put_supported(control: &mut bytes::BytesMut, supported: VersionRange, request: &Request) -> Result<(), ErrorCode> {
+    let requested = VersionRange { min: request.min_version(), max: CLIENT_VERSIONS.max };
+    supported.negotiate(requested).ok_or(ErrorCode::Version { supported, requested })?;
+    frame::put(control, REQUEST_KIND, request, &[]);
+    Ok(())
+}
+
 impl Session {
     /// Submits an application request with the configured timeout.
     pub(super) fn request(&mut self, now: Duration, kind: RequestKind, token: Token) {
@@ -387,23 +395,32 @@ impl Session {
         self.put_request(id);
     }
 
-    /// Encodes a request into the control buffer, if connected.
+    /// Encodes a request into the control buffer, if connected. Fails the request if the server is too old for it.
     pub(super) fn put_request(&mut self, id: u64) {
-        let Some(pending) = self.requests.pending.get_mut(&id) else { return };
-        if !self.link.is_up() || pending.sent || pending.retry.is_some() {
-            return;
+        if let Err(error_code) = self.encode_request(id)
+            && let Some(request_id) = self.requests.pending.get(&id).map(|pending| pending.request_id)
+            && let Some(pending) = self.requests.take(request_id)
+        {
+            self.respond(pending.token, Err(pending.failure(error_code.into())));
         }
-        let server = self.link.server_name();
+    }
+
+    fn encode_request(&mut self, id: u64) -> Result<(), ErrorCode> {
+        let Some(pending) = self.requests.pending.get_mut(&id) else { return Ok(()) };
+        if !self.link.is_up() || pending.sent || pending.retry.is_some() {
+            return Ok(());
+        }
+        let (server, versions) = (self.link.server_name(), self.link.server_versions);
         let (request_id, control) = (pending.request_id, &mut self.control);
         match &pending.kind {
-            RequestKind::Start => return,
+            RequestKind::Start => return Ok(()),
             RequestKind::Register { name } => Command::Register { request_id, name, server }.put(control, &[]),
             RequestKind::Deregister { name, registration } => {
                 Command::Deregister { request_id, name, registration: *registration }.put(control, &[]);
             }
             RequestKind::OpenProducer { producer } => match self.producers.name(*producer) {
                 Some(name) => Command::OpenProducer { request_id, name }.put(control, &[]),
-                None => return,
+                None => return Ok(()),
             },
             RequestKind::CloseProducer { id, producer } => {
                 // Collect received delivery receipts first, or closing would also put them into the sender's inbox.
@@ -416,19 +433,23 @@ impl Session {
             }
             RequestKind::Attach { consumer } => match self.consumers.attach_command(*consumer, request_id, server) {
                 Some(command) => command.put(control, &[]),
-                None => return,
+                None => return Ok(()),
             },
             // `transmit_acks` sends these after the consumer's acks.
             RequestKind::Detach { consumer } | RequestKind::Barrier { consumer } => {
-                return self.consumers.make_ready(*consumer);
+                self.consumers.make_ready(*consumer);
+                return Ok(());
             }
-            RequestKind::Nack { hold, .. } => return self.consumers.make_ready(hold.consumer),
+            RequestKind::Nack { hold, .. } => {
+                self.consumers.make_ready(hold.consumer);
+                return Ok(());
+            }
             RequestKind::ListClients { after, limit } => {
                 let request = Request::ListClients { request_id, after: after.clone(), limit: *limit };
-                frame::put(control, REQUEST_KIND, &request, &[]);
+                put_supported(control, versions, &request)?;
             }
             RequestKind::Status(detail) => {
-                frame::put(control, REQUEST_KIND, &Request::Status { request_id, detail: *detail }, &[]);
+                put_supported(control, versions, &Request::Status { request_id, detail: *detail })?;
             }
             RequestKind::Topic(TopicRequest::Create(topic)) => {
                 Command::CreateTopic { request_id, topic }.put(control, &[])
@@ -448,7 +469,7 @@ impl Session {
             }
             RequestKind::Topics { after, limit } => {
                 let request = Request::ListTopics { request_id, after: after.clone(), limit: *limit };
-                frame::put(control, REQUEST_KIND, &request, &[]);
+                put_supported(control, versions, &request)?;
             }
             RequestKind::Query(query) => {
                 let request = match query.clone() {
@@ -462,7 +483,7 @@ impl Session {
                         Request::Presence { request_id, since, wait_ms }
                     }
                 };
-                frame::put(control, REQUEST_KIND, &request, &[]);
+                put_supported(control, versions, &request)?;
             }
             RequestKind::Operate(operation) => {
                 Command::Operate { request_id, operation: Operation::clone(operation) }.put(control, &[]);
@@ -471,20 +492,20 @@ impl Session {
                 // On a new connection, the server's `Welcome` has just arrived.
                 let wait_ms = until.saturating_sub(self.link.alive_at()).min(*wait).as_millis() as u32;
                 let request = Request::Query { request_id, query: (**query).clone(), wait_ms };
-                frame::put(control, REQUEST_KIND, &request, &[]);
+                put_supported(control, versions, &request)?;
             }
             RequestKind::Consume { consumer } => match self.queue_consumers.consume_command(*consumer, server) {
                 Some(command) => command.put(control, &[]),
-                None => return,
+                None => return Ok(()),
             },
             RequestKind::CloseConsumer { id, started } => {
                 Command::CloseConsumer { request_id, consumer: *id, started: *started }.put(control, &[]);
             }
             RequestKind::ReadClock => Command::ReadClock { request_id }.put(control, &[]),
-            RequestKind::Backup => frame::put(control, REQUEST_KIND, &Request::Backup { request_id }, &[]),
+            RequestKind::Backup => put_supported(control, versions, &Request::Backup { request_id })?,
             RequestKind::ReadBackup { backup, offset } => {
                 let request = Request::ReadBackup { request_id, backup: *backup, offset: *offset };
-                frame::put(control, REQUEST_KIND, &request, &[]);
+                put_supported(control, versions, &request)?;
             }
             RequestKind::Secret(request) => {
                 let request = match request.clone() {
@@ -495,7 +516,7 @@ impl Session {
                         Request::CreateToken { request_id, user, token, description, expires_at }
                     }
                 };
-                frame::put(control, REQUEST_KIND, &request, &[]);
+                put_supported(control, versions, &request)?;
             }
             RequestKind::Admin(operation) => {
                 let request = match operation.clone() {
@@ -505,10 +526,11 @@ impl Session {
                     AdminRequest::Transfer(server) => Request::TransferLeadership { request_id, server },
                     AdminRequest::Drain { server, drained } => Request::SetDrained { request_id, server, drained },
                 };
-                frame::put(control, REQUEST_KIND, &request, &[]);
+                put_supported(control, versions, &request)?;
             }
         }
         pending.sent = true;
+        Ok(())
     }
 
     /// Appends the requests that must follow this consumer's acks.
