@@ -37,7 +37,8 @@ pub struct ClientSettings {
     pub send_timeout: Option<Duration>,
     /// Name and version of the application, shown in server logs.
     pub agent: String,
-    /// The client fails over when a server sends nothing for this long. Default: 1 s.
+    /// The client fails over when a server answers nothing for this long. Deliveries are not answers, but the time that
+    /// they take to arrive is added. Default: 1 s.
     ///
     /// Pings are sent every third of this time. On an idle connection the interval grows to a tenth of the idle time,
     /// up to five times this value and at most 10 s.

@@ -351,8 +351,8 @@ impl RawProducer {
             Some(connection) => connection,
             None => {
                 // Round-robin, because random choice could pick the same paused server until the liveness deadline
-                // passes.
-                let servers = &self.ctx.plan.servers;
+                // passes. Spares are included, because they may have replaced all initial servers.
+                let servers = self.ctx.plan.server_hosts();
                 let server = servers[self.next_server % servers.len()].clone();
                 self.next_server += 1;
                 let connect = RawConnection::connect(&self.ctx, &server);

@@ -57,7 +57,8 @@ impl Drop for Driver {
 /// The reasons the driver woke up.
 #[derive(Default)]
 struct Wakeup {
-    read: bool,
+    /// Number of bytes read.
+    read: usize,
     wrote: bool,
     /// A stalled write made progress.
     unstalled: bool,
@@ -205,7 +206,7 @@ impl Driver {
                     Poll::Ready(Ok(0)) => {
                         wakeup.lost.get_or_insert_with(|| "the server closed the connection".to_owned());
                     }
-                    Poll::Ready(Ok(_)) => wakeup.read = true,
+                    Poll::Ready(Ok(bytes)) => wakeup.read = bytes,
                     Poll::Ready(Err(error)) => {
                         wakeup.tls_failure = TlsError::of(&error).cloned();
                         wakeup.lost = Some(error.to_string());
@@ -217,7 +218,7 @@ impl Driver {
             wakeup.tick = timed && sleep.as_mut().poll(context).is_ready();
             let Wakeup { read, wrote, unstalled, fetched, connected, lost, notified, tick, tls_failure: _ } = &wakeup;
             let has_result = fetched.is_some() || connected.is_some() || lost.is_some();
-            if *read || *wrote || *unstalled || *notified || *tick || has_result {
+            if *read > 0 || *wrote || *unstalled || *notified || *tick || has_result {
                 Poll::Ready(wakeup)
             } else {
                 Poll::Pending
@@ -249,8 +250,8 @@ impl Driver {
                 session.on_write_progress(now);
             }
             let mut lost = wakeup.lost;
-            if wakeup.read {
-                session.on_bytes_received(now);
+            if wakeup.read > 0 {
+                session.on_bytes_received(now, wakeup.read, inbound.len() > wakeup.read);
                 loop {
                     match frame::split(inbound, limits::CLIENT_FRAME_BYTES_MAX) {
                         Ok(Some(frame)) => violation = session.received(now, &frame).or(violation.take()),

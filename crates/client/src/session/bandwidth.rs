@@ -10,8 +10,9 @@ use std::time::Duration;
 const SIGNIFICANT_BYTES: u64 = 16 << 10;
 /// The estimate after the first timeout, in bytes per second. Later timeouts halve it, down to [`MIN_RATE`].
 const INITIAL_RATE: u64 = 512 << 10;
-const MIN_RATE: u64 = 32 << 10;
-/// Only bytes sent within this time of the server's last activity extend the timeout.
+/// The slowest link that the client allows for, in bytes per second.
+pub(super) const MIN_RATE: u64 = 32 << 10;
+/// Only bytes sent within this time of the server's last answer extend the timeout.
 const CREDIT_PERIOD: Duration = Duration::from_millis(300);
 
 /// A lower bound on the link's bandwidth.
@@ -40,7 +41,7 @@ impl BandwidthEstimate {
         self.rate.is_some()
     }
 
-    /// Records received bytes.
+    /// Records an answer from the server.
     pub(super) fn heard(&mut self, now: Duration) {
         self.heard = now;
     }

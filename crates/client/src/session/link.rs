@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use super::bandwidth::BandwidthEstimate;
+use super::heartbeat::{Heartbeat, INTERVALS};
 use super::login::Login;
 use super::servers::Servers;
 use super::{Error, Output, Session};
@@ -39,16 +40,13 @@ pub(super) struct Link {
     pub(super) server_versions: restante_proto::VersionRange,
     login: Login,
     cluster: Option<ClusterId>,
-    last_received: Duration,
+    heartbeat: Heartbeat,
     last_sent: Duration,
     bandwidth: BandwidthEstimate,
     /// When a frame other than a ping or pong was last sent or received.
     last_activity: Duration,
-    last_ping: Duration,
     /// The id of a ping waiting to be sent.
     ping: Option<u64>,
-    /// Pings sent since the server last showed any activity.
-    unanswered: u32,
     pings: u64,
     /// Why the last connection or attempt ended. A recent redirect takes precedence over failed attempts.
     pub(super) cause: String,
@@ -76,13 +74,11 @@ impl Link {
             server_versions: CLIENT_VERSIONS,
             login: Login::new(settings),
             cluster: settings.cluster,
-            last_received: Duration::ZERO,
+            heartbeat: Heartbeat::default(),
             last_sent: Duration::ZERO,
             bandwidth: BandwidthEstimate::default(),
             last_activity: Duration::ZERO,
-            last_ping: Duration::ZERO,
             ping: None,
-            unanswered: 0,
             pings: 0,
             cause: "no connection attempt has finished yet".to_owned(),
             redirected_at: None,
@@ -117,20 +113,15 @@ impl Link {
         &self.server().expect("requests are sent and replies handled only while connected").name
     }
 
-    pub(super) fn last_received(&mut self, now: Duration) {
-        self.mark_alive(now);
+    /// Records a frame that shows that the server receives what the client sends.
+    pub(super) fn on_answer(&mut self, now: Duration) {
+        self.heartbeat.on_answer(now);
         self.bandwidth.heard(now);
     }
 
     /// When the server was last known to be alive.
     pub(super) fn alive_at(&self) -> Duration {
-        self.last_received
-    }
-
-    /// Records that the server is alive because it sent or accepted bytes.
-    pub(super) fn mark_alive(&mut self, now: Duration) {
-        self.last_received = now;
-        self.unanswered = 0;
+        self.heartbeat.last_received()
     }
 
     pub(super) fn last_sent(&mut self, now: Duration, bytes: usize) {
@@ -170,19 +161,19 @@ impl Link {
     /// When the next ping is due: a third of the heartbeat timeout after the last activity. On idle connections the
     /// interval grows to a tenth of the idle time, so that many idle clients do not load the servers.
     fn ping_due(&self, settings: &ClientSettings) -> Duration {
-        let base_interval = settings.heartbeat_timeout / 3;
-        let pause = match self.unanswered {
-            0 => (self.last_ping.saturating_sub(self.last_activity) / 10)
+        let (base_interval, last_ping) = (settings.heartbeat_timeout / INTERVALS, self.heartbeat.last_ping());
+        let pause = match self.heartbeat.is_answered() {
+            true => (last_ping.saturating_sub(self.last_activity) / 10)
                 .min(settings.heartbeat_timeout * 5)
                 .max(base_interval),
-            _ => base_interval,
+            false => base_interval,
         };
         // Stay below the server's idle timeout.
         let pause = pause.min(PING_INTERVAL_MAX);
         let quiet_since = if self.bandwidth.is_slow() {
-            self.last_ping
+            last_ping
         } else {
-            self.last_received.min(self.last_sent).max(self.last_ping)
+            self.heartbeat.silent_since().min(self.last_sent).max(last_ping)
         };
         quiet_since + pause
     }
@@ -200,11 +191,21 @@ impl Link {
 }
 
 impl Session {
+    /// Records that `bytes` arrived, before the frames that they complete are handled. `continues_frame` says that the
+    /// bytes before them ended within a frame.
+    pub fn on_bytes_received(&mut self, now: Duration, bytes: usize, continues_frame: bool) {
+        self.link.heartbeat.on_bytes(now, bytes, continues_frame);
+    }
+
+    /// Records that a stalled write made progress, which shows that the server receives it.
+    pub fn on_write_progress(&mut self, now: Duration) {
+        self.link.heartbeat.on_answer(now);
+    }
+
     /// Starts the handshake on a newly opened connection.
     pub fn connected(&mut self, now: Duration) {
         let Phase::Connecting { .. } = self.link.phase else { return };
         self.link.phase = Phase::Handshake { deadline: now + self.handshake_timeout() };
-        self.link.last_received(now);
         self.link.bandwidth.begin(now);
         self.control.clear();
         self.control.extend_from_slice(&CLIENT_MAGIC);
@@ -367,7 +368,7 @@ impl Session {
         self.link.phase = Phase::Up { since: now, server };
         self.link.last_sent = now;
         self.link.last_activity = now;
-        self.link.last_ping = now;
+        self.link.heartbeat = Heartbeat::new(now);
         self.link.ping = None;
         self.resend_all();
         Ok(())
@@ -423,17 +424,12 @@ impl Session {
                 self.link.login.on_timeout();
             }
             Phase::Up { .. } if self.link.ping_due(&self.settings) <= now => {
-                // Require two unanswered pings as well as the timeout: if this process was paused, the timestamps are
-                // old although the server is healthy.
-                let since = self.link.last_received.max(self.link.bandwidth.clear_at());
-                let silent = now.saturating_sub(since) >= self.settings.heartbeat_timeout;
-                if silent && self.link.unanswered >= 2 {
+                let interval = self.settings.heartbeat_timeout / INTERVALS;
+                if self.link.heartbeat.on_ping_due(now, interval, self.link.bandwidth.clear_at()) {
                     self.link.bandwidth.on_timeout(self.producers.pending);
                     return self.drop_link(now, format!("no response for {:?}", self.settings.heartbeat_timeout));
                 }
                 self.link.pings += 1;
-                self.link.unanswered += 1;
-                self.link.last_ping = now;
                 self.link.ping = Some(self.link.pings);
             }
             _ => {}

@@ -10,6 +10,7 @@ mod bandwidth;
 mod byte_queue;
 mod consumer;
 mod consumers;
+mod heartbeat;
 mod implicit;
 mod leases;
 mod link;
@@ -203,22 +204,11 @@ impl Session {
         self.outputs.pop_front()
     }
 
-    /// Records that bytes arrived. Partial frames count as activity, since a large frame may take long.
-    pub fn on_bytes_received(&mut self, now: Duration) {
-        self.link.last_received(now);
-    }
-
-    /// Records that a stalled write made progress, which shows that the server is alive.
-    pub fn on_write_progress(&mut self, now: Duration) {
-        self.link.mark_alive(now);
-    }
-
     /// Handles a received frame. If it breaks the protocol, drops the connection and returns the reason.
     pub fn received(&mut self, now: Duration, frame: &Frame) -> Option<String> {
         if !self.link.is_open() {
             return None;
         }
-        self.link.last_received(now);
         let violation = self.on_frame(now, frame).err();
         if let Some(reason) = &violation {
             self.drop_link(now, reason.clone());
@@ -250,6 +240,9 @@ impl Session {
         }
         if !matches!(reply, Reply::Pong(_)) {
             self.link.last_activity(now);
+        }
+        if !is_pushed(&reply) {
+            self.link.on_answer(now);
         }
         match reply {
             Reply::Welcome { versions, .. } if versions.negotiate(CLIENT_VERSIONS).is_none() => {
@@ -645,6 +638,24 @@ impl Session {
 
 fn random_request_id(rng: &mut StdRng) -> RequestId {
     u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64())
+}
+
+/// Whether a server sends this reply even if it receives nothing from the client.
+///
+/// A keepalive is not among them: the server sends it only while it holds back frames that it has received.
+fn is_pushed(reply: &Reply) -> bool {
+    matches!(
+        reply,
+        Reply::Deliver { .. }
+            | Reply::Withdrawn { .. }
+            | Reply::Acked { .. }
+            | Reply::Fenced { .. }
+            | Reply::Leased { .. }
+            | Reply::LeasesExpired { .. }
+            | Reply::ConsumerDetached { .. }
+            | Reply::DeliveryReceipt { .. }
+            | Reply::Servers { .. }
+    )
 }
 
 /// Whether an error means that the server has ended this connection's login. A new connection shows what remains of it.

@@ -177,3 +177,48 @@ fn silent_server_is_dropped_but_paused_client_pings_first() {
     paused.advance(ms(600));
     assert!(paused.session.link.is_up());
 }
+
+/// Feeds the session one read every `pause` without answering its pings. Returns when it fails over, if it does so within
+/// a minute.
+fn failover_time(harness: &mut Harness, pause: Duration, mut read: impl FnMut(&mut Harness)) -> Option<Duration> {
+    let began = harness.now;
+    while harness.session.link.is_up() && harness.now - began < ms(60_000) {
+        read(harness);
+        harness.sent();
+        harness.advance(pause);
+    }
+    (!harness.session.link.is_up()).then(|| harness.now - began)
+}
+
+#[test]
+fn deliveries_do_not_hide_that_the_server_receives_nothing() {
+    for pause in [10, 100, 300] {
+        let mut harness = Harness::up(settings());
+        harness.consumer(1000);
+        let mut offset = 0;
+        let took = failover_time(&mut harness, ms(pause), |harness| {
+            offset += 1;
+            harness.session.on_bytes_received(harness.now, 100, false);
+            harness.deliver(1, [offset]);
+        });
+        assert!(took.is_some_and(|took| took < ms(2500)), "{took:?} with a delivery every {pause} ms");
+    }
+}
+
+#[test]
+fn pong_may_wait_behind_deliveries_on_a_slow_link() {
+    // Whole frames at 40 kB/s, and one large frame at 1 kB/s. The client is paused before either begins.
+    for (bytes, continues_frame) in [(4000, false), (100, true)] {
+        let mut harness = Harness::up(settings());
+        harness.advance(ms(60_000));
+        let read = |harness: &mut Harness| harness.session.on_bytes_received(harness.now, bytes, continues_frame);
+        assert_eq!(failover_time(&mut harness, ms(100), read), None);
+        assert!(failover_time(&mut harness, ms(100), |_| {}).is_some_and(|took| took <= ms(2000)));
+    }
+}
+
+#[test]
+fn keepalives_of_a_server_that_pauses_reading_prevent_a_failover() {
+    let mut harness = Harness::up(settings());
+    assert_eq!(failover_time(&mut harness, ms(300), |harness| harness.reply(&Reply::Pong(0))), None);
+}
