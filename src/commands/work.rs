@@ -27,8 +27,8 @@ use crate::local::program::{self, Program, Verdict};
 /// for as long as the program runs. Start any number of workers, on any machines.
 ///
 /// With --send-to or --publish-to, the program's stdout is sent in one atomic operation with the ack, so each job's
-/// result appears exactly once even if a job runs again. Otherwise stdout is the reply if the message is a request, and
-/// is printed if not.
+/// result appears exactly once even if a job runs again. While the destination is full, the job waits. Without these
+/// options, stdout is the reply if the message is a request, and is printed if not.
 ///
 /// Ctrl-C or SIGTERM lets the running jobs finish, and returns the prefetched ones. A second signal kills the jobs.
 #[derive(Debug, Args)]
@@ -229,5 +229,10 @@ async fn ack(job: Job, results: Option<Address>, stdout: Vec<u8>) -> Result<(), 
             job.headers.iter().filter(|(name, _)| [MESSAGE_KEY, REPLY_TO, CORRELATION_ID].contains(&name.as_str()));
         Outgoing::new(to, kept.fold(Message::new(stdout), |message, (name, value)| message.header(name, value)))
     });
-    job.ack_and_send(result).await
+    let message = Delivery::clone(&job);
+    let Err(mut failed) = job.ack_and_send(result.clone()).await else { return Ok(()) };
+    let is_full = failed.is_full();
+    let Some(job) = failed.job.take_if(|_| is_full) else { return Err(failed) };
+    program::report(&message, &format!("waiting to send the result: {failed}"));
+    job.ack_and_send_when_ready(result.into_iter().collect()).await
 }

@@ -238,6 +238,17 @@ impl Error {
         )
     }
 
+    /// Whether a request failed because its cursor was moved, taken or deleted.
+    pub(crate) fn is_cursor_lost(&self) -> bool {
+        match self {
+            Self::Rejected(
+                ErrorCode::CursorMoved | ErrorCode::CursorTaken | ErrorCode::NoSuchCursor | ErrorCode::NotRetained,
+            ) => true,
+            Self::Unknown { cause: Some(cause), .. } => cause.is_cursor_lost(),
+            _ => false,
+        }
+    }
+
     /// The error to report for `operation`. A denial says nothing about an earlier copy that may have been applied.
     pub(crate) fn for_attempt(self, operation: &'static str, maybe_applied: bool) -> Self {
         match maybe_applied && self.is_denial() {

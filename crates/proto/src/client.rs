@@ -573,9 +573,23 @@ pub enum Reply {
         /// The missing permission.
         permission: String,
     },
+    /// An `Ack` was dropped because the user may not consume from that inbox. Since protocol version 6.
+    AckDenied {
+        /// The inbox.
+        registration: RegistrationId,
+        /// The epoch that the ack named.
+        epoch: Epoch,
+        /// The user's name.
+        user: String,
+    },
 }
 
 impl Reply {
+    /// Whether a server withholds this notice from a client of protocol `version`.
+    pub fn is_withheld_from(&self, version: u16) -> bool {
+        matches!(self, Self::AckDenied { .. }) && version < 6
+    }
+
     /// Decodes a reply and returns it with the bytes that follow, or `None` for a reply that only newer versions know.
     /// An error code that only newer versions know becomes [`ErrorCode::Unrecognized`].
     ///

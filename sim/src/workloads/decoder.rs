@@ -323,6 +323,7 @@ impl FrameInterpreter {
                 client(format!("Attached to {owner}, epoch {epoch}, acked up to {acked}"))
             }
             Reply::TokenCreated { id, .. } => client(format!("Created token {id}")),
+            Reply::AckDenied { user, .. } => client(format!("Ack denied to {user}")),
             Reply::SendDenied { first, permission, .. } => client(format!("Send #{first} needs `{permission}`")),
             Reply::Detached { .. } => client("Detached".to_owned()),
             Reply::Deliver { registration, epoch, deliveries } => {

@@ -23,6 +23,8 @@ enum Outcome {
     Failed(String),
     /// It lacked this permission.
     Denied(String),
+    /// It was an ack by id, whose denial does not name the inbox.
+    AckDenied,
     Unauthenticated,
     /// The user may not act in the namespace that it asked for.
     OtherNamespace,
@@ -55,7 +57,7 @@ struct Rule {
     is_owned: bool,
     /// It is made to fail behind the gate, because it would disturb the server, or because no one answers it.
     may_fail: bool,
-    /// It has no reply, so a denial shows only in that nothing changes.
+    /// It has no reply if it succeeds, which shows only in that something changes.
     is_silent: bool,
     /// Opening its connection attaches a consumer, which the attempt of the revoked caller does before the revocation.
     attaches: bool,
@@ -134,7 +136,7 @@ fn violations(server: &Server, fixture: &Fixture, rule: &Rule, attempt: Attempt<
 
     if rule.is_owned {
         expect("another user", by(Who::with(&server.stranger_token)), &|outcome| {
-            matches!(outcome, Outcome::Done(_) | Outcome::Failed(_))
+            matches!(outcome, Outcome::Done(_) | Outcome::Failed(_) | Outcome::AckDenied)
                 && reveals_nothing(outcome)
                 && !format!("{outcome:?}").contains(&fixture.client)
         });
@@ -148,7 +150,7 @@ fn violations(server: &Server, fixture: &Fixture, rule: &Rule, attempt: Attempt<
         fixture.set_permissions(server, &permissions);
         expect(&format!("without `{lacking}`"), by(Who::with(&fixture.token)), &|outcome| match outcome {
             Outcome::Denied(permission) => permission == lacking && rule.lists.is_none(),
-            Outcome::Done(_) if rule.is_silent => true,
+            Outcome::AckDenied => rule.is_silent,
             Outcome::Done(_) | Outcome::Failed(_) => rule.lists.is_some() && reveals_nothing(outcome),
             _ => false,
         });

@@ -332,6 +332,7 @@ fn attempt(server: &Server, who: Who<'_>, input: Input<'_>, on_open: &dyn Fn()) 
                 denial = Some(permission);
                 continue;
             }
+            Reply::AckDenied { .. } => Outcome::AckDenied,
             Reply::Rejected { error_code, .. } => outcome_of(error_code),
             Reply::SendFailed { reason, .. } => Outcome::Failed(reason.to_string()),
             Reply::PublishAcks { outcomes, .. } => match (outcomes[0].first, denial) {

@@ -239,7 +239,8 @@ async fn ids_of_another_user_neither_leak_nor_disturb() {
     let (epoch, closed) = (Epoch(1), RequestError::Producer(SendFailure::ProducerClosed));
 
     let elsewhere = tenant(&server, Vec::new()).await;
-    for other in [user(&server.caller, "eve", &["send client:*"]).await, user(&elsewhere, "bob", &all).await] {
+    let (eve, namesake) = (user(&server.caller, "eve", &["send client:*"]).await, user(&elsewhere, "bob", &all).await);
+    for (other, shares_namespace) in [(eve, true), (namesake, false)] {
         // Its session is newer than the owner's, so it would take over any route that it shared.
         let mut connection = Connection::open(&other);
         connection.pipeline.submit(&[run_to(Target::Client("bob"), producer, 1, &[b"\0"])]).await.unwrap();
@@ -248,6 +249,9 @@ async fn ids_of_another_user_neither_leak_nor_disturb() {
         assert!(matches!(poll, Reply::SendFailed { reason: SendFailure::ProducerClosed, .. }));
         let ack = Command::Ack { registration, epoch, up_to: Offset(9), ranges: Vec::new() };
         connection.pipeline.submit(&[encode(&ack, &[])]).await.unwrap();
+        if shares_namespace {
+            assert_eq!(connection.next().await, Reply::AckDenied { registration, epoch, user: "eve".to_owned() });
+        }
         let detached = connection.ask(Command::Detach { request_id: 2, registration, epoch, delivered: None }).await;
         assert!(matches!(detached, Reply::Rejected { request_id: Some(2), .. }), "{detached:?}");
         let other = session(&other);

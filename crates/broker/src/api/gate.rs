@@ -380,7 +380,10 @@ impl Session {
                 let encoded = frame::encode(&replacement);
                 self.admit_checked(id, &[(replacement, &encoded[..])]).await?;
             }
-            // An ack has no reply. It is dropped, like one from a fenced consumer.
+            // The denial's permission is left out: it would tell the caller the name that belongs to an id.
+            (&Command::Ack { registration, epoch, .. }, ErrorCode::PermissionDenied { user, .. }) => {
+                reply(Reply::AckDenied { registration, epoch, user });
+            }
             (_, error_code) => {
                 if let request_id @ Some(_) = command.request_id() {
                     reply(Reply::Rejected { request_id, error_code });

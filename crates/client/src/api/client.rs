@@ -169,10 +169,11 @@ impl Client {
         runtime::timeout(self.timeout, response).await.unwrap_or_else(timed_out)
     }
 
-    /// Ends this specific registration, never a newer one with the same name.
+    /// Ends this specific registration, never a newer one with the same name, and discards its inbox. It also succeeds if
+    /// the registration has already ended, so it is safe to repeat.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if the registration has already ended, or a timeout.
+    /// [`Error::Rejected`] if the user may not manage that client, or a timeout.
     pub async fn deregister_exactly(&self, registration: &Registration) -> Result<(), Error> {
         let Registration { name, id, .. } = registration;
         self.request(|session, now, token| session.deregister(now, name, Some(*id), token)).await.map(drop)

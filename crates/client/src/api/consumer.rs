@@ -328,6 +328,7 @@ impl Consumer {
     ///
     /// # Errors
     /// A timeout, in which case detaching continues in the background, or the error that shut the client down.
+    /// [`Error::Unknown`] if the user lost its permission before the last acks were confirmed.
     pub async fn close(self) -> Result<(), Error> {
         let response = self.attachment.shared.request(|session, _, token| self.attachment.detach(session, Some(token)));
         self.client.with_timeout(response, "detaching").await

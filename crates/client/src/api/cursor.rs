@@ -199,9 +199,7 @@ impl CursorState {
                 let mut progress = self.progress.lock();
                 progress.committed = progress.committed.max(up_to);
             }
-            Err(Error::Rejected(
-                ErrorCode::CursorMoved | ErrorCode::CursorTaken | ErrorCode::NoSuchCursor | ErrorCode::NotRetained,
-            )) => self.fenced.store(true, Relaxed),
+            Err(error) if error.is_cursor_lost() => self.fenced.store(true, Relaxed),
             Err(_) => {}
         }
         response.map(drop)

@@ -9,12 +9,17 @@ use std::time::Duration;
 
 use super::ack_and_send::{AckFuture, Outgoing, check_results};
 use crate::connection::shared::Shared;
-use crate::error::Error;
+use crate::error::{Error, SendError};
 use crate::message::{Delivery, Message, millis_rounded_up};
 use crate::session::{LeaseId, Response};
 use restante_proto::queue::{Nack, check_lease};
 use restante_proto::sharing::{Address, Delivered};
-use restante_proto::{ConsumerId, Name, Tag};
+use restante_proto::{ConsumerId, Name, SendRejection, Tag};
+use restante_runtime as runtime;
+
+/// The first pause before results are offered to a full destination again. It doubles up to [`FULL_PAUSE_MAX`].
+const FULL_PAUSE_MIN: Duration = Duration::from_millis(20);
+const FULL_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// What the jobs of one consumer have in common.
 pub(super) struct Source {
@@ -133,7 +138,8 @@ impl Job {
     /// known.
     ///
     /// If a result is invalid or rejected, for example by a full queue, the [`AckAndSendError`] gives the job back. If
-    /// that error or the future is dropped, the job is [retried](Job::retry).
+    /// that error or the future is dropped, the job is [retried](Job::retry). To wait for a full destination instead,
+    /// use [`Job::ack_and_send_when_ready`].
     ///
     /// ```no_run
     /// # use restante_client::{Error, Job, Outgoing};
@@ -145,6 +151,30 @@ impl Job {
     /// ```
     pub fn ack_and_send(self, results: impl IntoIterator<Item = Outgoing>) -> AckAndSendFuture {
         self.send(results, false)
+    }
+
+    /// Like [`Job::ack_and_send`], but waits while a destination [is full](AckAndSendError::is_full). The job stays leased
+    /// and costs no attempt, so a full queue slows its upstream workers instead of dead-lettering their jobs.
+    ///
+    /// The results are queued at once. If they are rejected, they are offered again at least once per second for as long
+    /// as the future is polled. There is no time limit: it waits forever for a result that is larger than the
+    /// destination's limit. Dropping the future while it waits [retries](Job::retry) the job.
+    pub fn ack_and_send_when_ready(
+        self,
+        results: Vec<Outgoing>,
+    ) -> impl Future<Output = Result<(), AckAndSendError>> + Send + use<> {
+        let mut sending = self.ack_and_send(results.iter().cloned());
+        async move {
+            let mut pause = FULL_PAUSE_MIN;
+            loop {
+                let Err(mut failed) = sending.await else { return Ok(()) };
+                let is_full = failed.is_full();
+                let Some(job) = failed.job.take_if(|_| is_full) else { return Err(failed) };
+                runtime::sleep(pause).await;
+                pause = (pause * 2).min(FULL_PAUSE_MAX);
+                sending = job.ack_and_send(results.iter().cloned());
+            }
+        }
     }
 
     /// Acks a request and sends `message` to its requester, atomically. It is a plain ack if the message is not a request
@@ -221,6 +251,22 @@ pub struct AckAndSendError {
     pub error: Error,
     /// The job, if it is still unsettled. Dropping it retries it with `error`.
     pub job: Option<Box<Job>>,
+}
+
+impl AckAndSendError {
+    /// Whether a result was rejected only for lack of space: in a queue, an inbox, a topic's subscriber or the
+    /// namespace's storage quota. The same results can succeed once messages have been consumed.
+    pub fn is_full(&self) -> bool {
+        matches!(
+            self.error,
+            Error::Send(SendError::Rejected(
+                SendRejection::QueueFull
+                    | SendRejection::InboxFull
+                    | SendRejection::SubscriberFull
+                    | SendRejection::StorageQuota { .. }
+            ))
+        )
+    }
 }
 
 impl From<AckAndSendError> for Error {

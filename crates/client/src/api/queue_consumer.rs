@@ -6,16 +6,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use futures::{FutureExt as _, TryStreamExt as _};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 
 use super::ack_and_send::{Outgoing, sender_name};
 use super::client::{Client, unexpected};
-use super::job::{Job, Source};
+use super::job::{AckAndSendError, Job, Source};
 use crate::error::Error;
 use crate::message::Delivery;
 use crate::session::{NextJob, Response};
 use crate::settings::ConsumeOptions;
 use restante_proto::{ConsumerId, Name, limits};
+
+type Sending = Pin<Box<dyn Future<Output = Result<(), AckAndSendError>> + Send>>;
 
 /// One of the competing consumers of a queue: a [`Stream`](futures::Stream) of [`Job`]s.
 ///
@@ -107,8 +110,9 @@ impl QueueConsumer {
     /// Runs `handler` on each message, on up to `concurrency` at a time (at least 1), until the consumer ends.
     ///
     /// If the handler returns `Ok`, the message is acked and the results, if any, are sent
-    /// [atomically](Job::ack_and_send). If it returns `Err` or a result is rejected, the message is
-    /// [retried](Job::retry) with that error.
+    /// [atomically](Job::ack_and_send). While a destination is full, the message
+    /// [waits](Job::ack_and_send_when_ready) and takes up one place of the prefetch. If the handler returns `Err` or a
+    /// result is rejected for another reason, the message is [retried](Job::retry) with that error.
     ///
     /// The handlers run on the calling task, so spawn work that needs a core of its own. Dropping the future cancels
     /// them, which counts an attempt for each.
@@ -121,14 +125,25 @@ impl QueueConsumer {
         R: IntoIterator<Item = Outgoing>,
         E: Display,
     {
-        self.try_for_each_concurrent(concurrency.max(1) as usize, |job| {
-            handler(Delivery::clone(&job)).map(|result| {
-                match result {
-                    Ok(results) => drop(job.ack_and_send(results)),
-                    Err(error) => drop(job.retry(error)),
+        let (mut handling, mut sending) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let mut is_open = true;
+        poll_fn(|context| {
+            loop {
+                while is_open && handling.len() < concurrency.max(1) as usize {
+                    let Poll::Ready(next) = self.poll_job(context) else { break };
+                    match next.transpose()? {
+                        Some(job) => handling.push(handler(Delivery::clone(&job)).map(|result| settle(job, result))),
+                        None => is_open = false,
+                    }
                 }
-                Ok(())
-            })
+                // Dropping an error retries its job.
+                while let Poll::Ready(Some(_)) = sending.poll_next_unpin(context) {}
+                match handling.poll_next_unpin(context) {
+                    Poll::Ready(Some(results)) => sending.extend(results),
+                    Poll::Ready(None) if !is_open => return Poll::Ready(Ok(())),
+                    _ => return Poll::Pending,
+                }
+            }
         })
         .await
     }
@@ -145,6 +160,16 @@ impl QueueConsumer {
         let closed = self.client.request(|session, _, token| session.close_queue_consumer(self.key, Some(token)));
         self.client.with_timeout(closed, "closing a queue consumer").await
     }
+}
+
+/// Settles a job with its handler's result. Returns a future if there are messages, which may have to be sent again.
+fn settle<R: IntoIterator<Item = Outgoing>, E: Display>(job: Job, result: Result<R, E>) -> Option<Sending> {
+    match result.map(Vec::from_iter) {
+        Ok(results) if !results.is_empty() => return Some(Box::pin(job.ack_and_send_when_ready(results))),
+        Ok(_) => drop(job.ack()),
+        Err(error) => drop(job.retry(error)),
+    }
+    None
 }
 
 impl futures::Stream for QueueConsumer {

@@ -194,7 +194,8 @@ impl TopicReader {
     /// outcome yet. Does nothing without a cursor.
     ///
     /// # Errors
-    /// [`Error::Rejected`] with `CursorTaken`, `CursorMoved` or `NoSuchCursor`, or a timeout.
+    /// [`Error::Rejected`] with `CursorTaken`, `CursorMoved` or `NoSuchCursor`, or a timeout. If the commit had to be
+    /// resent, such a rejection is the cause of an [`Error::Unknown`] instead, because the first copy may have succeeded.
     pub fn commit(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
         let commit = self.cursor.as_ref().map(|cursor| cursor.commit(self.position.after));
         async move {

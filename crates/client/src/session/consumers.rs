@@ -382,6 +382,22 @@ impl Session {
         }
     }
 
+    /// Ends a consumer whose acks are denied. That happens when it closes across the loss of its permission, because it
+    /// then sends its last acks without attaching again.
+    pub(super) fn on_ack_denied(&mut self, registration: RegistrationId, epoch: Epoch, user: String) {
+        let Some(&key) = self.consumers.by_epoch.get(&(registration, epoch)) else { return };
+        let consumer = &self.consumers.all[key];
+        let delivered = Some(Offset(consumer.taken));
+        let permission = format!("consume client:{}", consumer.name);
+        let error = Error::from(ErrorCode::PermissionDenied { user, permission });
+        // Earlier copies of the acks may have been applied.
+        for request in self.requests.take_for_consumer(key) {
+            self.respond(request.token, Err(error.clone().for_attempt("flushing acks", true)));
+        }
+        self.end_consumer(key, Some(error));
+        self.put_cleanup(|request_id| Command::Detach { request_id, registration, epoch, delivered });
+    }
+
     /// Ends a consumer and completes all operations that wait on it.
     fn end_consumer(&mut self, key: usize, error: Option<Error>) {
         let reason = error.clone().unwrap_or(Error::Closed);

@@ -292,6 +292,7 @@ impl Session {
                 self.on_deliver(now, registration, epoch, deliveries, contents)?;
             }
             Reply::Acked { registration, epoch, up_to } => self.on_acked(registration, epoch, up_to),
+            Reply::AckDenied { registration, epoch, user } => self.on_ack_denied(registration, epoch, user),
             Reply::Withdrawn { registration, epoch, offset } => self.on_withdrawn(registration, epoch, offset),
             Reply::Fenced { registration, epoch, by } => self.on_fenced(registration, epoch, by),
             Reply::Clients { request_id, clients, more } => {

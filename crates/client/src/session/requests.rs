@@ -238,7 +238,17 @@ pub(super) struct PendingRequest {
 impl PendingRequest {
     /// The error to report if the request fails with `error`.
     pub(super) fn failure(&self, error: Error) -> Error {
-        error.for_attempt(self.kind.description(), self.maybe_applied && !self.kind.is_harmless())
+        match &self.kind {
+            // The cluster does not remember commits, so the cursor may have been lost after the first copy moved it.
+            RequestKind::Operate(operation)
+                if self.maybe_applied
+                    && matches!(**operation, Operation::CommitCursor { .. })
+                    && error.is_cursor_lost() =>
+            {
+                Error::Unknown { operation: "committing a cursor", cause: Some(Box::new(error)) }
+            }
+            kind => error.for_attempt(kind.description(), self.maybe_applied && !kind.is_harmless()),
+        }
     }
 }
 

@@ -149,3 +149,32 @@ async fn reader_of_a_short_history_polls_only_when_asked_for_more() {
     assert_eq!(cluster.replica.lock().queries, 1);
     assert!(matches!(within(reader.next()).await, Some(Ok(TopicEvent::Message(new))) if new.payload == "new"));
 }
+
+#[tokio::test]
+async fn work_waits_for_a_full_destination_without_spending_attempts() {
+    let cluster = Cluster::new(1).await;
+    let client = start(settings(&cluster)).await;
+    let input = create(&client, "in", vec![QueueSetting::Retry(RetrySetting::MaxAttempts(Some(1)))]).await;
+    let output = create(&client, "out", vec![QueueSetting::MaxMessages(Some(1))]).await;
+    for payload in ["1", "2", "3"] {
+        input.send(payload).await.unwrap();
+    }
+    let (handled, mut calls) = tokio::sync::mpsc::unbounded_channel();
+    let copy = move |message: Delivery| {
+        handled.send(()).unwrap();
+        std::future::ready(Ok::<_, Error>([Outgoing::to_queue("out", message.payload)]))
+    };
+    let worker = runtime::spawn(async move { input.work(8, copy).await });
+    // All three results are on their way before the first is consumed.
+    for _ in 0..3 {
+        within(calls.recv()).await.unwrap();
+    }
+    let mut results = output.consume(1).await.unwrap();
+    for _ in 0..3 {
+        within(next(&mut results).await.ack()).await.unwrap();
+    }
+    let counters = stats(&client, "in").await.counters;
+    assert_eq!((counters.acked, counters.dead_lettered, calls.len()), (3, 0, 0));
+    client.close().await;
+    assert_eq!(within(worker).await.unwrap(), Ok(()));
+}

@@ -117,7 +117,7 @@ mod replies {
         Deliver, Acked, Fenced, Rejected, Redirect, Clients, Status, Done, Servers,
         BackupStarted, BackupPart, DeliveryReceipt, Withdrawn, Topics, Subscribers,
         Retained, Inbox, Presence, Peeked, Clock, Operated, Answer, Consuming, Leased, Settled, LeasesExpired,
-        ConsumerDetached, TokenCreated, SendDenied,
+        ConsumerDetached, TokenCreated, SendDenied, AckDenied,
     );
 
     fn delivery(offset: u64, redelivered: bool, content_bytes: u32) -> Delivery {
@@ -299,6 +299,7 @@ mod replies {
             ("", Reply::Detached { request_id }, b""),
             ("", Reply::Deliver { registration, epoch, deliveries }, b"\x00x\x00\x00w\x00yz"),
             ("", Reply::Acked { registration, epoch, up_to: Offset(200) }, b""),
+            ("", Reply::AckDenied { registration, epoch, user: "alice".to_owned() }, b""),
             (".by-newer", Reply::Fenced { registration, epoch, by: Some(Epoch(3)) }, b""),
             (".by-end", Reply::Fenced { registration, epoch, by: None }, b""),
             (".request", Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::NotRegistered }, b""),

@@ -233,6 +233,7 @@ impl Session {
             Reply::Servers { .. }
             | Reply::Pong(KEEPALIVE)
             | Reply::SendDenied { .. }
+            | Reply::AckDenied { .. }
             | Reply::Acked { .. }
             | Reply::Fenced { .. }
             | Reply::Withdrawn { .. }

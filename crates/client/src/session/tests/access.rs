@@ -3,6 +3,7 @@
 use restante_proto::auth::{AuthFailure, Secret};
 use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::operation::Operation;
+use restante_proto::retention::OpenCursor;
 use restante_runtime::tls::TlsError;
 
 use super::*;
@@ -260,4 +261,41 @@ fn slow_logins_get_more_time() {
         (harness.session.next_tick().unwrap() - harness.now).as_millis()
     });
     assert_eq!(allowed, [2000, 2500, 3000, 3500, 4000, 4500, 5000, 5000]);
+}
+
+#[test]
+fn denied_ack_fails_the_close_of_its_consumer() {
+    let mut harness = Harness::up(with_token());
+    let consumer = harness.consumer(1);
+    harness.deliver(1, [1]);
+    harness.session.next_delivery(harness.now, consumer);
+    harness.session.ack_one(consumer, Offset(1));
+    harness.session.detach(consumer, Some(0));
+    harness.reply(&Reply::Rejected { request_id: None, error_code: ErrorCode::PermissionsChanged });
+    harness.connect();
+    harness.sent();
+    harness.reply(&Reply::AckDenied { registration: Id(2), epoch: Epoch(1), user: "ann".into() });
+    let denial = ErrorCode::PermissionDenied { user: "ann".into(), permission: "consume client:bob".into() };
+    let unknown = Error::Unknown { operation: "flushing acks", cause: Some(Box::new(denial.into())) };
+    assert_eq!(harness.failures(), [unknown]);
+    assert!(harness.session.consumers.all.is_empty() && harness.session.requests.is_empty());
+}
+
+#[test]
+fn fencing_of_a_resent_commit_is_unknown() {
+    for is_resent in [false, true] {
+        let mut harness = Harness::up(settings());
+        let cursor = OpenCursor { topic: name("orders"), name: name("billing"), epoch: Epoch(1) };
+        harness.session.operate(harness.now, Operation::CommitCursor { cursor, up_to: Offset(7), close: false }, 0);
+        let [Sent::Other { request_id, .. }] = harness.commands()[..] else { panic!("one command") };
+        if is_resent {
+            harness.reconnect();
+        }
+        harness.reply(&Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::CursorTaken });
+        match &harness.failures()[..] {
+            [Error::Unknown { cause: Some(cause), .. }] if is_resent => assert!(cause.is_cursor_lost()),
+            [error] => assert_eq!((error, is_resent), (&ErrorCode::CursorTaken.into(), false)),
+            other => panic!("{other:?}"),
+        }
+    }
 }
