@@ -13,8 +13,8 @@ use crate::common::values::{self, ClusterList, Servers};
 
 /// Create the certificates, config files and admin credential for a secure cluster.
 ///
-/// Writes one CA for servers and one for clients, a folder for each server, and admin.toml with the first admin token.
-/// It starts nothing, and never overwrites a file.
+/// Writes one CA for servers and one for clients, a folder for each server, admin.toml with the first admin token, and
+/// metrics.token for Prometheus. It starts nothing, and never overwrites a file.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! admin.toml                     a context with the admin token
+//! metrics.token                  the token with which Prometheus scrapes the servers
 //! server-ca.pem, client-ca.pem   the trusted CA certificates: two of a kind while that CA is being replaced
 //! ca-keys/                       the CAs that sign new certificates, with their private keys
 //! servers.toml                   each server's address and other names
@@ -26,6 +27,7 @@ use crate::common::files::{self, Access};
 use crate::common::values;
 
 const SERVERS_FILE: &str = "servers.toml";
+const METRICS_TOKEN_FILE: &str = "metrics.token";
 const CA_KINDS: [CaKind; 2] = [CaKind::Server, CaKind::Client];
 
 /// A server's entry in `servers.toml`.
@@ -107,6 +109,7 @@ impl ClusterDirectory {
             files::replace(&directory.signer(kind), &ca.to_pem(), Access::Owner)?;
         }
         directory.save_servers()?;
+        files::replace(&root.join(METRICS_TOKEN_FILE), new_token().expose(), Access::Owner)?;
         let token = new_token();
         for (name, entry) in &directory.servers {
             directory.write_server_certificate(name, entry, lifetime)?;
@@ -220,6 +223,8 @@ impl ClusterDirectory {
 
     fn write_server_config(&self, name: &str, entry: &ServerEntry, admin: Option<TokenHash>) -> Result<(), Failure> {
         let admin = admin.map(|hash| format!("admin-token-hash = \"{hash}\"\n")).unwrap_or_default();
+        let metrics =
+            self.metrics_token_hash()?.map(|hash| format!("metrics-token-hash = \"{hash}\"\n")).unwrap_or_default();
         let cluster: Vec<String> = self
             .servers
             .iter()
@@ -233,6 +238,7 @@ impl ClusterDirectory {
              \n\
              auth = true\n\
              {admin}\
+             {metrics}\
              tls-cert = \"server.pem\"\n\
              tls-key = \"server.key\"\n\
              peer-ca = \"server-ca.pem\"\n\
@@ -245,6 +251,13 @@ impl ClusterDirectory {
             cluster.concat()
         );
         files::replace(&self.server_config(name), &text, Access::Everyone)
+    }
+
+    /// The hash of the metrics token, unless its file was removed.
+    fn metrics_token_hash(&self) -> Result<Option<TokenHash>, Failure> {
+        let path = self.root.join(METRICS_TOKEN_FILE);
+        let text = path.exists().then(|| files::read_text(&path)).transpose()?;
+        Ok(text.map(|text| hash_token(&Secret::new(text.trim()))))
     }
 
     /// Returns a contexts file whose one context is named after the directory.

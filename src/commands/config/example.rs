@@ -17,6 +17,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("peer-key", "\"peer.key\""),
     ("peer-listen", "\"10.0.0.1:9080\""),
     ("admin-token-hash", "\"64 hexadecimal digits\""),
+    ("metrics-token-hash", "\"64 hexadecimal digits\""),
     ("audit-log", "\"/var/log/restante/audit.jsonl\""),
     ("jwt-key", "\"provider.pem\""),
     ("jwt-secret-file", "\"jwt-secret\""),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use clap::Args;
 use restante_broker::{AuthSettings, JwksUrl, JwtKeyError, JwtKeySet, JwtKeys, JwtSettings};
 use restante_proto::Name;
+use restante_proto::auth::TokenHash;
 use restante_runtime::tls::{ClientTls, TlsNetwork};
 use restante_runtime::{Network, RealNetwork};
 
@@ -23,6 +24,9 @@ pub struct AuthArgs {
     /// SHA-256 hash of the first token of the user `admin`, in hexadecimal; `restante init` creates one
     #[arg(long, value_name = "HASH", env = "RESTANTE_ADMIN_TOKEN_HASH", hide_env_values = true)]
     admin_token_hash: Option<String>,
+    /// SHA-256 hash of a bearer token that can read /metrics and nothing else, in hexadecimal; `restante init` creates one
+    #[arg(long, value_name = "HASH", env = "RESTANTE_METRICS_TOKEN_HASH", hide_env_values = true)]
+    metrics_token_hash: Option<String>,
     /// Append logins, denials and administration to this file as JSON lines, instead of to the log
     #[arg(long, value_name = "FILE", env = "RESTANTE_AUDIT_LOG")]
     pub audit_log: Option<PathBuf>,
@@ -79,22 +83,28 @@ fn usage(text: impl ToString) -> Failure {
     Failure::new(Exit::Usage, text.to_string())
 }
 
+fn token_hash(flag: &str, text: Option<&str>) -> Result<Option<TokenHash>, Failure> {
+    let invalid =
+        |error| usage(format!("invalid {flag}: {error}")).hint("It is the token's SHA-256 hash, not the token.");
+    text.map(str::parse::<TokenHash>).transpose().map_err(invalid)
+}
+
 impl AuthArgs {
     /// Returns the settings, or `None` if authentication is off. Reads the key files.
     pub fn settings(&self) -> Result<Option<AuthSettings>, Failure> {
         let uses_jwt = self.jwt != JwtArgs::default();
         if !self.auth {
-            return match (&self.admin_token_hash, uses_jwt) {
-                (Some(_), _) => Err(usage("--admin-token-hash has no effect without --auth")),
-                (None, true) => Err(usage("the --jwt-* settings have no effect without --auth")),
-                (None, false) => Ok(None),
+            return match (&self.admin_token_hash, &self.metrics_token_hash, uses_jwt) {
+                (Some(_), ..) => Err(usage("--admin-token-hash has no effect without --auth")),
+                (_, Some(_), _) => Err(usage("--metrics-token-hash has no effect without --auth")),
+                (.., true) => Err(usage("the --jwt-* settings have no effect without --auth")),
+                (None, None, false) => Ok(None),
             };
         }
-        let admin_token_hash = self.admin_token_hash.as_deref().map(str::parse).transpose().map_err(|error| {
-            usage(format!("invalid --admin-token-hash: {error}")).hint("It is the token's SHA-256 hash, not the token.")
-        })?;
+        let admin_token_hash = token_hash("--admin-token-hash", self.admin_token_hash.as_deref())?;
+        let metrics_token_hash = token_hash("--metrics-token-hash", self.metrics_token_hash.as_deref())?;
         let jwt = uses_jwt.then(|| self.jwt.settings()).transpose()?;
-        Ok(Some(AuthSettings { admin_token_hash, jwt, ..AuthSettings::default() }))
+        Ok(Some(AuthSettings { admin_token_hash, metrics_token_hash, jwt, ..AuthSettings::default() }))
     }
 }
 

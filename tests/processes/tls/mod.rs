@@ -58,8 +58,9 @@ fn port_pairs(count: usize) -> Vec<u16> {
 async fn init_sets_up_a_working_cluster() {
     let mut cluster = SecureCluster::init(3);
     let mode = |path: &str| fs::metadata(cluster.path(path)).unwrap().permissions().mode() & 0o777;
-    let private = ["admin.toml", "ca-keys/server-ca.pem", "ca-keys/client-ca.pem", "servers/a/server.key"];
-    assert_eq!((mode(""), private.map(mode)), (0o700, [0o600; 4]));
+    let private =
+        ["admin.toml", "metrics.token", "ca-keys/server-ca.pem", "ca-keys/client-ca.pem", "servers/a/server.key"];
+    assert_eq!((mode(""), private.map(mode)), (0o700, [0o600; 5]));
     let token = cluster.admin_token();
     cluster.run("init --servers x=localhost").fails(6, "is not empty");
     assert_eq!(cluster.admin_token(), token);

@@ -1,16 +1,47 @@
 //! What a caller may see of the server: its status, metrics, events and samples of its traffic.
 
-use restante_proto::Name;
+use restante_proto::auth::Secret;
 use restante_proto::client::{Status, StatusDetail};
-use restante_proto::permission::{Action, Kind};
+use restante_proto::permission::{Action, Grants, Kind};
+use restante_proto::{Name, NamespaceId};
 
 use crate::api::access::Request;
+use crate::api::broker::Broker;
 use crate::api::caller::Caller;
 use crate::api::error::RequestError;
+use crate::auth::hash_token;
 use crate::metrics::event_log::ServerEvent;
 use crate::metrics::sampler::{Sample, Sender};
 use crate::monitoring::prometheus::render_page;
 use crate::monitoring::status::{member_status, startup_status};
+
+impl Broker {
+    /// Renders the metrics of all namespaces if `token` is the
+    /// [metrics token](crate::AuthSettings::metrics_token_hash), and otherwise returns `None`.
+    pub async fn render_metrics_for(&self, token: &Secret) -> Option<String> {
+        if self.settings().auth.as_ref()?.metrics_token_hash? != hash_token(token) {
+            return None;
+        }
+        // A server that is at its connection limit must still be scraped. It closes the connection afterwards.
+        self.mark_authenticated().ok();
+        Some(self.metrics_page(&Grants::unrestricted(NamespaceId::DEFAULT)).await)
+    }
+
+    async fn own_status(&self, detail: StatusDetail) -> Status {
+        let process = &self.0.process;
+        match process.node() {
+            Some(node) => member_status(&node.replica, &node.registry, &node.status_probe, detail).await,
+            None => startup_status(&process.settings, process.disk.clone(), process.bootstrapper.state(), detail).await,
+        }
+    }
+
+    async fn metrics_page(&self, grants: &Grants) -> String {
+        let status = self.own_status(StatusDetail { disk: true, digest: false }).await;
+        let node = self.0.process.node();
+        let member = node.as_ref().map(|node| (&*node.replica, &*node.registry));
+        render_page(grants, self.metrics(), member, &status, &self.usage())
+    }
+}
 
 impl Caller {
     /// Checks that the caller may monitor the cluster. It uses the local state alone, so that it needs no leader.
@@ -36,11 +67,7 @@ impl Caller {
     /// See [`Self::require_monitor_cluster`].
     pub async fn status_with(&self, detail: StatusDetail) -> Result<Status, RequestError> {
         self.require_monitor_cluster()?;
-        let process = &self.broker().0.process;
-        Ok(match process.node() {
-            Some(node) => member_status(&node.replica, &node.registry, &node.status_probe, detail).await,
-            None => startup_status(&process.settings, process.disk.clone(), process.bootstrapper.state(), detail).await,
-        })
+        Ok(self.broker().own_status(detail).await)
     }
 
     /// Renders the metrics in the OpenMetrics text format. Only the queues that the caller may monitor have series.
@@ -48,10 +75,8 @@ impl Caller {
     /// # Errors
     /// See [`Self::require_monitor_cluster`].
     pub async fn render_metrics(&self) -> Result<String, RequestError> {
-        let (status, broker) = (self.status(true).await?, self.broker());
-        let node = broker.0.process.node();
-        let member = node.as_ref().map(|node| (&*node.replica, &*node.registry));
-        Ok(render_page(&self.grants(), broker.metrics(), member, &status, &broker.usage()))
+        self.require_monitor_cluster()?;
+        Ok(self.broker().metrics_page(&self.grants()).await)
     }
 
     /// This server's recent events after the one with `id`.

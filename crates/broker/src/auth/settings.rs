@@ -9,6 +9,9 @@ use super::jwt::JwtSettings;
 pub struct AuthSettings {
     /// The [hash](crate::hash_token) of a token for the user `admin`. The cluster installs each hash only once.
     pub admin_token_hash: Option<TokenHash>,
+    /// The [hash](crate::hash_token) of a token that can read this server's metrics and nothing else. It belongs to no
+    /// user, so it also works while the server has no state, and sees all namespaces.
+    pub metrics_token_hash: Option<TokenHash>,
     /// The identity provider whose JWTs are accepted, if any.
     pub jwt: Option<JwtSettings>,
     /// The cost of hashing a new password. A stored hash keeps the cost that it was made with.

@@ -94,6 +94,15 @@ pub(crate) async fn authenticate(head: &mut Parts, is_stream: bool) -> Result<Ca
     Ok(caller)
 }
 
+/// The token in a request's only `Authorization` header, if it has one.
+pub(crate) fn bearer_token(headers: &HeaderMap) -> Option<Secret> {
+    let header = single(headers, AUTHORIZATION.as_str(), CredentialError::Ambiguous).ok()??;
+    match parse_authorization(header.as_bytes()).ok()? {
+        Credentials::Token(token) => Some(token),
+        Credentials::Password { .. } => None,
+    }
+}
+
 /// The HTTP status, the error code and the text of a failed authentication.
 pub(crate) fn describe_failure(failure: &AuthFailure) -> (StatusCode, &'static str, String) {
     let detail = ErrorCode::Unauthenticated(failure.clone()).to_string();

@@ -10,10 +10,11 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use restante_broker::Caller;
+use restante_broker::metrics::page;
 
 use super::problem::{Outcome, Problem};
 use super::query::Query;
-use super::reply::{KEEPALIVE, RETRY_FIELD};
+use super::reply::{KEEPALIVE, RETRY_FIELD, Reply};
 use super::routes::events::write_event;
 use crate::auth;
 use crate::transport::context::Context;
@@ -43,6 +44,13 @@ pub(super) async fn authenticate(request: Request, next: Next) -> Response {
     let route = route.as_ref().map_or("", MatchedPath::as_str);
     if is_public(route) {
         return next.run(Request::from_parts(head, body)).await;
+    }
+    if route == "/metrics"
+        && head.method == Method::GET
+        && let Some(token) = auth::bearer_token(&head.headers)
+        && let Some(text) = Box::pin(Context::of(&head).broker.render_metrics_for(&token)).await
+    {
+        return Reply::bytes(StatusCode::OK, page::CONTENT_TYPE, text).into_response();
     }
     let is_stream = head.method == Method::GET && is_stream(route);
     let caller = match auth::authenticate(&mut head, is_stream).await {
