@@ -8,13 +8,14 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
+use crate::commands::serve::reload::{Configuration, Reloader, Values};
 use crate::commands::{
     auth, backup, bench, cert, chat, clients, cluster, config, consume, context, cursor, demo, deregister, generate,
-    idempotency, inbox, init, login, namespace, queue, register, request, restore, role, scheduled, send, serve,
-    server, status, token, top, topic, user, work,
+    health, idempotency, inbox, init, login, namespace, queue, register, request, restore, role, scheduled, send,
+    serve, server, status, token, top, topic, user, work,
 };
 use crate::common::failure::{Exit, Failure};
-use crate::common::{connection, logging};
+use crate::common::{connection, logging, output};
 
 /// A durable, replicated message broker.
 ///
@@ -90,6 +91,7 @@ pub enum Command {
     Chat(chat::Chat),
     Clients(clients::Clients),
     Status(status::Status),
+    Health(health::Health),
     Top(top::Top),
     Backup(backup::Backup),
     Restore(restore::Restore),
@@ -111,7 +113,7 @@ pub enum Command {
 
 /// Parses the arguments, runs the command and returns its exit code.
 pub fn main() -> ExitCode {
-    match arguments().and_then(|arguments| start(&arguments)) {
+    match parse(|error| error.exit()).and_then(|(arguments, values)| start(&arguments, values)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             failure.print();
@@ -120,16 +122,55 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Parses the process arguments and the config file. Exits on invalid arguments, as clap does.
-fn arguments() -> Result<Arguments, Failure> {
-    let mut matches = config::matches(Arguments::command())?;
-    Arguments::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut Arguments::command()).exit())
+/// Parses the process arguments and the config file. Also returns the values of a server's settings.
+fn parse(invalid: fn(clap::Error) -> Failure) -> Result<(Arguments, Values), Failure> {
+    let mut command = Arguments::command();
+    let mut matches = config::matches(command.clone())?.map_err(invalid)?;
+    config::check_connection_flags(&command, &matches)?;
+    let values = config::serve_values(&command, &matches);
+    let arguments =
+        Arguments::from_arg_matches_mut(&mut matches).map_err(|error| invalid(error.format(&mut command)))?;
+    Ok((arguments, values))
 }
 
-fn start(arguments: &Arguments) -> Result<(), Failure> {
+/// Parses a running server's arguments and config file again.
+fn reread() -> Result<Configuration, Failure> {
+    match parse(|error| Failure::new(Exit::Usage, error.to_string()))? {
+        (Arguments { command: Command::Serve(serve), logging, .. }, values) => {
+            Ok(Configuration { serve, logging, values })
+        }
+        _ => unreachable!("the arguments of a process do not change"),
+    }
+}
+
+/// Warns of variables and config keys that have no effect. A client command may run in an application's environment, so
+/// it reports only what looks like a typo.
+fn warn_of_unused_settings(arguments: &Arguments) {
+    for variable in config::unknown_variables(&Arguments::command()) {
+        match &arguments.command {
+            Command::Serve(_) => tracing::warn!("{variable}"),
+            command if variable.similar.is_some() || matches!(command, Command::Config(_)) => {
+                output::print_stderr(&format!("warning: {variable}"));
+            }
+            _ => {}
+        }
+    }
+    let client = &arguments.connection;
+    if let Command::Serve(serve) = &arguments.command
+        && (client.tls || client.cert.is_some())
+        && !serve.has_tls()
+    {
+        tracing::warn!(
+            "the settings `tls` and `cert` are for client commands; without `tls-cert`, this server has no TLS"
+        );
+    }
+}
+
+fn start(arguments: &Arguments, values: Values) -> Result<(), Failure> {
     let is_server = matches!(arguments.command, Command::Serve(_));
     let audit_log = if let Command::Serve(serve) = &arguments.command { serve.audit_log() } else { None };
-    arguments.logging.start(is_server, audit_log)?;
+    let reloader = Reloader { read: reread, logs: arguments.logging.start(is_server, audit_log)?, values };
+    warn_of_unused_settings(arguments);
     // Most commands only wait for servers and need one thread. Child processes must be spawned from the main thread,
     // because Linux sends the parent-death signal when the spawning *thread* exits.
     let threads = match &arguments.command {
@@ -152,7 +193,12 @@ fn start(arguments: &Arguments) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the runtime: {error}")))?;
-    let result = runtime.block_on(run(arguments));
+    let result = runtime.block_on(async {
+        match run(arguments, reloader).await {
+            Err(failure) if failure.is_not_found => Err(arguments.connection.with_namespace(failure).await),
+            result => result,
+        }
+    });
     // Do not wait for blocking threads: one may be stuck in an uninterruptible read of stdin.
     runtime.shutdown_background();
     result
@@ -166,14 +212,14 @@ fn default_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, 4))
 }
 
-async fn run(arguments: &Arguments) -> Result<(), Failure> {
+async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
     let flags = &arguments.connection;
     // Only client commands read the contexts file, so that nothing in it can stop a server.
     let connection = || flags.resolve();
     match &arguments.command {
         Command::Init(init) => init.run(),
         Command::Cert(cert) => cert.run(),
-        Command::Serve(serve) => serve.run().await,
+        Command::Serve(serve) => serve.run(reloader).await,
         Command::Cluster(cluster) => cluster.run(&arguments.logging, arguments.config.as_deref()).await,
         Command::Register(register) => register.run(&connection()?).await,
         Command::Deregister(deregister) => deregister.run(&connection()?).await,
@@ -193,6 +239,7 @@ async fn run(arguments: &Arguments) -> Result<(), Failure> {
         Command::Chat(chat) => chat.run(&connection()?).await,
         Command::Clients(clients) => clients.run(&connection()?).await,
         Command::Status(status) => status.run(&connection()?).await,
+        Command::Health(health) => health.run(flags.timeout).await,
         Command::Top(top) => top.run(&connection()?).await,
         Command::Backup(backup) => backup.run(&connection()?).await,
         Command::Restore(restore) => restore.run().await,

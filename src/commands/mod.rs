@@ -14,6 +14,7 @@ pub mod cursor;
 pub mod demo;
 pub mod deregister;
 pub mod generate;
+pub mod health;
 pub mod idempotency;
 pub mod inbox;
 pub mod init;

@@ -9,6 +9,7 @@ use restante_runtime as runtime;
 use restante_runtime::RealDisk;
 use restante_storage::{DataDirectory, OpenError};
 
+use crate::commands::serve::location::DEFAULT_DATA;
 use crate::common::cluster_directory::new_token;
 use crate::common::failure::{Exit, Failure};
 use crate::common::files::{self, Access};
@@ -28,7 +29,7 @@ Examples:
   restante auth recover --data /var/lib/restante")]
 pub struct Recover {
     /// The server's data directory
-    #[arg(long, value_name = "DIR", env = "RESTANTE_DATA")]
+    #[arg(long, value_name = "DIR", env = "RESTANTE_DATA", default_value = DEFAULT_DATA)]
     data: PathBuf,
     /// How long to wait for the server to install the token
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]

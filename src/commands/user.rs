@@ -117,8 +117,27 @@ impl View {
     }
 }
 
+/// Rejects `NAMESPACE/USER`, which is how a user logs in, as the name of a new user. A name may still have a slash if
+/// another namespace is chosen explicitly.
+fn check_not_login_name(name: &Name, chosen: Option<&Name>) -> Result<(), Failure> {
+    match name.split_once('/') {
+        Some((namespace, user)) if chosen.is_none_or(|chosen| chosen.as_str() == namespace) => Err(Failure::new(
+            Exit::Usage,
+            format!("{name} looks like NAMESPACE/USER, but would be the user's whole name"),
+        )
+        .hint(format!(
+            "To create {user} in the namespace {namespace}: restante user create {user} --namespace {namespace}\n\
+                 To create a user with a slash in its name, choose its namespace with --namespace."
+        ))),
+        _ => Ok(()),
+    }
+}
+
 impl User {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
+        if let Command::Create { name, .. } = &self.command {
+            check_not_login_name(name, connection.security.namespace.as_ref())?;
+        }
         // Ask before connecting, because a prompt blocks the connection's heartbeats.
         let password = match &self.command {
             Command::Password { name: None, password_stdin, .. } => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use restante_client::{Client, ClientSettings, ClientTls, Credentials};
 use restante_proto::Name;
-use restante_proto::auth::Secret;
+use restante_proto::auth::{DEFAULT_NAMESPACE, Secret};
 
 use crate::common::contexts::{Context, Contexts};
 use crate::common::failure::{Exit, Failure};
@@ -71,6 +71,22 @@ impl ConnectArgs {
             context.token = Some(secrets::token(&token.to_string_lossy(), secrets::TOKEN_VARIABLE)?);
         }
         self.connection(&context)
+    }
+
+    /// Adds the namespace to an error about something that does not exist, unless it is the default one. A context or
+    /// a token may have chosen it without the user noticing.
+    pub async fn with_namespace(&self, failure: Failure) -> Failure {
+        let Ok(connection) = self.resolve() else { return failure };
+        let Security { namespace, token, tls, .. } = &connection.security;
+        let mut namespace = namespace.clone();
+        if namespace.is_none() && (token.is_some() || tls.is_some()) {
+            let asking = connection.with_client(async |client| Ok(client.access().identity().await?.namespace));
+            namespace = restante_runtime::timeout(connection.round_trips(4), asking).await.ok().and_then(Result::ok);
+        }
+        match namespace.filter(|namespace| namespace.as_str() != DEFAULT_NAMESPACE) {
+            Some(namespace) => Failure { text: format!("{} (in the namespace {namespace})", failure.text), ..failure },
+            None => failure,
+        }
     }
 
     /// The name of the selected context. The current one applies only to its own servers, so that its token is not sent

@@ -5,6 +5,7 @@ use std::io;
 use std::process::ExitCode;
 
 use restante_client as client;
+use restante_proto::{AccessKind, SendRejection};
 
 /// Exit codes. They are listed in `restante --help`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,11 +57,13 @@ pub struct Failure {
     pub text: String,
     /// What the user can do about it.
     pub hint: Option<String>,
+    /// Whether something does not exist in the namespace that the command acted in.
+    pub is_not_found: bool,
 }
 
 impl Failure {
     pub fn new(exit: Exit, text: impl Into<String>) -> Self {
-        Self { exit, text: text.into(), hint: None }
+        Self { exit, text: text.into(), hint: None, is_not_found: false }
     }
 
     /// Sets the hint that is printed below the message.
@@ -121,6 +124,17 @@ pub fn stdout_failure(error: &io::Error) -> Failure {
     }
 }
 
+/// Whether the error is about something that a namespace lacks.
+fn is_not_found(error_code: &client::ErrorCode) -> bool {
+    use client::ErrorCode::{NoSuchCursor, NoSuchDeadLetterQueue, NoSuchQueue, NoSuchTopic, NotFound, NotRegistered};
+    match error_code {
+        NotFound { kind, .. } => *kind != AccessKind::Namespace,
+        other => {
+            matches!(other, NotRegistered | NoSuchQueue | NoSuchDeadLetterQueue { .. } | NoSuchTopic | NoSuchCursor)
+        }
+    }
+}
+
 impl From<client::Error> for Failure {
     fn from(error: client::Error) -> Self {
         use client::{AuthFailure, Error, ErrorCode, TlsError};
@@ -150,7 +164,8 @@ impl From<client::Error> for Failure {
             Error::WrongCluster { .. } => Exit::BadData,
             _ => Exit::Failed,
         };
-        let failure = Failure::new(exit, with_causes(&error));
+        let is_not_found = matches!(&error, Error::Rejected(error_code) if is_not_found(error_code));
+        let failure = Failure { is_not_found, ..Failure::new(exit, with_causes(&error)) };
         match error {
             Error::Unreachable { .. } | Error::TimedOut { .. } => {
                 failure.hint("Check the cluster with `restante status`, or choose other servers with --servers.")
@@ -187,7 +202,9 @@ impl From<client::SendError> for Failure {
             }
             _ => Exit::Failed,
         };
-        Failure::new(exit, with_causes(&error))
+        let is_not_found =
+            matches!(error, SendError::Rejected(SendRejection::NoSuchClient | SendRejection::NoSuchQueue));
+        Failure { is_not_found, ..Failure::new(exit, with_causes(&error)) }
     }
 }
 

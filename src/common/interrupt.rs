@@ -1,9 +1,28 @@
-//! SIGINT and SIGTERM handling.
+//! SIGINT, SIGTERM and SIGHUP handling.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::common::failure::{Exit, Failure};
 use restante_runtime as runtime;
+
+fn install(kind: SignalKind) -> Result<Signal, Failure> {
+    signal(kind).map_err(|error| Failure::new(Exit::Failed, format!("cannot install signal handlers: {error}")))
+}
+
+/// Receives SIGHUP. Once this is created, that signal no longer terminates the process.
+pub struct Hangup(Signal);
+
+impl Hangup {
+    /// Installs the signal handler.
+    pub fn new() -> Result<Self, Failure> {
+        install(SignalKind::hangup()).map(Self)
+    }
+
+    /// Waits for the next signal.
+    pub async fn next(&mut self) {
+        self.0.recv().await;
+    }
+}
 
 /// Receives SIGINT and SIGTERM. Once this is created, those signals no longer terminate the process.
 pub struct Interrupt {
@@ -14,9 +33,6 @@ pub struct Interrupt {
 impl Interrupt {
     /// Installs the signal handlers.
     pub fn new() -> Result<Self, Failure> {
-        let install = |kind| {
-            signal(kind).map_err(|error| Failure::new(Exit::Failed, format!("cannot install signal handlers: {error}")))
-        };
         Ok(Self { interrupt: install(SignalKind::interrupt())?, terminate: install(SignalKind::terminate())? })
     }
 

@@ -1,14 +1,18 @@
 //! Log filtering and formatting.
 
-use std::path::Path;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::{Args, ValueEnum};
+use parking_lot::Mutex;
 use restante_broker::AUDIT_TARGET;
 use tracing::Level;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
-use tracing_subscriber::{EnvFilter, Layer as _, fmt};
+use tracing_subscriber::{EnvFilter, Layer as _, Registry, fmt, reload};
 
 use crate::common::failure::{Exit, Failure};
 use crate::common::files;
@@ -46,28 +50,89 @@ impl Format {
     }
 }
 
+/// Every log target starts with one of these.
+const TARGETS: [&str; 3] = ["restante", "openraft", AUDIT_TARGET];
+
+/// The logs of this process.
+pub struct Logs {
+    filter: reload::Handle<EnvFilter, Registry>,
+    audit: Option<Arc<AuditLog>>,
+}
+
+impl Logs {
+    /// Replaces the filter by one from [`Logging::filter`].
+    pub fn set_filter(&self, filter: EnvFilter) {
+        // This fails only if the subscriber is gone, and the global one never is.
+        let _ = self.filter.reload(without_audit(filter, self.audit.is_some()));
+    }
+
+    /// Opens the audit log's path again, which creates a new file if the old one was moved away.
+    pub fn reopen_audit_log(&self) -> Result<(), Failure> {
+        if let Some(audit) = &self.audit {
+            *audit.file.lock() = files::open_private_log(&audit.path)?;
+        }
+        Ok(())
+    }
+}
+
+struct AuditLog {
+    path: PathBuf,
+    file: Mutex<File>,
+}
+
+impl Write for &AuditLog {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.lock().write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Keeps audit events out of the log if they have their own file.
+fn without_audit(filter: EnvFilter, has_file: bool) -> EnvFilter {
+    match format!("{AUDIT_TARGET}={}", LevelFilter::OFF).parse() {
+        Ok(directive) if has_file => filter.add_directive(directive),
+        _ => filter,
+    }
+}
+
 impl Logging {
-    /// Installs the global subscriber. Audit events go to `audit_log`, whatever the filter, or else to the log. Fails if
-    /// the filter is invalid or the file cannot be opened.
-    pub fn start(&self, is_server: bool, audit_log: Option<&Path>) -> Result<(), Failure> {
+    /// Parses the filter.
+    pub fn filter(&self, is_server: bool) -> Result<EnvFilter, Failure> {
         // openraft logs every heartbeat at `info`.
         let filter = self.log.as_deref().unwrap_or(if is_server { "info,openraft=off" } else { "error" });
-        let mut filter = EnvFilter::try_new(filter).map_err(|error| {
-            Failure::new(Exit::Usage, format!("invalid log filter {filter:?}: {error}")).hint(
-                "Use a level (error, warn, info, debug, trace) or a list like \
-                     info,restante_broker::raft=debug.",
-            )
-        })?;
-        let audit = audit_log.map(files::open_private_log).transpose()?.map(|file| {
+        let invalid = |problem: String| {
+            Failure::new(Exit::Usage, format!("invalid log filter {filter:?}: {problem}"))
+                .hint("Use a level (error, warn, info, debug, trace) or a list like info,restante_broker::raft=debug.")
+        };
+        // A misspelled level would count as a target, and turn off everything else.
+        let is_misspelled = |word: &&str| {
+            !word.contains(['=', '['])
+                && word.parse::<LevelFilter>().is_err()
+                && !TARGETS.iter().any(|target| word.starts_with(target))
+        };
+        if let Some(word) = filter.split(',').map(str::trim).find(is_misspelled) {
+            return Err(invalid(format!("{word:?} is not a level")));
+        }
+        EnvFilter::try_new(filter).map_err(|error| invalid(error.to_string()))
+    }
+
+    /// Installs the global subscriber. Audit events go to `audit_log`, whatever the filter, or else to the log. Fails if
+    /// the filter is invalid or the file cannot be opened.
+    pub fn start(&self, is_server: bool, audit_log: Option<&Path>) -> Result<Logs, Failure> {
+        let (filter, handle) = reload::Layer::new(without_audit(self.filter(is_server)?, audit_log.is_some()));
+        let open = |path: &Path| {
+            files::open_private_log(path)
+                .map(|file| Arc::new(AuditLog { path: path.to_owned(), file: Mutex::new(file) }))
+        };
+        let logs = Logs { filter: handle, audit: audit_log.map(open).transpose()? };
+        let audit = logs.audit.clone().map(|file| {
             let layer = fmt::layer().json().flatten_event(true).with_current_span(false).with_span_list(false);
             let layer = layer.with_target(false).with_writer(file).log_internal_errors(false);
             layer.with_filter(Targets::new().with_target(AUDIT_TARGET, Level::INFO))
         });
-        if audit.is_some()
-            && let Ok(directive) = format!("{AUDIT_TARGET}={}", LevelFilter::OFF).parse()
-        {
-            filter = filter.add_directive(directive);
-        }
         // The layer reports write errors with `eprintln!`, which would panic in the logging task if stderr is closed.
         let log = fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
         let log = match self.log_format {
@@ -77,6 +142,7 @@ impl Logging {
         let layers: Vec<_> =
             [log.with_filter(filter).boxed()].into_iter().chain(audit.map(|layer| layer.boxed())).collect();
         let started = tracing_subscriber::registry().with(layers).try_init();
-        started.map_err(|error| Failure::new(Exit::Failed, format!("cannot initialize logging: {error}")))
+        started.map_err(|error| Failure::new(Exit::Failed, format!("cannot initialize logging: {error}")))?;
+        Ok(logs)
     }
 }

@@ -98,6 +98,8 @@ pub fn command(server: &Server, all: &[Server]) -> Result<Command, Failure> {
     // Loopback addresses do not need `--insecure`.
     command.env_remove("RESTANTE_INSECURE");
     command.env_remove(secrets::TOKEN_VARIABLE);
+    // Under systemd, the servers are not the main process of the unit.
+    command.env_remove("NOTIFY_SOCKET");
     command.stdin(Stdio::null());
     // Use a separate process group, so a terminal's Ctrl-C reaches only the parent, which stops the servers itself.
     command.process_group(0).kill_on_drop(true);

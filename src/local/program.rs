@@ -8,17 +8,33 @@ use std::time::Duration;
 use restante_client::Delivery;
 use restante_proto::{Timestamp, limits};
 use restante_runtime as runtime;
-use rustix::process::{Pid, Signal, getpid, getppid, kill_process_group, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
 use crate::common::failure::{Exit, Failure};
 use crate::common::output::{self, human_duration, human_size};
 use crate::common::secrets;
+use crate::local::parent::die_with_this_process;
 use crate::local::process::describe_exit;
 
 /// The exit code by which a program dead-letters its message at once. It is `EX_DATAERR` of `sysexits.h`.
 pub const DEAD_LETTER_CODE: i32 = 65;
+
+/// The variables that describe the message to a program.
+pub const VARIABLES: [&str; 11] = [
+    "RESTANTE_QUEUE",
+    "RESTANTE_MESSAGE_ID",
+    "RESTANTE_OFFSET",
+    "RESTANTE_FROM",
+    "RESTANTE_TOPIC",
+    "RESTANTE_KEY",
+    "RESTANTE_PRIORITY",
+    "RESTANTE_TIMESTAMP",
+    "RESTANTE_ATTEMPT",
+    "RESTANTE_DELIVERY_COUNT",
+    "RESTANTE_HEADERS",
+];
 
 /// A program and its arguments.
 #[derive(Debug)]
@@ -76,7 +92,7 @@ impl Program {
         let mut command = Command::new(&self.path);
         command.args(&self.arguments).stdin(Stdio::piped()).stderr(Stdio::piped());
         command.stdout(if capture { Stdio::piped() } else { Stdio::inherit() });
-        for (name, value) in self.environment(message) {
+        for (name, value) in VARIABLES.into_iter().zip(self.environment(message)) {
             // A variable cannot hold NUL. Absent ones are removed, because this process may itself run under a worker.
             match value.filter(|value| !value.contains('\0')) {
                 Some(value) => command.env(name, value),
@@ -93,19 +109,20 @@ impl Program {
         command
     }
 
-    fn environment(&self, message: &Delivery) -> [(&'static str, Option<String>); 11] {
+    /// Returns the values of [`VARIABLES`].
+    fn environment(&self, message: &Delivery) -> [Option<String>; VARIABLES.len()] {
         [
-            ("RESTANTE_QUEUE", self.queue.clone()),
-            ("RESTANTE_MESSAGE_ID", Some(message.message_id.to_string())),
-            ("RESTANTE_OFFSET", Some(message.offset.to_string())),
-            ("RESTANTE_FROM", Some(message.from.to_string())),
-            ("RESTANTE_TOPIC", message.topic.as_ref().map(ToString::to_string)),
-            ("RESTANTE_KEY", message.key().map(str::to_owned)),
-            ("RESTANTE_PRIORITY", Some(message.priority.to_string())),
-            ("RESTANTE_TIMESTAMP", Some(Timestamp::from(message.timestamp).to_string())),
-            ("RESTANTE_ATTEMPT", Some(message.attempt().to_string())),
-            ("RESTANTE_DELIVERY_COUNT", Some(message.delivery_count().to_string())),
-            ("RESTANTE_HEADERS", Some(output::json(&message.headers))),
+            self.queue.clone(),
+            Some(message.message_id.to_string()),
+            Some(message.offset.to_string()),
+            Some(message.from.to_string()),
+            message.topic.as_ref().map(ToString::to_string),
+            message.key().map(str::to_owned),
+            Some(message.priority.to_string()),
+            Some(Timestamp::from(message.timestamp).to_string()),
+            Some(message.attempt().to_string()),
+            Some(message.delivery_count().to_string()),
+            Some(output::json(&message.headers)),
         ]
     }
 }
@@ -118,19 +135,6 @@ pub fn report(message: &Delivery, what: &str) {
         message.attempt(),
         output::printable(what)
     ));
-}
-
-/// Makes the kernel kill the child when the thread that spawns it exits.
-#[expect(unsafe_code, reason = "only the child can set its parent-death signal")]
-pub fn die_with_this_process(command: &mut Command) {
-    let parent = getpid();
-    let set_signal = move || {
-        set_parent_process_death_signal(Some(Signal::KILL))?;
-        // The parent may have died before the signal was set.
-        if getppid() == Some(parent) { Ok(()) } else { Err(io::ErrorKind::Other.into()) }
-    };
-    // SAFETY: between fork and exec, the closure makes two system calls, and neither allocates nor takes a lock.
-    unsafe { command.pre_exec(set_signal) };
 }
 
 /// A program whose process group is killed on drop, unless it has finished.

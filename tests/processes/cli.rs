@@ -120,7 +120,7 @@ fn invalid_arguments_exit_with_2_and_a_reason() {
         (&["server", "remove"], "<NAME>"),
         (&["status", "--interval", "1s"], "--watch"),
         (&["status", "--config", "/no/such/file"], "/no/such/file"),
-        (&["serve", "--name", "a", "--data", "d"], "--cluster"),
+        (&["serve", "--data", "d", "--cluster", "a=localhost:1,b=localhost:2"], "--name is needed"),
         (&["serve", "--name", "a", "--data", "d", "--cluster", "a"], "NAME=HOST:PORT"),
         (&["serve", "--name", "x", "--data", "d", "--cluster", "a=localhost:1,b=localhost:2"], "which lists a, b"),
         (&["serve", "--name", "a", "--data", "d", "--cluster", "a=h:1", "--election-timeout", "9ms..1ms"], "longer"),
@@ -411,12 +411,12 @@ fn server_can_be_configured_by_file_alone() {
 
 #[test]
 fn config_check_reports_effective_values_and_all_errors() {
-    let (_directory, good) = config("heartbeat = \"30ms\"\n\n[cluster]\na = \"h:1\"\n");
+    let (_directory, good) = config("heartbeat = \"30ms\"\n\n[cluster]\na = \"localhost:1\"\n");
     let shown = run(restante().args(["config", "check", &good, "--json"]).env("RESTANTE_SEGMENT", "64MiB")).json();
     let setting = |name: &str| shown["settings"].as_array().unwrap().iter().find(|s| s["name"] == name).unwrap();
     assert_eq!((&setting("heartbeat")["value"], &setting("heartbeat")["source"]), (&"30ms".into(), &"file".into()));
     assert!(setting("heartbeat")["location"].as_str().unwrap().ends_with("restante.toml:1"));
-    assert_eq!(setting("cluster")["value"], "a=h:1");
+    assert_eq!(setting("cluster")["value"], "a=localhost:1");
     assert_eq!((&setting("segment")["source"], &setting("segment")["value"]), (&"environment".into(), &"64MiB".into()));
     assert_eq!((&setting("timeout")["source"], &setting("timeout")["value"]), (&"default".into(), &"10s".into()));
     assert!(setting("name")["value"].is_null());

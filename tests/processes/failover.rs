@@ -102,7 +102,6 @@ async fn all_servers_killed_under_traffic() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn server_behind_log_truncation_catches_up_by_snapshot() {
-    // The minimum sizes: a segment must hold four entries of the maximum size.
     let sizes = ["--segment", "16MiB", "--checkpoint-interval-bytes", "32MiB"];
     let mut cluster = Cluster::prepare(3).with_arguments(&sizes);
     cluster.start_all();

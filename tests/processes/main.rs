@@ -42,6 +42,7 @@ mod queue_failover;
 mod retention;
 mod runs;
 mod rust_examples;
+mod serve;
 mod space;
 mod support;
 mod tls;

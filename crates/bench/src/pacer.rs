@@ -1,6 +1,5 @@
 //! Open-loop pacing: messages are scheduled at fixed times, regardless of responses.
 
-use std::num::NonZeroU64;
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -27,7 +26,8 @@ pub fn pace(clock: Clock, rate: u64, seconds: u64, senders: usize) -> Vec<Unboun
 
 fn run(clock: Clock, rate: u64, seconds: u64, senders: &[UnboundedSender<u64>]) {
     // If this fails, messages are released up to 50 µs late, which counts towards their latency.
-    let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1000));
+    #[cfg(target_os = "linux")]
+    let _ = rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1000));
     let start = clock.now() + START_DELAY_NS;
     let due = |message: u64| start + (u128::from(message) * 1_000_000_000 / u128::from(rate)) as u64;
     let (mut message, all) = (0, rate * seconds);

@@ -29,13 +29,13 @@ pub trait Network: Debug + Send + Sync + 'static {
     /// Listens on `address` (`host:port`). Port 0 picks a free port.
     ///
     /// # Errors
-    /// The OS error, with the address in its message.
+    /// The OS error, with the address in its message. [`io::ErrorKind::NotFound`] if the host name does not resolve.
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
 
     /// Connects to `address` (`host:port`). The caller must apply a timeout.
     ///
     /// # Errors
-    /// The OS error, with the address in its message.
+    /// The OS error, with the address in its message. [`io::ErrorKind::NotFound`] if the host name does not resolve.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Connection>>;
 }
 

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::mpsc;
 
 use super::{BoxFuture, Connection, Disk, File, Listener, Network, OpenMode};
 
@@ -64,7 +65,9 @@ mod os {
     }
 
     async fn resolve(host: String) -> io::Result<Vec<SocketAddr>> {
-        Ok(tokio::net::lookup_host(host).await?.collect())
+        let unresolved =
+            |error| io::Error::new(io::ErrorKind::NotFound, format!("the host name does not resolve ({error})"));
+        Ok(tokio::net::lookup_host(host).await.map_err(unresolved)?.collect())
     }
 
     /// How long to wait for one address before also trying the host's next one.
@@ -96,8 +99,8 @@ mod os {
     /// connections silently.
     const BACKLOG: u32 = 4096;
 
-    /// Listens on the first of the host's addresses that can be bound.
-    async fn listen_on(host: &str) -> io::Result<TcpListener> {
+    /// Listens on the first of a host's addresses that can be bound.
+    fn listen_on(addresses: Vec<SocketAddr>) -> io::Result<TcpListener> {
         let listen = |address: SocketAddr| {
             let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
             socket.set_reuseaddr(true)?;
@@ -105,10 +108,41 @@ mod os {
             socket.listen(BACKLOG)
         };
         let mut listener = Err(io::Error::new(io::ErrorKind::NotFound, "the host name has no addresses"));
-        for address in resolve(host.to_owned()).await? {
+        for address in addresses {
             listener = listener.or_else(|_| listen(address));
         }
         listener
+    }
+
+    /// How often a listener resolves its host name again.
+    const RESOLVE_INTERVAL: Duration = Duration::from_secs(2);
+
+    /// Listens on `host`. If that is a name, the listener follows it to another local address.
+    async fn listen(host: &str) -> io::Result<RealListener> {
+        let socket = listen_on(resolve(host.to_owned()).await?)?;
+        let (replace, replacements) = mpsc::channel(1);
+        if host.parse::<SocketAddr>().is_err() && !host.ends_with(":0") {
+            let host = host.to_owned();
+            crate::spawn(follow(socket.local_addr()?, move || resolve(host.clone()), replace));
+        }
+        Ok(RealListener { socket, replacements })
+    }
+
+    /// Binds a new socket whenever `lookup` stops returning the `bound` address, until the listener is dropped.
+    pub(super) async fn follow<F: Future<Output = io::Result<Vec<SocketAddr>>>>(
+        mut bound: SocketAddr,
+        lookup: impl Fn() -> F,
+        replace: mpsc::Sender<TcpListener>,
+    ) {
+        while crate::timeout(RESOLVE_INTERVAL, replace.closed()).await.is_err() {
+            // A failed lookup, or an address of another machine, leaves the socket as it is.
+            let moved = lookup().await.ok().filter(|found| !found.contains(&bound));
+            let Some(socket) = moved.and_then(|found| listen_on(found).ok()) else { continue };
+            let Ok(address) = socket.local_addr() else { continue };
+            tracing::info!(from = %bound, to = %address, "the host name has a new address; listening there");
+            bound = address;
+            drop(replace.send(socket).await);
+        }
     }
 
     impl crate::Runtime for RealRuntime {
@@ -146,8 +180,8 @@ mod os {
     impl Network for RealNetwork {
         fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
             Box::pin(async move {
-                let listener = listen_on(address).await.map_err(|e| with_context(e, "cannot listen on", address))?;
-                Ok(Box::new(RealListener(listener)) as Box<dyn Listener>)
+                let listener = listen(address).await.map_err(|e| with_context(e, "cannot listen on", address))?;
+                Ok(Box::new(listener) as Box<dyn Listener>)
             })
         }
 
@@ -186,6 +220,15 @@ mod os {
             let root = path.into();
             std::fs::read_dir(&root).map(drop).map_err(|e| path_error(e, "read", &root))?;
             Ok(Self { root, read_only: true })
+        }
+
+        /// Returns the size, in bytes, of the file system that holds `path` or will hold it once it is created. Returns
+        /// `None` if the file system does not tell.
+        pub fn volume_bytes(path: &Path) -> Option<u64> {
+            let path = std::path::absolute(path).ok()?;
+            let mut stats = path.ancestors().map(rustix::fs::statvfs);
+            let stat = stats.find(|stat| !matches!(stat, Err(rustix::io::Errno::NOENT)))?.ok()?;
+            Some(stat.f_blocks.saturating_mul(stat.f_frsize)).filter(|bytes| *bytes > 0)
         }
 
         fn full_path(&self, path: &str) -> PathBuf {
@@ -301,18 +344,30 @@ mod os {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealNetwork;
 
-struct RealListener(TcpListener);
+struct RealListener {
+    socket: TcpListener,
+    /// Sockets at the later addresses of a host name.
+    replacements: mpsc::Receiver<TcpListener>,
+}
 
 impl Listener for RealListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>> {
         Box::pin(async move {
-            let (stream, peer) = self.0.accept().await?;
-            connection(stream, peer.to_string())
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(socket) = self.replacements.recv() => self.socket = socket,
+                    accepted = self.socket.accept() => {
+                        let (stream, peer) = accepted?;
+                        return connection(stream, peer.to_string());
+                    }
+                }
+            }
         })
     }
 
     fn address(&self) -> String {
-        self.0.local_addr().map_or_else(|_| "?".to_owned(), |a| a.to_string())
+        self.socket.local_addr().map_or_else(|_| "?".to_owned(), |a| a.to_string())
     }
 }
 
@@ -336,6 +391,7 @@ struct RealFile {
     path: PathBuf,
 }
 
+#[cfg(target_os = "linux")]
 impl RealFile {
     fn advise(&self, offset: u64, bytes: u64, advice: rustix::fs::Advice) {
         if let Some(bytes) = std::num::NonZeroU64::new(bytes) {
@@ -353,15 +409,18 @@ impl File for RealFile {
         self.file.read_exact_at(buffer, offset).map_err(|e| path_error(e, "read", &self.path))
     }
 
+    #[cfg(target_os = "linux")]
     fn evict_cache(&self, offset: u64, bytes: u64) {
         self.advise(offset, bytes, rustix::fs::Advice::DontNeed);
     }
 
+    #[cfg(target_os = "linux")]
     fn start_writeback(&self, offset: u64, bytes: u64) {
         // Linux starts writing the dirty pages of the range, without waiting for them.
         self.evict_cache(offset, bytes);
     }
 
+    #[cfg(target_os = "linux")]
     fn prefetch(&self, offset: u64, bytes: u64) {
         // Linux cuts each hint down to the device's read-ahead size, which is 128 KiB by default.
         const HINT_BYTES: u64 = 128 << 10;
@@ -383,6 +442,7 @@ impl File for RealFile {
         Some(Arc::new(direct.ok()?))
     }
 
+    #[cfg(target_os = "linux")]
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         use rustix::io::Errno;
         let flags = rustix::fs::FallocateFlags::empty();
@@ -422,7 +482,7 @@ mod tests {
 
     use socket2::{Domain, Socket, Type};
 
-    use super::os::{connect_to_any, shared_lookup};
+    use super::os::{connect_to_any, follow, shared_lookup};
     use super::*;
 
     fn listening(backlog: i32) -> (Socket, SocketAddr) {
@@ -460,6 +520,18 @@ mod tests {
             // A closed connection keeps its backlog slot until it is accepted.
             crate::timeout(Duration::from_secs(30), RealNetwork.connect(&address)).await.unwrap().unwrap();
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn listener_follows_its_host_name() {
+        let (old, new) = (SocketAddr::from(([127, 0, 0, 1], 1)), SocketAddr::from(([127, 0, 0, 1], 0)));
+        let answers = [Ok(vec![old]), Err(io::Error::from(io::ErrorKind::NotFound)), Ok(vec![new])];
+        let answers = parking_lot::Mutex::new(answers.into_iter());
+        let lookup = || std::future::ready(answers.lock().next().unwrap_or(Ok(Vec::new())));
+        let (replace, mut replacements) = mpsc::channel::<TcpListener>(1);
+        let first = async move { replacements.recv().await.unwrap() };
+        let ((), socket) = futures::join!(follow(old, lookup, replace), first);
+        assert_eq!(socket.local_addr().unwrap().ip(), new.ip());
     }
 
     #[tokio::test]

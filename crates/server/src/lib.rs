@@ -14,9 +14,9 @@ mod task;
 use std::future::Future;
 use std::time::Duration;
 
-use restante_broker::Broker;
+use restante_broker::{Broker, Port, Supervisor};
 use restante_runtime as runtime;
-use restante_runtime::{BoxFuture, Host, watch};
+use restante_runtime::{BoxFuture, Host, Listener, watch};
 
 use crate::listener::accept;
 use crate::task::AbortOnDrop;
@@ -46,22 +46,55 @@ fn run_boxed(
     host: Host,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), ServerError>> {
-    Box::pin(async move {
-        let (broker, supervisor) = Broker::open(settings, host).await?;
-        let ports = broker.listen().await?;
-        let (close, closed) = watch(false);
-        let start = |(port, listener)| runtime::spawn(accept(broker.clone(), port, listener, closed.clone()));
-        let accepting: Vec<_> = ports.into_iter().map(start).map(AbortOnDrop).collect();
-        let _reloading = broker.settings().tls.clone().map(|tls| AbortOnDrop(runtime::spawn(tls.watch_files())));
-        let stopped = supervisor.run(shutdown, drain_http(&broker)).await;
-        drop(accepting);
-        let _ = close.send(true);
-        match &stopped {
-            Ok(()) => tracing::info!("stopped"),
-            Err(error) => tracing::error!(%error, "stopped"),
-        }
-        stopped
-    })
+    Box::pin(async move { Server::bind(settings, host).await?.run(shutdown).await })
+}
+
+/// A server that holds its data directory and its ports. Connections wait until [`Self::run`] is polled.
+pub struct Server {
+    broker: Broker,
+    supervisor: Supervisor,
+    ports: Vec<(Port, Box<dyn Listener>)>,
+}
+
+impl Server {
+    /// Locks the data directory and binds the ports. It reads no messages and contacts no other server.
+    ///
+    /// # Errors
+    /// The settings are invalid, the directory is unusable, or a port cannot be bound.
+    pub fn bind(settings: Settings, host: Host) -> BoxFuture<'static, Result<Self, ServerError>> {
+        Box::pin(async move {
+            let (broker, supervisor) = Broker::open(settings, host).await?;
+            let ports = broker.listen().await?;
+            Ok(Self { broker, supervisor, ports })
+        })
+    }
+
+    /// The handle through which the server can be observed and reconfigured while it runs.
+    pub fn broker(&self) -> &Broker {
+        &self.broker
+    }
+
+    /// Serves until `shutdown` resolves or a fatal error occurs, as [`run`] does.
+    ///
+    /// # Errors
+    /// [`ServerError`] says why the server stopped on its own.
+    pub fn run(self, shutdown: BoxFuture<'static, ()>) -> BoxFuture<'static, Result<(), ServerError>> {
+        let Self { broker, supervisor, ports } = self;
+        Box::pin(async move {
+            let (close, closed) = watch(false);
+            let start = |(port, listener)| runtime::spawn(accept(broker.clone(), port, listener, closed.clone()));
+            let accepting: Vec<_> = ports.into_iter().map(start).map(AbortOnDrop).collect();
+            let _reloading = broker.settings().tls.clone().map(|tls| AbortOnDrop(runtime::spawn(tls.watch_files())));
+            let stopped = supervisor.run(shutdown, drain_http(&broker)).await;
+            drop(accepting);
+            let _ = close.send(true);
+            match &stopped {
+                Ok(()) => tracing::info!("stopped"),
+                Err(error) => tracing::error!(%error, "stopped"),
+            }
+            stopped
+        })
+    }
 }
 
 /// Lets HTTP clients read their last responses. During shutdown each connection closes after its current one.

@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 
 use crate::common::failure::Failure;
 use crate::common::files;
-use crate::common::interrupt::Interrupt;
+use crate::common::interrupt::{Hangup, Interrupt};
 use crate::common::logging::Logging;
 use crate::common::output::{self, Output};
 use crate::common::values::Ports;
@@ -22,7 +22,8 @@ use supervisor::Supervisor;
 /// Run a local cluster in this terminal.
 ///
 /// Each server runs as a separate `restante serve` process, and its output is prefixed with its name. If a server dies,
-/// that is reported and the others keep running. Ctrl-C stops all servers.
+/// that is reported and the others keep running. Ctrl-C or closing the terminal stops all servers. SIGHUP makes
+/// them reload their settings.
 #[derive(Debug, Args)]
 #[command(
     subcommand_negates_reqs = true,
@@ -83,7 +84,7 @@ impl Cluster {
     }
 
     async fn serve(&self, logging: &Logging, config: Option<&Path>) -> Result<(), Failure> {
-        let mut interrupt = Interrupt::new()?;
+        let (mut interrupt, hangup) = (Interrupt::new()?, Hangup::new()?);
         process::check_ports(&self.ports, "cluster").await?;
         control::ensure_unused(&self.data).await?;
         files::create(&self.data)?;
@@ -99,7 +100,7 @@ impl Cluster {
                 "cannot create the control socket, so `restante cluster restart` is unavailable: {error}"
             ));
         }
-        let ended = supervisor.watch(ended, &mut interrupt).await;
+        let ended = supervisor.watch(ended, &mut interrupt, hangup).await;
         drop(control);
         supervisor.drain_output().await;
         ended

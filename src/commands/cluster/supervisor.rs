@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use super::printer::{Printer, relay};
 use crate::common::failure::{Exit, Failure};
-use crate::common::interrupt::Interrupt;
+use crate::common::interrupt::{Hangup, Interrupt};
 use crate::common::logging::Logging;
 use crate::local::process::{self, Server};
 use restante_runtime as runtime;
@@ -154,7 +154,9 @@ impl Supervisor {
         self: &Arc<Self>,
         mut ended: mpsc::UnboundedReceiver<ServerExit>,
         interrupt: &mut Interrupt,
+        mut hangup: Hangup,
     ) -> Result<(), Failure> {
+        let had_terminal = io::stdout().is_terminal();
         let mut stopping = false;
         // The grace timer is armed when shutdown begins.
         let mut grace = std::pin::pin!(runtime::sleep(Duration::MAX));
@@ -170,7 +172,7 @@ impl Supervisor {
                     let note = quorum_note(self.running_count(), stopping, self.servers.len());
                     self.printer.note(&format!("{} {how}{note}", self.servers[index].name));
                 }
-                name = interrupt.next() => {
+                name = self.next_stop_signal(interrupt, &mut hangup, had_terminal && !stopping) => {
                     if !stopping {
                         self.printer.note(&format!("{name}: stopping all servers; repeat to kill them"));
                         grace.as_mut().reset(runtime::now() + process::SHUTDOWN_GRACE_PERIOD);
@@ -187,6 +189,28 @@ impl Supervisor {
                 // Recheck periodically, because a failed restart can leave no server running.
                 () = runtime::sleep(Duration::from_secs(1)) => {}
             }
+        }
+    }
+
+    /// Waits for a signal that stops the cluster, and returns its name. SIGHUP does so only if it reports that the
+    /// terminal has closed, and is otherwise passed on to the servers.
+    async fn next_stop_signal(
+        &self,
+        interrupt: &mut Interrupt,
+        hangup: &mut Hangup,
+        had_terminal: bool,
+    ) -> &'static str {
+        loop {
+            tokio::select! {
+                biased;
+                name = interrupt.next() => return name,
+                () = hangup.next() => {}
+            }
+            if had_terminal && !io::stdout().is_terminal() {
+                return "SIGHUP";
+            }
+            self.printer.note("SIGHUP: reloading the settings of all servers");
+            self.signal_all(Signal::HUP);
         }
     }
 

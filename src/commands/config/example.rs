@@ -6,6 +6,7 @@ use super::schema::Setting;
 const SAMPLES: &[(&str, &str)] = &[
     ("name", "\"a\""),
     ("listen", "\"127.0.0.1:8080\""),
+    ("advertise", "\"127.0.0.1:8080\""),
     ("cluster", "[\"a=127.0.0.1:8080\", \"b=127.0.0.1:8081\", \"c=127.0.0.1:8082\"]"),
     ("data", "\"/var/lib/restante/a\""),
     ("allow-origin", "[\"http://localhost:8000\"]"),
@@ -38,6 +39,9 @@ const SAMPLES: &[(&str, &str)] = &[
     ("ca", "\"/etc/restante/ca.pem\""),
     ("cert", "\"/etc/restante/app.pem\""),
     ("cert-key", "\"/etc/restante/app.key\""),
+    ("checkpoint-interval-bytes", "\"128MiB\""),
+    ("segment", "\"16MiB\""),
+    ("disk-reserve", "\"256MiB\""),
     ("memory-limit", "\"1GiB\""),
     ("inbox-messages", "1000000"),
     ("inbox-bytes", "\"10GiB\""),

@@ -132,7 +132,7 @@ fn unknown_key_message(name: &str, is_table: bool, settings: &[Setting]) -> Stri
 }
 
 /// Returns the closest known name, if it is within a small edit distance.
-fn nearest<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub fn nearest<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let wanted = name.to_ascii_lowercase().replace('_', "-");
     let rated = names.map(|known| (strsim::damerau_levenshtein(&wanted, known), known));
     rated.min().filter(|(distance, known)| *distance <= (known.len() / 3).max(1)).map(|(_, known)| known)

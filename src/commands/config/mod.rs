@@ -1,5 +1,6 @@
 //! `restante config`, and the loading of the config file for every command.
 
+mod environment;
 mod example;
 mod file;
 mod schema;
@@ -10,9 +11,11 @@ use std::path::{Path, PathBuf};
 use clap::{ArgMatches, Args, Command, FromArgMatches as _, Subcommand};
 use serde::Serialize;
 
+pub use self::environment::unknown_variables;
 use self::file::File;
 use self::schema::Setting;
 use crate::commands::serve::Serve;
+use crate::commands::serve::reload::Values;
 use crate::common::failure::{Exit, Failure};
 use crate::common::output::{self, Output};
 use crate::common::table::{Align, render};
@@ -65,20 +68,45 @@ enum ConfigCommand {
 
 /// Matches the process arguments against `command`, using the config file's values as defaults.
 ///
-/// Exits on invalid arguments, as clap does. Fails if the config file is unreadable or invalid.
-pub fn matches(command: Command) -> Result<ArgMatches, Failure> {
-    let given: Vec<std::ffi::OsString> = std::env::args_os().collect();
+/// Fails if the config file is unreadable or invalid. The inner error is clap's, which also stands for `--help`.
+pub fn matches(command: Command) -> Result<Result<ArgMatches, clap::Error>, Failure> {
+    let (command, given): (_, Vec<_>) = (schema::with_lenient_switches(command), std::env::args_os().collect());
     // Parse without the config file first, so that `restante config` and `--help` work even if it is invalid.
-    match command.clone().try_get_matches_from(&given) {
-        Ok(matches) if !matches.contains_id("config") || matches.subcommand_name() == Some("config") => {
-            return Ok(matches);
-        }
-        Err(error) if !error.use_stderr() => error.exit(),
-        _ => {}
-    }
-    let Some(path) = config_path(&given) else { return Ok(command.get_matches_from(&given)) };
+    let parsed = command.clone().try_get_matches_from(&given);
+    let is_final = match &parsed {
+        Ok(matches) => !matches.contains_id("config") || matches.subcommand_name() == Some("config"),
+        Err(error) => !error.use_stderr(),
+    };
+    let Some(path) = config_path(&given).filter(|_| !is_final) else { return Ok(parsed) };
     let file = File::read(&path, &schema::settings(&command))?;
-    Ok(schema::with_defaults(command, &file.values()).get_matches_from(&given))
+    Ok(schema::with_defaults(command, &file.values()).try_get_matches_from(&given))
+}
+
+/// Rejects a client's connection flag on a command that would ignore it. In `serve --tls --cert FILE`, for example, both
+/// flags look as if they secured the server.
+pub fn check_connection_flags(command: &Command, matches: &ArgMatches) -> Result<(), Failure> {
+    let Some(name @ ("serve" | "cluster" | "health")) = matches.subcommand_name() else { return Ok(()) };
+    let is_ignored = |setting: &Setting| {
+        setting.is_for_clients() && setting.is_given(matches) && (name, setting.name.as_str()) != ("health", "timeout")
+    };
+    let Some(setting) = schema::settings(command).into_iter().find(is_ignored) else { return Ok(()) };
+    let failure = Failure::new(Exit::Usage, format!("--{} has no effect on `restante {name}`", setting.name));
+    Err(failure.hint(match name {
+        "serve" => "It is for client commands. A server has --cluster, --tls-cert, --tls-key and --client-ca.",
+        "cluster" => "It is for client commands. A local cluster has --ports.",
+        _ => "It needs no credentials and detects TLS. To check another server, pass --address.",
+    }))
+}
+
+/// Returns the values of the settings of `serve`, or none if `matches` are of another command.
+pub fn serve_values(command: &Command, matches: &ArgMatches) -> Values {
+    let Some(serve) = matches.subcommand_matches("serve") else { return Values::new() };
+    let is_used = |setting: &Setting| match setting.commands.as_slice() {
+        [] => !setting.is_for_clients(),
+        commands => commands.iter().any(|command| command == "serve"),
+    };
+    let settings = schema::settings(command).into_iter().filter(is_used);
+    settings.filter_map(|setting| setting.value(serve).map(|value| (setting.name, value))).collect()
 }
 
 /// Finds the config path in `--config` or `RESTANTE_CONFIG`. Scans the arguments by hand, because clap would reject
@@ -163,12 +191,12 @@ fn show(command: Command, settings: &[Setting], path: Option<&Path>, output: Out
     output.print(&effective, text)
 }
 
-/// Checks that the `serve` settings are consistent with each other. Skipped if required ones are missing.
+/// Checks that the `serve` settings are consistent with each other.
 fn validate_serve_settings(command: Command, given: &BTreeMap<String, String>) -> Result<(), Failure> {
-    let command = schema::with_defaults(command, given);
+    let command = schema::with_defaults(schema::with_lenient_switches(command), given);
     let Ok(matches) = command.try_get_matches_from(["restante", "serve"]) else { return Ok(()) };
     match matches.subcommand_matches("serve").map(Serve::from_arg_matches) {
-        Some(Ok(serve)) => serve.settings().map(drop),
+        Some(Ok(serve)) => serve.check(),
         _ => Ok(()),
     }
 }

@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use clap::{Arg, ArgAction, Command};
+use clap::builder::{BoolishValueParser, TypedValueParser as _};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, Command};
 
 /// A flag that can also be set in the environment or the config file.
 #[derive(Debug, Clone)]
@@ -82,13 +84,27 @@ fn is_setting(arg: &Arg) -> bool {
 }
 
 impl Setting {
+    /// Whether it tells a client command how to connect.
+    pub fn is_for_clients(&self) -> bool {
+        self.heading.starts_with("Connection")
+    }
+
+    /// Whether the command line of `matches` has this flag.
+    pub fn is_given(&self, matches: &ArgMatches) -> bool {
+        matches.value_source(self.arg.get_id().as_str()) == Some(ValueSource::CommandLine)
+    }
+
+    /// Returns the value in `matches`, from whichever source, or `None` if its command has no such flag or it is unset.
+    pub fn value(&self, matches: &ArgMatches) -> Option<String> {
+        let values = matches.try_get_raw(self.arg.get_id().as_str()).ok()??;
+        Some(values.map(|value| value.to_string_lossy()).collect::<Vec<_>>().join(","))
+    }
+
     /// Validates `value` with the flag's own parser, and returns clap's message on error.
     pub fn check(&self, value: &str) -> Result<(), String> {
         if self.is_switch {
-            return match value {
-                "true" | "false" => Ok(()),
-                _ => Err(format!("{} must be true or false, not {value:?}", self.name)),
-            };
+            let parsed = BoolishValueParser::new().parse_ref(&Command::new("restante"), None, value.as_ref());
+            return parsed.map(drop).map_err(|_| format!("{} must be true or false, not {value:?}", self.name));
         }
         let arg = self.arg.clone().required(false).global(false);
         let command = Command::new("restante").no_binary_name(true).disable_help_flag(true).arg(arg);
@@ -100,6 +116,15 @@ impl Setting {
             text.trim_start_matches("error: ").to_owned()
         })
     }
+}
+
+/// Makes the variables of all boolean flags accept `1`, `yes` and `on`, and `0`, `no` and `off`.
+pub fn with_lenient_switches(command: Command) -> Command {
+    let command = command.mut_args(|arg| match (arg.get_action(), arg.get_env()) {
+        (ArgAction::SetTrue, Some(_)) => arg.value_parser(BoolishValueParser::new()),
+        _ => arg,
+    });
+    command.mut_subcommands(with_lenient_switches)
 }
 
 /// Replaces the defaults of `command` with `values`. Flags and environment variables still take precedence.

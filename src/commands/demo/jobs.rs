@@ -17,7 +17,7 @@ use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::output::human_duration;
 use crate::common::{connection, files};
 use crate::local::servers::Servers;
-use crate::local::{process, program};
+use crate::local::{parent, process};
 
 const JOBS: u64 = 300;
 const KEYS: u64 = 30;
@@ -139,7 +139,7 @@ fn start_worker(servers: &Servers, addresses: &[String]) -> Result<Child, Failur
     command.args(["--", "sh", "-c", PROGRAM]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     // Like the servers, the workers are stopped by the demo and not by a terminal's Ctrl-C.
     command.process_group(0).kill_on_drop(true);
-    program::die_with_this_process(&mut command);
+    parent::die_with_this_process(&mut command);
     command.spawn().map_err(|error| Failure::new(Exit::Failed, format!("cannot start a worker: {error}")))
 }
 

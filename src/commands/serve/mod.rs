@@ -1,56 +1,60 @@
 //! `restante serve`: runs one server.
 
 mod authentication;
+pub mod location;
+mod members;
+pub mod reload;
+mod systemd;
 mod transport;
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use restante_broker::{ServerError, Settings};
-use restante_proto::limits;
-use restante_proto::{Name, Quotas};
+use restante_proto::{Quotas, limits};
 use restante_runtime::{Disk as _, Host, RealDisk, RealNetwork};
+use restante_server::Server;
 use restante_storage::OpenError;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::authentication::AuthArgs;
+use self::location::{Location, Resolved, local_address};
+use self::members::Recorder;
+use self::reload::Reloader;
 use self::transport::TransportArgs;
 use crate::common::failure::{Exit, Failure, with_causes};
-use crate::common::interrupt::Interrupt;
-use crate::common::values::{self, ClusterList, Size};
+use crate::common::interrupt::{Hangup, Interrupt};
+use crate::common::values::{self, Size};
 use crate::common::{memory, settings};
+use crate::local::parent;
 
-/// Run one server of a cluster.
+/// Run a server, alone or as one of a cluster.
 ///
-/// Give every server the same --cluster list. The cluster bootstraps once all listed servers have started with empty
-/// data directories. After that, a server can be stopped or killed at any time, and catches up when it restarts. On
-/// SIGTERM or Ctrl-C it transfers leadership and redirects its clients before exiting. The same port serves the native
-/// protocol, the HTTP API and the web console.
+/// Without flags, it runs a single server on 127.0.0.1:8080, to which `restante server add` can add others later. The same
+/// port serves the native protocol, the HTTP API and the web console. The data directory remembers the server's name and
+/// the cluster's addresses.
+///
+/// To start with several servers, give each the same --cluster list. The cluster bootstraps once all listed servers have
+/// started with empty data directories. After that, a server can be stopped or killed at any time, and catches up when it
+/// restarts. On SIGTERM or Ctrl-C it transfers leadership and redirects its clients before exiting. On SIGHUP it reloads
+/// its config file and reopens its audit log.
 ///
 /// Beyond the loopback, a server needs TLS and authentication. `restante init` writes config files with both.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
-Example, the first of three servers:
-  restante serve --name a --listen 127.0.0.1:8080 \\
-      --cluster a=127.0.0.1:8080,b=127.0.0.1:8081,c=127.0.0.1:8082 --data ./a
+Examples:
+  restante serve                                       a single server
+  restante serve --listen 10.0.0.1:8080 --insecure     the same server, open to other machines
+  restante serve --name a --data ./a \\
+      --cluster a=127.0.0.1:8080,b=127.0.0.1:8081,c=127.0.0.1:8082      the first of three
 
 To run all three on one machine, use: restante cluster")]
 pub struct Serve {
-    /// Name of this server; must appear in --cluster
-    #[arg(long, env = "RESTANTE_NAME", value_parser = Name::server)]
-    name: Name,
-    /// Address to listen on, as HOST:PORT [default: this server's address in --cluster]
-    #[arg(long, value_name = "ADDRESS", env = "RESTANTE_LISTEN", value_parser = values::address)]
-    listen: Option<String>,
-    /// All servers of the cluster, as NAME=HOST:PORT,…
-    #[arg(long, value_name = "SERVERS", env = "RESTANTE_CLUSTER")]
-    cluster: ClusterList,
-    /// Data directory; created if missing
-    #[arg(long, value_name = "DIR", env = "RESTANTE_DATA")]
-    data: PathBuf,
+    #[command(flatten)]
+    location: Location,
     /// Allow a non-loopback address without TLS or authentication. Anyone who can reach the port then has full access
     #[arg(long, env = "RESTANTE_INSECURE")]
     insecure: bool,
@@ -90,18 +94,15 @@ pub struct Serve {
     /// are kept in memory, in addition to this budget.
     #[arg(long, value_name = "SIZE", env = "RESTANTE_MEMORY_LIMIT", help_heading = "Server limits")]
     memory_limit: Option<Size>,
-    /// Write a checkpoint and truncate the WAL after this much new log
-    #[arg(long, value_name = "SIZE", env = "RESTANTE_CHECKPOINT_INTERVAL_BYTES", default_value_t = Size(limits::CHECKPOINT_INTERVAL_BYTES_DEFAULT),
-          help_heading = "Server limits")]
-    checkpoint_interval_bytes: Size,
-    /// Size of each WAL segment file
-    #[arg(long, value_name = "SIZE", env = "RESTANTE_SEGMENT", default_value_t = Size(limits::SEGMENT_BYTES_DEFAULT),
-          help_heading = "Server limits")]
-    segment: Size,
-    /// Reject sends when free disk space falls below this
-    #[arg(long, value_name = "SIZE", env = "RESTANTE_DISK_RESERVE", default_value_t = Size(limits::DISK_RESERVE_BYTES_DEFAULT),
-          help_heading = "Server limits")]
-    disk_reserve: Size,
+    /// Write a checkpoint and truncate the WAL after this much new log [default: 1/8 of the volume, at most 128MiB]
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_CHECKPOINT_INTERVAL_BYTES", help_heading = "Server limits")]
+    checkpoint_interval_bytes: Option<Size>,
+    /// Size of each WAL segment file [default: 1/32 of the volume, at most 16MiB]
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_SEGMENT", help_heading = "Server limits")]
+    segment: Option<Size>,
+    /// Reject sends when free disk space falls below this [default: 1/4 of the volume, at most 256MiB]
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_DISK_RESERVE", help_heading = "Server limits")]
+    disk_reserve: Option<Size>,
     /// Treat the disk as stalled, and give up leadership, when a write makes no progress for this long
     #[arg(long, value_name = "DURATION", env = "RESTANTE_DISK_STALL_TIMEOUT", default_value = "3s",
           value_parser = values::duration, help_heading = "Server limits")]
@@ -162,42 +163,94 @@ impl Serve {
         self.auth.audit_log.as_deref()
     }
 
+    /// Whether clients connect with TLS, to this server or to a proxy.
+    pub fn has_tls(&self) -> bool {
+        self.transport.has_tls()
+    }
+
     /// Runs the server until a signal or a fatal error.
-    pub async fn run(&self) -> Result<(), Failure> {
+    pub async fn run(&self, reloader: Reloader) -> Result<(), Failure> {
+        let (mut interrupt, hangup) = (Interrupt::new()?, Hangup::new()?);
         if let Some(parent) = self.die_with_parent {
-            die_with_parent(parent)?;
+            parent::die_with(parent)?;
         }
+        let (server, recorder) = tokio::select! {
+            biased;
+            // Binding may wait for DNS.
+            _ = interrupt.next() => return Ok(()),
+            bound = self.bind() => bound?,
+        };
+        let broker = server.broker().clone();
+        self.log_start(broker.settings());
+        systemd::ready();
+        let shutdown = async move {
+            let signal = interrupt.next().await;
+            tracing::info!(signal, "shutting down; repeat the signal to exit immediately");
+            systemd::stopping();
+            interrupt.exit_on_next_signal();
+        };
+        restante_runtime::spawn(memory::release_periodically());
+        tokio::select! {
+            biased;
+            stopped = server.run(Box::pin(shutdown)) => stopped.map_err(|error| to_failure(&error)),
+            never = reloader.run(&broker, hangup) => match never {},
+            never = recorder.run(&broker, self.location.cluster.is_some()) => match never {},
+            never = systemd::report(&broker) => match never {},
+        }
+    }
+
+    /// Locks the data directory and binds the ports.
+    async fn bind(&self) -> Result<(Server, Recorder), Failure> {
+        let failed = |error: io::Error| Failure::new(Exit::Failed, error.to_string());
         let mut settings = self.settings()?;
         settings.connections = raise_open_file_limit(settings.connections, settings.unauthenticated_connections());
         if settings.auth.is_some() && settings.accepts_plain_peers {
             tracing::warn!("without --peer-ca, anyone who can reach the port for other servers needs no credentials");
         }
-        let mut interrupt = Interrupt::new()?;
-        let disk = RealDisk::new(&self.data).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+        let disk = Arc::new(RealDisk::new(&self.location.data).map_err(failed)?);
         if self.inbox_bytes.is_none()
             && let Ok(free) = disk.free_bytes()
         {
             settings.quotas.inbox_bytes = (free / limits::INBOX_DISK_DIVISOR).max(1);
         }
-        let host = Host { network: Arc::new(RealNetwork), disk: Some(Arc::new(disk)) };
-        let shutdown = async move {
-            let signal = interrupt.next().await;
-            tracing::info!(signal, "shutting down; repeat the signal to exit immediately");
-            interrupt.exit_on_next_signal();
-        };
-        restante_runtime::spawn(memory::release_periodically());
-        restante_server::run(settings, host, Box::pin(shutdown)).await.map_err(|error| to_failure(&error))
+        let host = Host { network: Arc::new(RealNetwork), disk: Some(disk.clone()) };
+        let server = Server::bind(settings, host).await.map_err(|error| to_failure(&error))?;
+        let (stored, settings) = (self.location.stored(), server.broker().settings());
+        let mut recorder = Recorder::new(disk, stored.addresses);
+        if !stored.has_cluster_data {
+            // A single server bootstraps at once, and can be restarted from then on only if this is recorded.
+            recorder.record(settings, &settings.cluster).await.map_err(failed)?;
+        }
+        Ok((server, recorder))
+    }
+
+    fn log_start(&self, settings: &Settings) {
+        let data = std::path::absolute(&self.location.data).unwrap_or_else(|_| self.location.data.clone());
+        let scheme = if settings.client_tls().is_some() { "https" } else { "http" };
+        let is_local = values::is_loopback(settings.address());
+        let address = if is_local { local_address(&settings.listen) } else { settings.address().to_owned() };
+        tracing::info!("the data is in {}, and the web console is at {scheme}://{address}/", data.display());
+        if settings.disk_reserve_bytes < limits::DISK_RESERVE_BYTES_DEFAULT && self.disk_reserve.is_none() {
+            tracing::info!(
+                segment = %Size(settings.segment_bytes),
+                checkpoint_interval = %Size(settings.checkpoint_interval_bytes),
+                disk_reserve = %Size(settings.disk_reserve_bytes),
+                "using smaller sizes to fit the volume"
+            );
+        }
+    }
+
+    /// Validates the settings of a config file, which several servers may share.
+    pub fn check(mut self) -> Result<(), Failure> {
+        self.location.assume_name();
+        self.settings().map(drop)
     }
 
     /// Builds the server settings from the flags and validates them.
     pub fn settings(&self) -> Result<Settings, Failure> {
         let usage = |text: String| Failure::new(Exit::Usage, text);
-        let Some(own) = self.cluster.0.iter().find(|server| server.name == self.name) else {
-            let names: Vec<&str> = self.cluster.0.iter().map(|server| server.name.as_str()).collect();
-            return Err(usage(format!("{} is not in --cluster, which lists {}", self.name, names.join(", "))));
-        };
-        let listen = self.listen.clone().unwrap_or_else(|| own.address.clone());
-        let mut settings = Settings::new(self.name.clone(), listen, self.cluster.0.clone());
+        let Resolved { name, listen, cluster } = self.location.resolve(&self.location.stored())?;
+        let mut settings = Settings::new(name, listen, cluster);
         settings.auth = self.auth.settings()?;
         self.transport.apply(&mut settings, self.insecure)?;
         settings.allowed_origins = self.allow_origin.clone().map(|origins| origins.0).unwrap_or_default();
@@ -205,9 +258,12 @@ impl Serve {
         settings.election_timeout = self.election_timeout;
         settings.connections = self.connections;
         settings.set_memory_limit(self.memory_limit.map_or_else(memory::default_limit, |limit| limit.0));
-        settings.checkpoint_interval_bytes = self.checkpoint_interval_bytes.0;
-        settings.segment_bytes = self.segment.0;
-        settings.disk_reserve_bytes = self.disk_reserve.0;
+        if let Some(bytes) = RealDisk::volume_bytes(&self.location.data) {
+            settings
+                .fit_volume(bytes)
+                .map_err(|error| usage(error.to_string()).context(self.location.data.display()))?;
+        }
+        self.apply_sizes(&mut settings);
         settings.disk_stall_timeout = self.disk_stall_timeout;
         settings.scrub_period = self.scrub_period;
         settings.backups = self.backups;
@@ -222,6 +278,19 @@ impl Serve {
         };
         settings.check().and_then(|()| settings.check_log()).map_err(|error| usage(error.to_string()))?;
         Ok(settings)
+    }
+
+    /// Applies the disk sizes that were given. If only one of the two WAL sizes was, the other adapts to it.
+    fn apply_sizes(&self, settings: &mut Settings) {
+        let (segment, interval) = (settings.segment_bytes, settings.checkpoint_interval_bytes);
+        (settings.segment_bytes, settings.checkpoint_interval_bytes) =
+            match (self.segment, self.checkpoint_interval_bytes) {
+                (Some(Size(segment)), Some(Size(interval))) => (segment, interval),
+                (Some(Size(segment)), None) => (segment, interval.max(segment.saturating_mul(2))),
+                (None, Some(Size(interval))) => (segment.min(interval / 2), interval),
+                (None, None) => (segment, interval),
+            };
+        settings.disk_reserve_bytes = self.disk_reserve.map_or(settings.disk_reserve_bytes, |reserve| reserve.0);
     }
 }
 
@@ -253,15 +322,18 @@ fn to_failure(error: &ServerError) -> Failure {
 
 /// File descriptors reserved for the WAL, the checkpoint and outgoing peer connections.
 const RESERVED_FILES: u64 = 256;
+/// `OPEN_MAX` of macOS.
+const OPEN_FILES_FALLBACK: u64 = 10_240;
 
 /// Raises the open file limit to its hard maximum and returns `connections`, capped so that they fit beside the
 /// `unauthenticated` ones. Without the cap, clients could use up the descriptors that the WAL needs, which would stop
 /// the server.
 fn raise_open_file_limit(connections: usize, unauthenticated: usize) -> usize {
     let limit = getrlimit(Resource::Nofile);
-    let raised = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
-    // Some systems reject the hard maximum as a soft limit, and keep the old one.
-    let max_files = if raised.is_ok() { limit.maximum } else { limit.current };
+    // macOS rejects its unlimited hard maximum as a soft limit.
+    let candidates = [limit.maximum, limit.current.map(|current| current.max(OPEN_FILES_FALLBACK))];
+    let raise = |current: &Option<u64>| setrlimit(Resource::Nofile, Rlimit { current: *current, ..limit }).is_ok();
+    let max_files = candidates.into_iter().find(raise).unwrap_or(limit.current);
     let max_connections =
         max_files.map_or(u64::MAX, |max_files| max_files.saturating_sub(RESERVED_FILES).max(RESERVED_FILES));
     let max_connections = usize::try_from(max_connections).unwrap_or(usize::MAX);
@@ -275,17 +347,6 @@ fn raise_open_file_limit(connections: usize, unauthenticated: usize) -> usize {
         );
     }
     connections.min(max_connections)
-}
-
-/// Asks the kernel to kill this process when its parent dies, then checks that the parent has not died already.
-fn die_with_parent(parent: i32) -> Result<(), Failure> {
-    let failed = |text: String| Failure::new(Exit::Failed, text);
-    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
-        .map_err(|error| failed(format!("cannot set the parent-death signal: {error}")))?;
-    match rustix::process::getppid() {
-        Some(pid) if pid.as_raw_nonzero().get() == parent => Ok(()),
-        _ => Err(failed(format!("parent process {parent} has already exited"))),
-    }
 }
 
 #[cfg(test)]
@@ -305,6 +366,7 @@ mod tests {
         let (name, listen, cluster) = (settings.name.clone(), settings.listen.clone(), settings.cluster.clone());
         let mut expected = Settings::new(name, listen, cluster);
         expected.set_memory_limit(memory::default_limit());
+        expected.fit_volume(RealDisk::volume_bytes(Path::new("a")).unwrap_or(u64::MAX)).unwrap();
         assert_eq!(settings, expected);
     }
 
@@ -333,6 +395,7 @@ mod tests {
             (remote, "--auth --tls-cert c --tls-key k", Err("without --peer-ca")),
             (remote, "--auth --tls-by-proxy --peer-port-offset 9", Err("without --peer-ca")),
             (remote, "--auth --tls-by-proxy --insecure-peers", Err("needs --peer-port-offset")),
+            (local, "--peer-port-offset 9 --insecure-peers --tls-cert c --tls-key k --peer-ca p", Err("has no effect")),
             (local, "--jwt-issuer i", Err("without --auth")),
         ] {
             match (accepts_plain_peers(cluster, flags), expected) {

@@ -57,6 +57,9 @@ impl TransportArgs {
         if files.client_ca.is_some() && settings.auth.is_none() {
             return Err(usage("--client-ca has no effect without --auth"));
         }
+        if files.peers.is_some() && self.insecure_peers {
+            return Err(usage("--insecure-peers has no effect with --peer-ca"));
+        }
         settings.tls_by_proxy = self.tls_by_proxy;
         settings.peer_port = self.peer_port(&settings.listen)?;
         if !insecure {
@@ -73,6 +76,11 @@ impl TransportArgs {
             settings.tls = Some(ServerTls::load(files).map_err(usage)?);
         }
         Ok(())
+    }
+
+    /// Whether clients connect with TLS, to this server or to a proxy.
+    pub fn has_tls(&self) -> bool {
+        self.tls_by_proxy || self.tls_cert.is_some()
     }
 
     fn files(&self) -> Result<ServerFiles, Failure> {
@@ -124,7 +132,7 @@ impl TransportArgs {
     }
 
     fn check_clients(&self, settings: &Settings) -> Result<(), Failure> {
-        let missing = match (self.tls_by_proxy || self.tls_cert.is_some(), settings.auth.is_some()) {
+        let missing = match (self.has_tls(), settings.auth.is_some()) {
             _ if !self.is_exposed(settings) => return Ok(()),
             (true, true) => return Ok(()),
             (true, false) => "authentication (--auth)",

@@ -58,7 +58,11 @@ fn describe_admin(request: &AdminRequest) -> String {
         AdminRequest::SetDrained { server, drained: true } => format!("drain server {server}"),
         AdminRequest::SetDrained { server, drained: false } => format!("undrain server {server}"),
         AdminRequest::TransferLeadership { server } => format!("transfer leadership to {server}"),
-        AdminRequest::SetInboxQuota { quota } => format!("set the inbox quota to {quota:?}"),
+        AdminRequest::SetInboxQuota { quota } => format!(
+            "set the inbox quota: max_bytes={} {}",
+            quota.max_bytes,
+            audit::describe_limit("max_messages", quota.max_messages)
+        ),
     }
 }
 

@@ -1,12 +1,14 @@
 //! Limits on the connections of all protocols.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use restante_proto::limits;
 use restante_runtime as runtime;
-use restante_runtime::{Event, Listener};
+use restante_runtime::{Event, Listener, Network};
 
 use crate::api::admission::Admission;
 use crate::api::broker::Broker;
@@ -15,6 +17,11 @@ use crate::lifecycle::process::Process;
 use crate::metrics::limits::Limit;
 use crate::pool::{Holder, PoolPermit};
 use crate::raft::link::{FrameReader, FrameWriter};
+
+/// How often a listen address is resolved while it cannot be bound.
+const BIND_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The wait for a listen address is logged once per this many attempts.
+const BIND_ATTEMPTS_PER_WARNING: u64 = 60;
 
 /// Permission to keep one SSE or WebSocket connection open.
 pub type PushPermit = PoolPermit;
@@ -80,15 +87,16 @@ impl Drop for ConnectionPermit {
 
 impl Broker {
     /// Binds the listen address, and the peer port if there is one. The traffic of their connections is counted in the metrics.
+    /// If an address has a host name, this waits until the name resolves to an address of this machine.
     ///
     /// # Errors
     /// The address cannot be bound.
     pub async fn listen(&self) -> io::Result<Vec<(Port, Box<dyn Listener>)>> {
         let Process { settings, host, disk, .. } = &self.0.process;
-        let port = host.network.listen(&settings.listen).await?;
+        let port = bind(&*host.network, &settings.listen).await?;
         let mut ports = Vec::new();
         if let Some(peer_port) = &settings.peer_port {
-            let listener = host.network.listen(&peer_port.listen).await?;
+            let listener = bind(&*host.network, &peer_port.listen).await?;
             tracing::info!(address = listener.address(), "accepting other servers on the peer port");
             ports.push((Port::Peers, listener));
         }
@@ -188,5 +196,29 @@ impl Broker {
             self.metrics().hit(Limit::PushConnections);
         }
         permit
+    }
+}
+
+/// Listens on `address`. A container's name often gets its DNS record, or its new IP address, after the start.
+async fn bind(network: &dyn Network, address: &str) -> io::Result<Box<dyn Listener>> {
+    let is_name = address.parse::<SocketAddr>().is_err();
+    let mut attempts = 0_u64;
+    loop {
+        match network.listen(address).await {
+            Err(error)
+                if is_name && matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AddrNotAvailable) =>
+            {
+                if attempts.is_multiple_of(BIND_ATTEMPTS_PER_WARNING) {
+                    tracing::warn!(
+                        %error,
+                        "waiting for {address} to resolve to an address of this machine; to listen without DNS, pass \
+                         --listen an IP address, or 0.0.0.0 for all interfaces"
+                    );
+                }
+            }
+            bound => return bound,
+        }
+        attempts += 1;
+        runtime::sleep(BIND_RETRY_INTERVAL).await;
     }
 }

@@ -1,13 +1,15 @@
-//! Starting and stopping a broker.
+//! Starting, reconfiguring and stopping a broker.
 
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
 
+use restante_proto::ServerAddress;
 use restante_runtime::{Host, WatchSender, watch};
 use restante_storage::DataDirectory;
 
 use crate::api::broker::Broker;
+use crate::auth::jwt::JwtSettings;
 use crate::config::settings::Settings;
 use crate::error::ServerError;
 use crate::lifecycle::process::Process;
@@ -47,6 +49,17 @@ impl Broker {
         let (stop, stopping) = watch(false);
         let broker = Self::new(Process::new(settings, host, disk, metrics), stopping);
         Ok((broker.clone(), Supervisor { broker, directory, stopping: stop }))
+    }
+
+    /// The cluster's servers as this one knows them, including those that were added but never started. `None` while it
+    /// is starting or belongs to no cluster.
+    pub fn members(&self) -> Option<Vec<ServerAddress>> {
+        Some(self.0.process.node()?.replica.servers().into_iter().map(|row| row.server).collect())
+    }
+
+    /// Replaces the JWT settings for future logins, and returns whether they or their keys have changed.
+    pub fn set_jwt(&self, settings: Option<JwtSettings>) -> bool {
+        self.0.authenticator.set_jwt(settings)
     }
 }
 

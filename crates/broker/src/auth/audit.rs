@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_proto::access::{AccessChange, ListChange, TokenKind};
+use restante_proto::access::{AccessChange, ListChange, NamespaceQuota, TokenKind};
 use restante_proto::auth::{Actor, DEFAULT_NAMESPACE, Login, Proof, Subject};
 use restante_proto::{ErrorCode, Name, NamespaceId};
 use restante_runtime as runtime;
@@ -153,8 +153,13 @@ pub(crate) fn describe(change: &AccessChange) -> String {
         }
         AccessChange::DeleteRole { role } => format!("delete role {role}"),
         AccessChange::RevokeToken { token } => format!("revoke token {token}"),
-        AccessChange::CreateNamespace { namespace, quotas } => format!("create namespace {namespace} with {quotas:?}"),
-        AccessChange::UpdateNamespace { namespace, quotas } => format!("update namespace {namespace} with {quotas:?}"),
+        AccessChange::CreateNamespace { namespace, quotas } => match quotas.as_slice() {
+            [] => format!("create namespace {namespace}"),
+            quotas => format!("create namespace {namespace}: {}", describe_quotas(quotas)),
+        },
+        AccessChange::UpdateNamespace { namespace, quotas } => {
+            format!("update namespace {namespace}: {}", describe_quotas(quotas))
+        }
         AccessChange::DeleteNamespace { namespace } => format!("delete namespace {namespace}"),
         AccessChange::SetPasswordHash { user, hash: Some(_) } => format!("set the password of user {user}"),
         AccessChange::SetPasswordHash { user, hash: None } => format!("remove the password of user {user}"),
@@ -165,6 +170,20 @@ pub(crate) fn describe(change: &AccessChange) -> String {
         },
         AccessChange::InstallAdminToken { hash } => format!("install admin token {}", hash.id()),
     }
+}
+
+/// Describes a limit as `name=value`, or as `name=none` if there is no limit.
+pub(crate) fn describe_limit(name: &str, limit: Option<u64>) -> String {
+    limit.map_or_else(|| format!("{name}=none"), |limit| format!("{name}={limit}"))
+}
+
+fn describe_quotas(quotas: &[NamespaceQuota]) -> String {
+    let describe = |quota: &NamespaceQuota| match *quota {
+        NamespaceQuota::StorageBytes(limit) => describe_limit("storage_bytes", limit),
+        NamespaceQuota::Connections(limit) => describe_limit("connections", limit),
+        NamespaceQuota::MessagesPerSecond(limit) => describe_limit("messages_per_second", limit),
+    };
+    quotas.iter().map(describe).collect::<Vec<_>>().join(" ")
 }
 
 fn describe_list<T: Display>(what: &str, change: &ListChange<T>) -> String {
@@ -193,6 +212,13 @@ mod tests {
         let kind = TokenKind::Api { user, description: String::new() };
         let token = AccessChange::AddToken { hash, kind, expires_at: None };
         assert_eq!(describe(&token), "create token abababababababab for user alice");
+    }
+
+    #[test]
+    fn quotas_are_described_as_fields() {
+        let quotas = vec![NamespaceQuota::StorageBytes(Some(1024)), NamespaceQuota::Connections(None)];
+        let change = AccessChange::UpdateNamespace { namespace: Name::new("acme").unwrap(), quotas };
+        assert_eq!(describe(&change), "update namespace acme: storage_bytes=1024 connections=none");
     }
 
     #[tokio::test(start_paused = true)]

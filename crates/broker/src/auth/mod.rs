@@ -16,6 +16,7 @@ mod workers;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use restante_proto::auth::{AuthFailure, Credentials, Login, Secret, TokenHash};
 use restante_proto::{ErrorCode, Name, Timestamp};
 use restante_runtime as runtime;
@@ -24,7 +25,7 @@ use restante_state::{StateMachine, TokenUse};
 use sha2::{Digest, Sha256};
 
 use self::audit::{Audit, Who};
-use self::jwt::JwtVerifier;
+use self::jwt::{JwtSettings, JwtVerifier};
 use self::passwords::Passwords;
 use self::throttle::Source;
 use crate::api::error::RequestError;
@@ -80,7 +81,7 @@ pub fn hash_token(token: &Secret) -> TokenHash {
 pub(crate) struct Authenticator {
     pub audit: Audit,
     passwords: Passwords,
-    jwt: Option<JwtVerifier>,
+    jwt: Mutex<Option<Arc<JwtVerifier>>>,
     admin_token_hash: Option<TokenHash>,
     metrics: Arc<Metrics>,
 }
@@ -91,10 +92,20 @@ impl Authenticator {
         Self {
             audit: Audit::new(metrics.clone()),
             passwords: Passwords::new(auth.password_cost, settings.memory_limit),
-            jwt: auth.jwt.map(JwtVerifier::new),
+            jwt: Mutex::new(auth.jwt.map(|settings| Arc::new(JwtVerifier::new(settings)))),
             admin_token_hash: auth.admin_token_hash,
             metrics,
         }
+    }
+
+    /// Replaces the JWT settings, and returns whether they differ. If they do not, fetched keys stay cached.
+    pub fn set_jwt(&self, settings: Option<JwtSettings>) -> bool {
+        let mut verifier = self.jwt.lock();
+        let differs = verifier.as_ref().map(|verifier| &*verifier.settings) != settings.as_ref();
+        if differs {
+            *verifier = settings.map(|settings| Arc::new(JwtVerifier::new(settings)));
+        }
+        differs
     }
 
     /// Verifies what a client presents, except for the namespace that it asks for. `node` is `None` while the server
@@ -159,7 +170,8 @@ impl Authenticator {
             (Some(Credentials::Token(token)), _) if !jwt::is_jwt(token) => Err(rejected(AuthFailure::UnknownToken)),
             (Some(Credentials::Token(token)), _) => {
                 let not_configured = || AuthFailure::InvalidJwt("this server has no identity provider".to_owned());
-                self.jwt.as_ref().ok_or_else(not_configured).map_err(rejected)?.verify(node?, token, source).await
+                let verifier = self.jwt.lock().clone();
+                verifier.ok_or_else(not_configured).map_err(rejected)?.verify(node?, token, source).await
             }
         }
     }

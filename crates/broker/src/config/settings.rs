@@ -20,6 +20,10 @@ const CONTACT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// Lower bound on the time that a leader may go without progress. It must exceed the timeout of a single append, so that
 /// one broken connection is replaced before the leader is.
 const PROGRESS_TIMEOUT_MIN: Duration = Duration::from_secs(3);
+/// The smallest volume on which a server runs, in bytes.
+const VOLUME_BYTES_MIN: u64 = 32 << 20;
+/// The smallest WAL segment, in bytes. An entry that does not fit gets a larger segment.
+const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 
 /// The settings of one server. [`Settings::new`] fills in the defaults.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -143,17 +147,22 @@ pub enum SettingsError {
     MemoryLimit(u64),
     /// The WAL sizes are inconsistent.
     #[error(
-        "the WAL segment size ({segment} bytes) must be at least four entries ({entry} bytes each) \
-             and at most half the checkpoint interval ({checkpoint} bytes)"
+        "--segment ({segment} bytes) must be at least 1 MiB, and at most half of \
+             --checkpoint-interval-bytes ({checkpoint} bytes)"
     )]
     LogSizes {
         /// The segment size, in bytes.
         segment: u64,
-        /// The maximum entry size, in bytes.
-        entry: u64,
         /// The checkpoint interval, in bytes.
         checkpoint: u64,
     },
+    /// The volume of the data directory is too small.
+    #[error(
+        "the volume of the data directory has {} MiB, but a server needs at least {} MiB; use a larger one",
+        .0 >> 20,
+        VOLUME_BYTES_MIN >> 20
+    )]
+    SmallVolume(u64),
 }
 
 impl Settings {
@@ -221,6 +230,27 @@ impl Settings {
         limits.pools.response_bytes = share(32, limits::HTTP_RESPONSES_BYTES_MAX);
     }
 
+    /// Shrinks the files, the reserve and what must fit in the reserve, to suit a volume of `bytes`. From 1 GiB on, the
+    /// defaults stay as they are. Call it after [`Self::set_memory_limit`].
+    ///
+    /// # Errors
+    /// [`SettingsError::SmallVolume`] below 32 MiB.
+    pub fn fit_volume(&mut self, bytes: u64) -> Result<(), SettingsError> {
+        if bytes < VOLUME_BYTES_MIN {
+            return Err(SettingsError::SmallVolume(bytes));
+        }
+        let share = |divisor: u64, max: u64| ((bytes / divisor) >> 20 << 20).min(max);
+        self.disk_reserve_bytes = share(4, self.disk_reserve_bytes);
+        self.checkpoint_interval_bytes = share(8, self.checkpoint_interval_bytes);
+        self.segment_bytes = share(32, self.segment_bytes);
+        self.log_bytes_kept = self.log_bytes_kept.min(self.segment_bytes / 2);
+        self.unflushed_bytes = share(16, self.unflushed_bytes);
+        self.max_pending_bytes = share(16, self.max_pending_bytes as u64) as usize;
+        self.checkpoint.segment_bytes = share(16, self.checkpoint.segment_bytes);
+        self.checkpoint.compaction_step_bytes = share(32, self.checkpoint.compaction_step_bytes);
+        Ok(())
+    }
+
     /// The size of the unflushed changes beyond which apply waits for a checkpoint, in bytes. It is what the other
     /// caches and buffers leave of the memory limit.
     pub(crate) fn unflushed_bytes_max(&self) -> u64 {
@@ -274,11 +304,9 @@ impl Settings {
     /// # Errors
     /// [`SettingsError::LogSizes`].
     pub fn check_log(&self) -> Result<(), SettingsError> {
-        let entry = limits::ENTRY_BYTES_MAX as u64;
-        if self.segment_bytes < entry * 4 || self.checkpoint_interval_bytes < self.segment_bytes * 2 {
+        if self.segment_bytes < SEGMENT_BYTES_MIN || self.checkpoint_interval_bytes / 2 < self.segment_bytes {
             return Err(SettingsError::LogSizes {
                 segment: self.segment_bytes,
-                entry,
                 checkpoint: self.checkpoint_interval_bytes,
             });
         }
@@ -356,6 +384,22 @@ mod tests {
             let total = buffers as u64 + settings.unflushed_bytes + settings.log_cache_bytes + settings.run_cache_bytes;
             assert!(total <= limit / 4 * 3, "{total} of {limit}");
         }
+    }
+
+    #[test]
+    fn sizes_shrink_only_on_a_small_volume() {
+        let defaults = Settings::new(Name::new("a").unwrap(), "a:1", Vec::new());
+        let fitted = |mib: u64| {
+            let mut settings = defaults.clone();
+            settings.fit_volume(mib << 20).and_then(|()| settings.check_log()).map(|()| settings)
+        };
+        assert_eq!(fitted(1024).as_ref(), Ok(&defaults));
+        for mib in [32, 55, 64, 500, 1023] {
+            let settings = fitted(mib).unwrap();
+            assert!(settings.unflushed_bytes + settings.max_pending_bytes as u64 <= settings.disk_reserve_bytes / 2);
+            assert!(settings.disk_reserve_bytes + settings.checkpoint_interval_bytes < (mib << 20) / 2);
+        }
+        assert!(fitted(31).unwrap_err().to_string().contains("has 31 MiB, but a server needs at least 32 MiB"));
     }
 
     #[test]

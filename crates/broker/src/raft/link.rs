@@ -255,7 +255,7 @@ impl LinkError {
     /// Whether retrying cannot help until a setting or certificate changes.
     pub fn is_misconfiguration(&self) -> bool {
         match self {
-            Self::Io(error) => runtime::tls::TlsError::of(error).is_some(),
+            Self::Io(error) => error.kind() == io::ErrorKind::NotFound || runtime::tls::TlsError::of(error).is_some(),
             Self::Rejected { .. } => false,
             Self::Protocol(_) => true,
         }

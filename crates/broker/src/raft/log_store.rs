@@ -68,7 +68,12 @@ impl LogStore {
         // A state installed from a snapshot can be ahead of the WAL.
         let Some(last) = last.filter(|last| Some(*last) > applied) else { return Ok(()) };
         let entries = self.entries_stream(applied.map_or(0, |id| id.index + 1)..=last.index).await;
-        StateMachineHandle(store.clone()).apply(Box::pin(entries.map_ok(|entry| (entry, None)))).await
+        // Cached entries are always ready, so a long replay would keep a single thread from answering health probes.
+        let entries = entries.and_then(|entry| async move {
+            tokio::task::yield_now().await;
+            Ok((entry, None))
+        });
+        StateMachineHandle(store.clone()).apply(Box::pin(entries)).await
     }
 
     /// Returns the id of the last entry, if any.

@@ -12,10 +12,10 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 
-use super::TlsError;
 use super::pem::{Pem, Source, provider};
 use super::stream::{Transport, into_connection};
-use super::verify::{describe, explain_handshake};
+use super::verify::{AnyCertificate, describe, explain_handshake};
+use super::{TlsError, TlsInfo};
 use crate::{BoxFuture, Connection, Listener, Network};
 
 /// How a client uses TLS. By default it trusts the operating system's CAs and presents no certificate.
@@ -168,6 +168,19 @@ impl Network for TlsNetwork {
             handshake(self.config().await, host, connection).await
         })
     }
+}
+
+/// Starts TLS on `connection` and accepts any certificate. It is for health probes, which send no secret and reach a
+/// server under an address that its certificate need not list.
+///
+/// # Errors
+/// An I/O error, which may hold a [`TlsError`].
+pub async fn connect_unverified(connection: Connection) -> io::Result<Connection> {
+    let mut config = client_config(Arc::new(RootCertStore::empty()), None)?;
+    config.dangerous().set_certificate_verifier(Arc::new(AnyCertificate::new()));
+    let mut connection = handshake(Arc::new(config), "localhost", connection).await?;
+    connection.tls = Some(TlsInfo { certificate: None });
+    Ok(connection)
 }
 
 /// Returns the host of `host:port`.

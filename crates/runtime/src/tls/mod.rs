@@ -22,7 +22,7 @@ mod verify;
 
 #[cfg(feature = "tls")]
 pub use self::{
-    client::{ClientTls, TlsNetwork},
+    client::{ClientTls, TlsNetwork, connect_unverified},
     server::{Expiry, IdentityFiles, PeerFiles, ServerFiles, ServerTls, Trust},
     verify::describe as describe_certificate,
 };

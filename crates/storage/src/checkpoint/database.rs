@@ -29,6 +29,8 @@ const INVENTORY_KEY: &[u8] = b"inventory";
 const CRC_BYTES: usize = 4;
 /// Maximum read-ahead when opening a file. Read-ahead occupies memory, and a very large file may be mostly free pages.
 const PREFETCH_BYTES_MAX: u64 = 512 << 20;
+/// Verifying a file of this size takes long enough for its progress to be logged.
+const LOGGED_CHECK_BYTES_MIN: u64 = 64 << 20;
 
 /// An open redb file.
 #[derive(Debug)]
@@ -102,10 +104,16 @@ impl RedbFile {
         let blocks = Arc::new(ChecksummedFile::new(file));
         let backend = Backend::new(blocks.clone(), detached.clone());
         let database = catch_redb_panic(|| {
-            // redb trusts its pages once open, so verify all of them now. This costs little: the file holds no
-            // contents, and redb reads all of it after a crash anyway.
+            // redb trusts its pages once open, and `blocks` trusts what it reads first, so verify all pages now. A
+            // damaged page could otherwise hide a key. redb reads the whole file after a crash anyway.
             let mut builder = Builder::new();
             builder.set_cache_size(cache_bytes).set_check_integrity_on_open(true);
+            if bytes >= LOGGED_CHECK_BYTES_MIN {
+                builder.set_repair_callback(move |check| {
+                    let percent = (check.progress() * 100.0) as u32;
+                    tracing::info!(size_mib = bytes >> 20, percent, "verifying the checkpoint's index");
+                });
+            }
             Ok(builder.create_with_backend(backend)?)
         })?;
         // redb reads only part of its header block, so record that checksum explicitly.

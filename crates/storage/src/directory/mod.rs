@@ -4,6 +4,7 @@
 //! lock            held by the running process
 //! manifest        magic number, format, disk id and creation time
 //! identity        cluster, server name and replica id; absent until the server joins
+//! addresses       the server's name, port and peers at its last start; only a source of defaults
 //! restored        present if the state came from a backup
 //! admin-token     the hash of an admin token, from `restante auth recover` until it is installed
 //! log/            the write-ahead log
@@ -12,6 +13,7 @@
 //! setting-aside   the destination of a move to quarantine that is in progress
 //! ```
 
+mod addresses;
 mod quarantine;
 mod restore;
 
@@ -23,6 +25,7 @@ use std::sync::Arc;
 use rand::Rng as _;
 use serde::{Deserialize, Serialize};
 
+pub use self::addresses::Addresses;
 pub use self::restore::{RestoreGuard, RestoreInfo};
 use crate::small_file::{self, FileKind, ReadError};
 use restante_proto::client::QuarantineInfo;
@@ -39,7 +42,9 @@ const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 4 };
 const IDENTITY: &str = "identity";
 const IDENTITY_KIND: FileKind = FileKind { magic: *b"RSTIDEN\n", format: 1 };
 /// The top-level entries of a data directory. Any other entry means that the directory is not one.
-const KNOWN_ENTRIES: [&str; 11] = [
+const KNOWN_ENTRIES: [&str; 13] = [
+    addresses::FILE,
+    addresses::TEMPORARY_FILE,
     ADMIN_TOKEN_FILE,
     "lock",
     MANIFEST,
@@ -225,6 +230,19 @@ impl DataDirectory {
             }
         }
         Ok(())
+    }
+
+    /// Reads the identity without locking the directory. Returns `None` if there is none or it is unreadable. Blocks.
+    pub fn peek_identity(disk: &dyn Disk) -> Option<Identity> {
+        postcard::from_bytes(&small_file::read(disk, IDENTITY, IDENTITY_KIND).ok()??).ok()
+    }
+
+    /// Returns whether the directory holds data of a cluster, even if that is damaged or quarantined. Blocks.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub fn has_cluster_data(disk: &dyn Disk) -> io::Result<bool> {
+        Ok(disk.list("")?.iter().any(|name| name == IDENTITY) || quarantine::latest(disk)?.is_some())
     }
 
     /// Lists the quarantined data, oldest first. Blocks.

@@ -5,6 +5,7 @@
 
 use std::io;
 
+use super::addresses;
 use crate::small_file;
 use restante_proto::client::QuarantineInfo;
 use restante_runtime::{Disk, OpenMode};
@@ -13,7 +14,7 @@ const DIRECTORY: &str = "quarantine";
 const MARKER_FILE: &str = "setting-aside";
 const REASON_FILE: &str = "reason.txt";
 /// Entries that are never moved.
-const NOT_MOVED: [&str; 3] = ["lock", DIRECTORY, MARKER_FILE];
+const NOT_MOVED: [&str; 5] = ["lock", DIRECTORY, MARKER_FILE, addresses::FILE, addresses::TEMPORARY_FILE];
 /// Entries that a file system creates at the root of a volume.
 pub const IGNORED: [&str; 1] = ["lost+found"];
 

@@ -224,7 +224,7 @@ enum KeySource {
 
 /// Verifies JWTs, and remembers those that it has verified.
 pub(super) struct JwtVerifier {
-    settings: Arc<JwtSettings>,
+    pub settings: Arc<JwtSettings>,
     keys: KeySource,
     workers: Workers,
     /// By the hash of the token, with the keys that verified it.

@@ -1,0 +1,113 @@
+//! `restante health`: probes the server on this machine.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use http_body_util::{BodyExt as _, Empty, Limited};
+use hyper::body::Bytes;
+use hyper::header::{CONNECTION, HOST};
+use hyper::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use restante_runtime as runtime;
+use restante_runtime::tls::{self, TlsError};
+use restante_runtime::{Network as _, RealNetwork};
+
+use crate::commands::serve::location::{Location, local_address};
+use crate::common::failure::{Exit, Failure};
+use crate::common::output::{self, human_duration, printable};
+use crate::common::values;
+
+const ANSWER_BYTES_MAX: usize = 64 << 10;
+
+/// Check the server on this machine, and exit with 0 if it is healthy or else with 1.
+///
+/// It is meant for container health checks and scripts, and needs no credentials. It finds the server from the same
+/// flags, variables and config file as `restante serve`, or else from what the server recorded in its data directory.
+/// It detects TLS, and does not verify the certificate, because it sends no secret.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  restante health
+  restante health --live --config /etc/restante/restante.toml
+  restante health --ready --address 10.0.0.1:8080 --timeout 2s")]
+pub struct Health {
+    /// Check that the process answers, even while it starts or waits for other servers
+    #[arg(long, group = "probe")]
+    live: bool,
+    /// Check that the server accepts clients, even if a full disk rejects their sends. This is the default
+    #[arg(long, group = "probe")]
+    serving: bool,
+    /// Check that the server accepts clients and their sends
+    #[arg(long, group = "probe")]
+    ready: bool,
+    /// Check the server at this HOST:PORT instead
+    #[arg(long, value_name = "ADDRESS", value_parser = values::address)]
+    address: Option<String>,
+    #[command(flatten)]
+    location: Location,
+    /// The server's certificate. It is not read, but makes the check start with TLS
+    #[arg(long, value_name = "FILE", env = "RESTANTE_TLS_CERT", help_heading = "TLS and other servers")]
+    tls_cert: Option<PathBuf>,
+}
+
+impl Health {
+    pub async fn run(&self, timeout: Duration) -> Result<(), Failure> {
+        let (address, uses_tls) = self.target().map_err(|failure| Failure { exit: Exit::Failed, ..failure })?;
+        let probes = [("live", self.live), ("ready", self.ready), ("serving", self.serving)];
+        let probe = probes.into_iter().find(|(_, is_chosen)| *is_chosen).map_or("serving", |(name, _)| name);
+        let path = format!("/health/{probe}");
+        let asking = async {
+            // A server answers plain text on a TLS port, and the reverse, with status 400.
+            match get(&address, &path, uses_tls).await {
+                Ok((StatusCode::BAD_REQUEST, _)) if !uses_tls => get(&address, &path, true).await,
+                Err(error) if matches!(TlsError::of(&error), Some(TlsError::NotTls)) => {
+                    get(&address, &path, false).await
+                }
+                answer => answer,
+            }
+        };
+        let problem = match runtime::timeout(timeout, asking).await {
+            Ok(Ok((StatusCode::OK, text))) => return output::print(&format!("{text}\n")),
+            Ok(Ok((StatusCode::SERVICE_UNAVAILABLE, text))) => text,
+            Ok(Ok((status, _))) => format!("{path} answered {status}"),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no answer within {}", human_duration(timeout)),
+        };
+        Err(Failure::new(Exit::Failed, format!("the server at {address} is unhealthy: {problem}")))
+    }
+
+    /// Returns the server's address, and whether it is likely to use TLS.
+    fn target(&self) -> Result<(String, bool), Failure> {
+        if let Some(address) = &self.address {
+            return Ok((address.clone(), self.tls_cert.is_some()));
+        }
+        let stored = self.location.stored();
+        let last = stored.addresses.as_ref();
+        let listen = match (&self.location.listen, last) {
+            (Some(listen), _) => listen.clone(),
+            // The server may have been given flags that this command does not see.
+            (None, Some(last)) if !self.location.has_address() => last.listen.clone(),
+            (None, _) => self.location.resolve(&stored)?.listen,
+        };
+        let has_used_tls = last.is_some_and(|last| last.listen == listen && last.uses_tls);
+        Ok((local_address(&listen), self.tls_cert.is_some() || has_used_tls))
+    }
+}
+
+/// Sends `GET path`, and returns the status and the first line of the response.
+async fn get(address: &str, path: &str, uses_tls: bool) -> io::Result<(StatusCode, String)> {
+    let mut connection = RealNetwork.connect(address).await?;
+    if uses_tls {
+        connection = tls::connect_unverified(connection).await?;
+    }
+    let stream = TokioIo::new(tokio::io::join(connection.reader, connection.writer));
+    let (mut sender, driver) = hyper::client::conn::http1::handshake(stream).await.map_err(io::Error::other)?;
+    runtime::spawn(driver);
+    let request = Request::get(path).header(HOST, "localhost").header(CONNECTION, "close");
+    let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
+    let (head, body) = sender.send_request(request).await.map_err(io::Error::other)?.into_parts();
+    let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(io::Error::other)?.to_bytes();
+    Ok((head.status, printable(String::from_utf8_lossy(&body).lines().next().unwrap_or_default())))
+}
