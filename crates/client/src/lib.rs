@@ -59,6 +59,7 @@ pub use restante_proto::{
     ConsumerId, ErrorCode, Id, InboxQuota, Name, Offset, RegistrationId, SendRejection, Sequence, ServerAddress, Tag,
     Timestamp,
 };
+pub use restante_proto::{history, overview};
 pub use restante_runtime::WatchReceiver;
 #[cfg(feature = "tls")]
 pub use restante_runtime::tls::ClientTls;

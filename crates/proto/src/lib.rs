@@ -11,6 +11,7 @@
 //! * [`queue`]: queue settings, leases, acks and nacks.
 //! * [`retention`]: retained topics and the places from which they are read.
 //! * [`operation`] and [`query`]: changes to, and reads of, queues, retained topics and scheduled messages.
+//! * [`overview`] and [`history`]: sorted listings, and the rates, backlog and latency of the last hour.
 //! * [`auth`], [`permission`] and [`access`]: credentials, permissions, and the management of users and namespaces.
 //! * [`topic`]: topics and filters, in their native and MQTT spellings.
 //! * [`limits`]: protocol limits and the defaults of quotas and settings.
@@ -24,10 +25,12 @@ pub mod batch;
 pub mod client;
 pub mod command;
 pub mod frame;
+pub mod history;
 pub mod idempotency;
 pub mod internal;
 pub mod limits;
 pub mod operation;
+pub mod overview;
 pub mod peer;
 pub mod permission;
 pub mod query;

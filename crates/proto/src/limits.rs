@@ -100,6 +100,12 @@ pub const SETTLEMENTS_MAX: usize = 1024;
 pub const RESULTS_MAX: usize = 32;
 /// Maximum number of results in the answer to a query.
 pub const QUERY_RESULTS_MAX: usize = 500;
+/// Maximum number of items that an overview skips before its page.
+pub const OVERVIEW_OFFSET_MAX: u32 = 100_000;
+/// Maximum number of ages that one overview reads from the checkpoint in order to sort by them.
+pub const OVERVIEW_AGE_READS_MAX: usize = 2048;
+/// Maximum number of queues, of topics and of cursors that have Prometheus series of their own.
+pub const METRIC_LABELS_MAX: usize = 500;
 /// Maximum number of messages in one read of a retained topic.
 pub const READ_MESSAGES_MAX: usize = 8192;
 /// Maximum size of the messages in the answer to a query, in bytes. A larger message is returned alone.

@@ -62,6 +62,11 @@ pub const PING: u8 = 48;
 pub const READ_INDEX: u8 = 49;
 /// Frame kind of the reply to [`READ_INDEX`]: the log index that the follower must apply before it serves the read.
 pub const READ_INDEX_REPLY: u8 = 50;
+/// Frame kind of a [`HistoryRequest`](crate::history::HistoryRequest), which any server answers on a
+/// [`Purpose::LeaderRequest`] connection. Since version 7.
+pub const HISTORY: u8 = 60;
+/// Frame kind of a [`HistoryReply`](crate::history::HistoryReply).
+pub const HISTORY_REPLY: u8 = 61;
 
 /// The reply to a [`LeaderRequest`].
 pub type LeaderReply = Result<(), ErrorCode>;

@@ -6,6 +6,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::access::{AccessAnswer, AccessQuery};
+use crate::history::{History, Subject};
+use crate::overview::{Overview, OverviewQuery};
 use crate::queue::{QueueSettings, RetryPolicy};
 use crate::retention::{Bookmark, OpenCursor, Retention, Start};
 use crate::sharing::{Address, WhenFull};
@@ -95,6 +97,15 @@ pub enum Query {
     Totals,
     /// Reads users, roles, tokens or namespaces.
     Access(AccessQuery),
+    /// Searches and sorts the queues, topics or clients.
+    Overview(OverviewQuery),
+    /// Reads the rates, backlog and latency of the last hour.
+    History {
+        /// What they are of.
+        subject: Subject,
+        /// Number of intervals, raised to at least 1 and capped at [`crate::history::POINTS_MAX`].
+        points: u32,
+    },
 }
 
 impl Query {
@@ -114,6 +125,7 @@ impl Query {
             | Self::Scheduled { .. }
             | Self::Totals
             | Self::Access(_) => 5,
+            Self::Overview(_) | Self::History { .. } => 6,
         }
     }
 }
@@ -172,6 +184,10 @@ pub enum Answer {
     },
     /// Users, roles, tokens or namespaces.
     Access(AccessAnswer),
+    /// A page of queues, topics or clients.
+    Overview(Overview),
+    /// The most recent intervals.
+    History(History),
 }
 
 /// Part of a listing.

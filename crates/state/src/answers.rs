@@ -87,6 +87,9 @@ impl StateMachine {
     /// `now` is the current elapsed time, for ages and rates. The messages and their metadata take at most `max_bytes`,
     /// except that the first one is always returned.
     ///
+    /// An overview takes several steps and a history is kept by the broker, so both are rejected here. See
+    /// [`Self::scan`] and [`Self::open_sample`].
+    ///
     /// # Errors
     /// [`RequestError`] if the query is rejected or the checkpoint cannot be read.
     pub fn answer(
@@ -171,6 +174,9 @@ impl StateMachine {
                     MessagePage::answer(capped(*limit), max_bytes),
                 );
             }
+            Query::Overview(_) | Query::History { .. } => {
+                return Err(ErrorCode::Malformed("the state alone cannot answer this query".to_owned()).into());
+            }
             Query::Totals => Answer::Totals {
                 counters: self.messages.counts.counters,
                 idempotency_keys: self.messages.idempotency_keys.len(),
@@ -244,7 +250,7 @@ impl StateMachine {
         Ok(page.runs)
     }
 
-    fn stats(&self, destination: &Destination, now: Time) -> io::Result<Stats> {
+    pub(super) fn stats(&self, destination: &Destination, now: Time) -> io::Result<Stats> {
         let Destination { inbox, meter, .. } = destination;
         let common = Stats {
             retrying: destination.details().retrying,
@@ -282,7 +288,7 @@ impl StateMachine {
         })
     }
 
-    fn consumer_info(&self, id: Id, now: Time) -> Option<ConsumerInfo> {
+    pub(super) fn consumer_info(&self, id: Id, now: Time) -> Option<ConsumerInfo> {
         let consumer = self.consumers.get(id)?;
         Some(ConsumerInfo {
             id: self.id_base.apply(id),
@@ -304,10 +310,15 @@ impl StateMachine {
         })
     }
 
-    fn cursor_info(&self, topic: &Destination, name: &Name, cursor: &Cursor, now: Time) -> io::Result<CursorInfo> {
-        let log = &topic.inbox.log;
+    pub(super) fn cursor_info(
+        &self,
+        topic: &Destination,
+        name: &Name,
+        cursor: &Cursor,
+        now: Time,
+    ) -> io::Result<CursorInfo> {
         let (mut counters, mut rates) = (cursor.meter.counters(), cursor.meter.rates(now));
-        let ready = log.end().saturating_sub(cursor.position.max(log.floor())).min(log.len());
+        let ready = cursor.lag(topic);
         counters.received = counters.acked.saturating_add(ready);
         rates.received_per_minute = topic.meter.rates(now).received_per_minute;
         let (oldest_age_ms, consumers) = (self.age_after(topic, cursor.position, now)?, cursor.is_open.into());

@@ -119,6 +119,7 @@ impl StateMachine {
         if header.time.elapsed >= self.time {
             self.set_stamp(header.time);
         }
+        self.activity.advance(self.time);
         let applied = self.apply_batches(entry, &batches, effect);
         if applied.is_err() {
             (self.applied, self.failed) = (previous, true);

@@ -282,6 +282,10 @@ impl StateMachine {
         for key in &route.recipients {
             self.free_capacity(*key, bytes, send.receipt_slots(*key), emit)?;
         }
+        self.count_sent(send.sender, send.sizes.len() as u64);
+        if let (Target::Topic(topic), None) = (&send.to, route.log) {
+            self.count_published(send.context.namespace(), topic, send.sizes.len() as u64);
+        }
         let keys = match send.to {
             Target::Queue(_) | Target::Topic(_) => key_hashes(send.sizes, send.contents),
             _ => Vec::new(),

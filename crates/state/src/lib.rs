@@ -13,6 +13,7 @@
 
 mod access;
 mod ack_and_send;
+mod activity;
 mod actor;
 mod annotations;
 mod answers;
@@ -31,6 +32,7 @@ mod log;
 mod messages;
 mod meter;
 mod operations;
+mod overview;
 mod presence;
 mod producers;
 mod query;
@@ -66,6 +68,7 @@ mod verify;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use access::TokenUse;
+pub use activity::{ClosedIntervals, OpenInterval, SampleKey};
 pub use actor::Principal;
 pub use answers::QueueConsumerView;
 pub use apply::{ApplyError, RequestError, required_level};
@@ -73,6 +76,7 @@ pub use checkpoint::Change;
 pub use effect::{BatchOutcome, Effect, Response};
 pub use features::Unsupported;
 pub use load::LoadError;
+pub use overview::{CursorSummary, Oldest, Summary};
 pub use query::{ConsumerKind, ConsumerView, Content, PendingRun, ProducerView, RegistrationView, Totals};
 pub use records::{BadRecord, RECORDS_VERSION, content_key, last_catalog_key};
 pub use restore::{AppliedState, IdRenewal, applied_state_key, decode_applied_state, restored_record};
@@ -101,6 +105,8 @@ pub struct StateMachine {
     duplicates: u64,
     /// See [`Self::acked_through`]. A metric; not replicated.
     acked_through: BTreeMap<Origin, u64>,
+    /// Not replicated.
+    activity: activity::Activity,
     /// See [`Self::has_failed`].
     failed: bool,
     store: store::SharedStore,

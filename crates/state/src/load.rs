@@ -11,6 +11,7 @@ use rustc_hash::FxHashMap;
 
 use super::StateMachine;
 use super::access::{Namespace, Token};
+use super::activity::{Activity, Observed};
 use super::actor::Principal;
 use super::checkpoint::Changes;
 use super::features::Unsupported;
@@ -90,6 +91,7 @@ impl StateMachine {
         })?;
         loaded?;
         let (mut state, record) = loader.finish()?;
+        state.activity = Activity::loaded(state.time, state.registry.iter());
         state.store = SharedStore(store);
         state.messages = Messages::open(&state.store, &record, state.applied)?;
         Ok(state)
@@ -182,6 +184,7 @@ impl Loader {
                     name,
                     request_id: record.request_id,
                     subscribers: Subscribers::new(),
+                    observed: Observed::default(),
                 };
                 self.state.topics.insert(id, topic);
             }
@@ -351,6 +354,7 @@ impl Loader {
             accounted: 0,
             is_unmeasured: false,
             meter: record.meter.into_owned(),
+            observed: Observed::default(),
             details: record.details.map(|details| Box::new(details.into_owned())),
             name,
             request_id,

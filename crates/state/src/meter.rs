@@ -5,6 +5,7 @@ use restante_proto::query::{Counters, Rates};
 use serde::{Deserialize, Serialize};
 
 use super::StateMachine;
+use super::activity::Event;
 use super::receipts::ReleaseReason;
 
 /// A rate is the average over one to two intervals of this length, in milliseconds.
@@ -48,6 +49,11 @@ impl Meter {
         Counters { received: self.received, acked: self.acked, ..self.others.as_deref().copied().unwrap_or_default() }
     }
 
+    /// Number of messages that were received and have not ended.
+    pub fn held(&self) -> u64 {
+        self.received.saturating_sub(self.counters().ended())
+    }
+
     pub fn rates(&self, now: Time) -> Rates {
         let [start, _] = self.marks_at(now);
         let millis = now.0.saturating_sub(start.time.0).max(1000);
@@ -78,9 +84,10 @@ impl Meter {
 
 impl StateMachine {
     pub(super) fn count_received(&mut self, key: u32, count: u64) {
-        let now = self.time;
-        let destination = self.destination_mut(key);
-        destination.meter.receive(now, count);
+        self.touch_destination(key);
+        let destination = self.registry.get_mut(key);
+        self.activity.count(destination, Event::Received, count);
+        destination.meter.receive(self.time, count);
         if destination.role.is_counted() {
             let totals = &mut self.messages.counts.counters;
             totals.received = totals.received.wrapping_add(count);
@@ -88,9 +95,10 @@ impl StateMachine {
     }
 
     pub(super) fn count_ended(&mut self, key: u32, reason: ReleaseReason, count: u64) {
-        let now = self.time;
-        let destination = self.destination_mut(key);
-        destination.meter.end(now, reason, count);
+        self.touch_destination(key);
+        let destination = self.registry.get_mut(key);
+        self.activity.count(destination, Event::Ended(reason), count);
+        destination.meter.end(self.time, reason, count);
         if destination.role.is_counted() {
             reason.add_to(&mut self.messages.counts.counters, count);
         }

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use slab::Slab;
 
 use super::StateMachine;
+use super::activity::Observed;
 use super::actor::Principal;
 use super::annotations::Annotated;
 use super::inbox::Inbox;
@@ -102,6 +103,7 @@ pub(super) struct Destination {
     /// Its log. Only that of an inbox has a consumer here.
     pub inbox: Inbox,
     pub meter: Meter,
+    pub observed: Observed,
     /// Allocated when one of them is first changed.
     pub details: Option<Box<Details>>,
     /// Allocated by the client's first subscription or settings update.
@@ -169,6 +171,7 @@ impl StateMachine {
             producers: BTreeMap::new(),
             inbox: Inbox::new(Log::new(LogCounters::new(LogId(id.0)))),
             meter: Meter::default(),
+            observed: Observed::default(),
             details: None,
             config: None,
             scheduled: 0,
@@ -201,6 +204,8 @@ pub(super) struct Names {
     reply_inboxes: BTreeMap<Name, u32>,
     /// Number of reply inboxes of each requester that has any.
     requesters: BTreeMap<Box<str>, u64>,
+    /// Number of queues and inboxes that have chosen each dead-letter queue.
+    dead_letter_queues: BTreeMap<Name, u64>,
     /// The sum of [`Destination::accounted`].
     pub stored_bytes: u64,
 }
@@ -332,6 +337,36 @@ impl Registry {
         self.after(&self.names(namespace).queues, name)
     }
 
+    /// The queues, or for any other role the clients, in name order from `from`.
+    pub fn range(&self, namespace: NamespaceId, role: Role, from: Bound<&Name>) -> impl Iterator<Item = &Destination> {
+        let names = self.names(namespace);
+        let index = if role == Role::Queue { &names.queues } else { &names.clients };
+        index.range::<Name, _>((from, Bound::Unbounded)).map(|(_, key)| self.get(*key))
+    }
+
+    /// Whether a destination is a queue that has the name of a default dead-letter queue, or was chosen as one.
+    pub fn is_dead_letter_queue(&self, destination: &Destination) -> bool {
+        let Destination { role, namespace, name, .. } = destination;
+        *role == Role::Queue && (name.ends_with(".dlq") || self.names(*namespace).dead_letter_queues.contains_key(name))
+    }
+
+    /// Calls `change`, which may change the retry policy of a destination, and updates the index of dead-letter queues.
+    pub fn change_policy(&mut self, key: u32, change: impl FnOnce(&mut Details)) {
+        self.index_dead_letter_queue(key, -1);
+        change(self.get_mut(key).details_mut());
+        self.index_dead_letter_queue(key, 1);
+    }
+
+    fn index_dead_letter_queue(&mut self, key: u32, change: i64) {
+        let destination = &self.destinations[key as usize];
+        let Some(name) = &destination.retry_policy().dead_letter_queue else { return };
+        let index = &mut self.names.entry(destination.namespace).or_default().dead_letter_queues;
+        match index.remove(name).unwrap_or(0).saturating_add_signed(change) {
+            0 => {}
+            count => drop(index.insert(name.clone(), count)),
+        }
+    }
+
     /// All destinations, in an order that differs between servers.
     pub fn iter(&self) -> impl Iterator<Item = &Destination> {
         self.destinations.iter().map(|(_, destination)| destination)
@@ -413,11 +448,13 @@ impl Registry {
         };
         assert!(existing.is_none(), "a name has one destination");
         self.measure(key);
+        self.index_dead_letter_queue(key, 1);
         key
     }
 
     /// Removes a destination and frees its name.
     pub fn remove(&mut self, key: u32) -> Destination {
+        self.index_dead_letter_queue(key, -1);
         let removed = self.destinations.remove(key as usize);
         self.by_id.remove(&removed.id);
         self.counts[removed.role as usize] -= 1;

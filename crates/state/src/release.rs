@@ -9,6 +9,7 @@ use restante_proto::limits::PREFETCH_MAX;
 use restante_proto::{Epoch, Id, Offset, RegistrationId};
 
 use super::StateMachine;
+use super::activity::Event;
 use super::apply::{CommandContext, EffectSink};
 use super::effect::Effect;
 use super::expiry::expiry_key;
@@ -192,6 +193,8 @@ impl StateMachine {
         self.clear_config(key)?;
         self.set_age_check(key, None)?;
         let mut destination = self.registry.remove(key);
+        let held = destination.meter.held();
+        self.activity.count(&mut destination, Event::Ended(ReleaseReason::Deregistered), held);
         let (log, has_delayed) = (destination.log_id(), destination.details().has_scheduled());
         let Destination { id, role, inbox, .. } = &mut destination;
         self.changes.registration_removed(*id, self.id_base);

@@ -209,7 +209,8 @@ impl StateMachine {
             self.check_retry_setting(namespace, &change)?;
             policy.set(change)?;
         }
-        self.destination_mut(key).details_mut().retry = policy;
+        self.touch_destination(key);
+        self.registry.change_policy(key, |details| details.retry = policy);
         Ok(Outcome::Done)
     }
 }

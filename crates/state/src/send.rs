@@ -223,6 +223,7 @@ impl StateMachine {
         });
         let keys = if is_queue { key_hashes(sends.sizes, sends.contents) } else { Vec::new() };
         let span = Span { count: count as u16, ..Span::single(context.id) };
+        self.count_sent(sender, count.into());
         self.count_received(recipient, count.into());
         self.append(recipient, Arrival { span, bytes, priority: 0, keys: &keys }, emit).map(drop)
     }
@@ -333,6 +334,9 @@ impl StateMachine {
         if destination.role != Role::Topic {
             self.messages.counts.backlog += u64::from(span.count);
             self.messages.counts.backlog_bytes += bytes;
+        }
+        if destination.inbox.backlog() == 0 {
+            destination.observed.oldest = (destination.inbox.end() + 1, self.time);
         }
         let first = destination.inbox.log.append(span);
         emit(Effect::Appended { registration: destination.id, offset: Offset(first), count: span.count.into() });

@@ -6,6 +6,7 @@
 use std::io;
 
 use super::StateMachine;
+use super::activity::Observed;
 use super::apply::{CommandContext, EffectSink, RequestError};
 use super::checkpoint::DirtyKey;
 use super::delayed::topic_schedule;
@@ -48,7 +49,8 @@ impl StateMachine {
         if self.topics.len() >= TOPICS_MAX {
             return Err(ErrorCode::TooManyTopics { limit: TOPICS_MAX });
         }
-        self.topics.insert(id, Topic { namespace, name, request_id, subscribers: Subscribers::new() });
+        let (subscribers, observed) = (Subscribers::new(), Observed::default());
+        self.topics.insert(id, Topic { namespace, name, request_id, subscribers, observed });
         self.changes.touch(DirtyKey::Topic(id));
         Ok(id)
     }

@@ -49,6 +49,14 @@ pub(super) struct Cursor {
     pub meter: Meter,
 }
 
+impl Cursor {
+    /// Number of messages in `topic` after the cursor, or an upper bound if some were replaced or have expired.
+    pub fn lag(&self, topic: &Destination) -> u64 {
+        let log = &topic.inbox.log;
+        log.end().saturating_sub(self.position.max(log.floor())).min(log.len())
+    }
+}
+
 /// All cursors, by their topic's log and their name.
 #[derive(Debug, Default)]
 pub(super) struct Cursors {

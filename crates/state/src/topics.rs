@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::activity::Observed;
 use super::revisions::Revisions;
 use restante_proto::auth::Subject;
 use restante_proto::limits::FANOUT_MAX;
@@ -37,6 +38,7 @@ pub(super) struct Topic {
     /// The request that created the topic.
     pub request_id: RequestId,
     pub subscribers: Subscribers,
+    pub observed: Observed,
 }
 
 /// All topics and filter subscriptions.
@@ -94,9 +96,20 @@ impl Topics {
 
     /// The topics after `name`, in name order.
     pub fn after(&self, namespace: NamespaceId, name: Option<&Name>) -> impl Iterator<Item = &Topic> {
-        let range = (name.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let names = self.by_name.get(&namespace).map(|names| names.range::<Name, _>(range));
-        names.into_iter().flatten().filter_map(|(_, id)| self.by_id.get(id))
+        self.range(namespace, name.map_or(Bound::Unbounded, Bound::Excluded)).map(|(_, topic)| topic)
+    }
+
+    /// The topics in name order from `from`, with their ids.
+    pub fn range(&self, namespace: NamespaceId, from: Bound<&Name>) -> impl Iterator<Item = (TopicId, &Topic)> {
+        let names = self.by_name.get(&namespace).map(|names| names.range::<Name, _>((from, Bound::Unbounded)));
+        names.into_iter().flatten().filter_map(|(_, id)| Some((*id, self.by_id.get(id)?)))
+    }
+
+    /// Number of subscriptions to a topic and to the filters that match it.
+    pub fn subscription_count(&self, namespace: NamespaceId, topic: &str) -> u64 {
+        let mut count = 0;
+        self.visit_matches(namespace, topic, &mut |_, subscribers| count += subscribers.len() as u64);
+        count
     }
 
     /// Adds a topic. Its name must be unused in its namespace.

@@ -25,6 +25,9 @@ fn clients() -> Vec<Case> {
     vec![
         ("GET /v1/clients", NONE, monitor().lists("{name}")),
         ("POST /v1/clients", json!({ "name": "{new}" }), needs("manage client:{new}")),
+        ("GET /v1/overview/clients?search={name}", NONE, monitor().lists("{name}")),
+        ("GET /v1/history?client={name}", NONE, monitor()),
+        ("GET /v1/history", NONE, needs("monitor queue:*, monitor client:*")),
         ("GET /v1/clients/{name}", NONE, monitor()),
         ("DELETE /v1/clients/{name}", NONE, manage()),
         ("GET /v1/presence?since={presence}", NONE, monitor().lists("{name}")),
@@ -92,6 +95,10 @@ fn queues_and_topics() -> Vec<Case> {
     vec![
         ("GET /v1/queues", NONE, monitor().lists("{queue}")),
         ("PUT /v1/queues/{queue}", json!({ "lease_ms": 3_600_000 }), manage()),
+        ("GET /v1/overview/queues?name={queue}", NONE, monitor().lists("{queue}")),
+        ("GET /v1/overview/topics?search={topic}", NONE, monitor_topic().lists("{topic}")),
+        ("GET /v1/history?queue={queue}", NONE, monitor()),
+        ("GET /v1/history?topic={topic}", NONE, monitor_topic()),
         ("GET /v1/queues/{queue}", NONE, monitor()),
         ("PATCH /v1/queues/{queue}", json!({ "paused": true }), manage()),
         ("PATCH /v1/queues/{queue}", json!({ "dead_letter_queue": "{target}" }), move_to_target()),
@@ -139,6 +146,7 @@ fn administration() -> Vec<Case> {
         ("GET /v1/status", NONE, monitor()),
         ("GET /v1/totals", NONE, monitor()),
         ("GET /metrics", NONE, monitor()),
+        ("GET /v1/history?scope=cluster", NONE, monitor()),
         ("POST /v1/servers", json!({ "name": "{server}", "address": "not an address" }), cluster_admin().may_fail()),
         ("DELETE /v1/servers/{server}", NONE, cluster_admin().may_fail()),
         ("PUT /v1/servers/{server}/drain", NONE, cluster_admin().may_fail()),

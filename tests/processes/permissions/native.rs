@@ -8,7 +8,9 @@ use restante_proto::access::{AccessChange, AccessQuery, ListChange, NamespaceQuo
 use restante_proto::auth::{Actor, AuthFailure, Credentials, Secret, TokenHash};
 use restante_proto::client::{Reply, Request, StatusDetail};
 use restante_proto::command::{Command, REPLY_TO, encode_content};
+use restante_proto::history::Subject;
 use restante_proto::operation::Operation;
+use restante_proto::overview::{Listing, OverviewQuery, Sort};
 use restante_proto::permission::Permission;
 use restante_proto::query::Query;
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Settlement};
@@ -242,6 +244,9 @@ fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
     ];
     let queries = [
         (Query::Queues { after: None, limit }, monitor_queue().lists("{queue}")),
+        (Query::Overview(OverviewQuery { name: Some(queue()), ..OverviewQuery::new(Listing::Queues, Sort::Age) }), monitor_queue().lists("{queue}")),
+        (Query::History { subject: Subject::Queue(queue()), points: 1 }, monitor_queue()),
+        (Query::History { subject: Subject::Cluster, points: 1 }, monitor()),
         (Query::Queue(queue()), monitor_queue()),
         (Query::Consumers { queue: queue(), after: None, limit }, monitor_queue()),
         (Query::Peek { queue: queue(), after: Offset(0), limit }, needs("consume queue:{queue}")),

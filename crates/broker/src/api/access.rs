@@ -6,6 +6,7 @@
 use restante_proto::access::{AccessChange, AccessQuery};
 use restante_proto::auth::TokenId;
 use restante_proto::command::Command;
+use restante_proto::history::Subject;
 use restante_proto::operation::Operation;
 use restante_proto::permission::{Action, Kind};
 use restante_proto::query::Query;
@@ -58,6 +59,8 @@ pub(crate) enum Need<'a> {
     On(Action, Kind, &'a str),
     /// A permission on all clients.
     OnAllClients(Action),
+    /// A permission on all queues.
+    OnAllQueues(Action),
     /// The right to send under this name.
     Sender(&'a str),
     /// [`Self::Sender`] for the name of this producer, if it is the caller's.
@@ -315,7 +318,7 @@ fn check_access_change(checker: &mut Checker<'_>, change: &AccessChange) -> Resu
 fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode> {
     let need = match query {
         // The state machine leaves out what the caller may not see.
-        Query::Queues { .. } | Query::Scheduled { to: None, .. } => return Ok(()),
+        Query::Queues { .. } | Query::Scheduled { to: None, .. } | Query::Overview(_) => return Ok(()),
         Query::Queue(queue) | Query::Consumers { queue, .. } => Need::On(Action::Monitor, Kind::Queue, queue),
         Query::Peek { queue, .. } => Need::On(Action::Consume, Kind::Queue, queue),
         Query::Inbox(client) => Need::On(Action::Monitor, Kind::Client, client),
@@ -331,6 +334,16 @@ fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode
         Query::Subscriptions { of, .. } => on_address(of, Action::Monitor, Action::Monitor),
         Query::Scheduled { to: Some(to), .. } => on_address(to, Action::Consume, Action::Subscribe),
         Query::Totals => Need::MonitorCluster,
+        Query::History { subject, .. } => match subject {
+            Subject::Cluster => Need::MonitorCluster,
+            Subject::Namespace => {
+                checker.require(Need::OnAllQueues(Action::Monitor))?;
+                Need::OnAllClients(Action::Monitor)
+            }
+            Subject::Queue(queue) => Need::On(Action::Monitor, Kind::Queue, queue),
+            Subject::Topic(topic) => Need::On(Action::Monitor, Kind::Topic, topic),
+            Subject::Client(client) => Need::On(Action::Monitor, Kind::Client, client),
+        },
         Query::Access(query) => match query {
             AccessQuery::Users { .. }
             | AccessQuery::Roles { .. }

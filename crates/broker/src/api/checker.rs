@@ -47,8 +47,9 @@ impl<'a> Checker<'a> {
             _ if grants.is_admin() => Ok(()),
             Need::On(action, Kind::Client, name) => self.require_on_client(action, name),
             Need::On(action, kind, name) => grants.require(action, kind, name),
-            Need::OnAllClients(action) => {
-                let permission = Permission::on_all(action, Kind::Client);
+            Need::OnAllClients(action) | Need::OnAllQueues(action) => {
+                let kind = if need == Need::OnAllClients(action) { Kind::Client } else { Kind::Queue };
+                let permission = Permission::on_all(action, kind);
                 if grants.includes(&permission) { Ok(()) } else { Err(grants.denial(&permission)) }
             }
             Need::Sender(name) => self.require_sender(name),

@@ -63,6 +63,8 @@ pub struct InboxPage {
     pub acked: Offset,
     /// Number of unacked messages after the requested offset.
     pub backlog: u64,
+    /// How many of those, from the first, are within the prefetch window of a connected consumer.
+    pub in_flight: u64,
     /// Whether there are unacked messages at or before the requested offset.
     pub skipped: bool,
     /// The messages and their contents, in offset order.
@@ -165,7 +167,7 @@ impl Session {
     }
 
     /// Turns a transient failure into `None` after the retry delay, as long as the request has time left.
-    async fn pause_after_failure<T>(&self, read: Result<T, ReadFailure>) -> Result<Option<T>, RequestError> {
+    pub(super) async fn pause_after_failure<T>(&self, read: Result<T, ReadFailure>) -> Result<Option<T>, RequestError> {
         match read {
             Ok(value) => Ok(Some(value)),
             Err(ReadFailure::Permanent) => Err(RequestError::Unavailable(ErrorCode::Stopping)),
@@ -253,12 +255,15 @@ impl Session {
         // The last consumer may have seen some messages. Mark them as the next attach would, because a caller can ack
         // without attaching.
         let seen_up_to = if state.kind == ConsumerKind::None { state.possibly_seen_up_to } else { Offset(0) };
+        let backlog = state_machine.unacked(registration, from, state.end)?;
+        let window = if state.attached { u64::from(state.prefetch) } else { 0 };
         let page = InboxPage {
             registration,
             epoch: state.epoch,
             reading: state.kind,
             acked: state.acked,
-            backlog: state_machine.unacked(registration, from, state.end)?,
+            backlog,
+            in_flight: window.saturating_sub(before).min(backlog),
             skipped: before > 0,
             messages: Vec::new(),
             permit: None,

@@ -19,6 +19,7 @@ pub(crate) mod error;
 pub(crate) mod gate;
 pub(crate) mod inbox;
 pub(crate) mod monitoring;
+pub(crate) mod overview;
 pub(crate) mod pipeline;
 pub(crate) mod presence;
 pub(crate) mod query;

@@ -39,7 +39,7 @@ impl Broker {
         let status = self.own_status(StatusDetail { disk: true, digest: false }).await;
         let node = self.0.process.node();
         let member = node.as_ref().map(|node| (&*node.replica, &*node.registry));
-        render_page(grants, self.metrics(), member, &status, &self.usage())
+        render_page(grants, self.metrics(), member, &status, &self.usage()).await
     }
 }
 

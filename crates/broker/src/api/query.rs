@@ -24,6 +24,7 @@ use crate::delivery::contents::{into_contents, split_run};
 use crate::delivery::expiry::set_ttls;
 use crate::delivery::failure::MessageList;
 use crate::metrics::limits::Limit;
+use crate::monitoring::history::read_history;
 use crate::random::new_request_id;
 use crate::registry::outbox::Permit;
 
@@ -174,6 +175,17 @@ impl Session {
             (limited, max_bytes) = (query.clone(), replica.settings.batch_limits.response_bytes);
         }
         let (max_bytes, grants) = (max_bytes.min(limits::QUERY_BYTES_MAX), self.grants()?);
+        let without_messages = |answer, permit| QueryResult { answer, runs: Vec::new(), permit };
+        match query {
+            Query::Overview(query) => {
+                return Ok(without_messages(Answer::Overview(self.overview(&grants, query).await?), reply_permit));
+            }
+            Query::History { subject, points } => {
+                let history = read_history(replica, grants.namespace(), subject, *points);
+                return Ok(without_messages(Answer::History(history.map_err(RequestError::Rejected)?), reply_permit));
+            }
+            _ => {}
+        }
         while !self.is_expired() {
             // Ages are for display, but only a lower bound on the time may decide that a message has expired.
             let (now, estimate) = (replica.clock.recent_time(), replica.estimated_time());

@@ -12,6 +12,7 @@ use restante_runtime as runtime;
 use crate::cluster::join::answer_as_member;
 use crate::cluster::leader::answer_as_leader;
 use crate::lifecycle::process::Process;
+use crate::monitoring::history::answer_history_request;
 use crate::raft::link::{FrameReader, FrameWriter, Link, decode_payload};
 use crate::raft::{AdmissionChecks, StorageHealth, serve_raft, serve_snapshot};
 use crate::replication::proposer::serve_forward;
@@ -90,13 +91,20 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
         Purpose::Forward => serve_forward(&node.replica, &node.proposer, link).await,
         Purpose::ReadIndex => serve_read_index(&node.replica, link).await,
         Purpose::LeaderRequest => {
-            let Ok(request) =
-                runtime::timeout(HANDSHAKE_TIMEOUT, link.read_response::<LeaderRequest>(peer::LEADER_REQUEST)).await
-            else {
-                return Ok(());
-            };
-            let response: peer::LeaderReply = answer_as_leader(&node.replica, &request?).await;
-            link.writer.put(peer::LEADER_REPLY, &response).await
+            let Ok(request) = runtime::timeout(HANDSHAKE_TIMEOUT, link.reader.next()).await else { return Ok(()) };
+            let Some(Frame { kind, payload }) = request? else { return Ok(()) };
+            match kind {
+                peer::LEADER_REQUEST => {
+                    let request: LeaderRequest = decode_payload(&payload)?;
+                    let response: peer::LeaderReply = answer_as_leader(&node.replica, &request).await;
+                    link.writer.put(peer::LEADER_REPLY, &response).await
+                }
+                peer::HISTORY => {
+                    let response = answer_history_request(&node.replica, &decode_payload(&payload)?);
+                    runtime::timeout(HANDSHAKE_TIMEOUT, link.writer.put(peer::HISTORY_REPLY, &response)).await?
+                }
+                kind => Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected frame kind {kind}"))),
+            }
         }
         Purpose::Bootstrap => Ok(()),
     }

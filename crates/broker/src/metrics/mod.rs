@@ -6,6 +6,7 @@
 
 pub mod counters;
 pub mod event_log;
+pub mod history;
 pub mod limits;
 pub mod logins;
 pub mod page;
@@ -21,6 +22,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
 use self::event_log::EventLog;
+use self::history::HistoryStore;
 use self::limits::{Limit, Limits};
 use self::logins::Logins;
 use self::sampler::Sampler;
@@ -64,6 +66,8 @@ pub struct Metrics {
     pub events: EventLog,
     /// Samples of recent sends.
     pub sampler: Sampler,
+    /// The last hour of the cluster.
+    pub(crate) history: Mutex<HistoryStore>,
     /// Sequence and start time of each batch that is not applied yet.
     batch_starts: Mutex<VecDeque<(u64, Instant)>>,
 }
@@ -88,6 +92,7 @@ impl Default for Metrics {
             traffic: Arc::default(),
             events: EventLog::default(),
             sampler: Sampler::default(),
+            history: Mutex::default(),
             batch_starts: Mutex::default(),
         }
     }
@@ -107,17 +112,20 @@ impl Metrics {
         }
     }
 
-    /// Records the publish ack latency of this server's batch `sequence`.
-    pub fn batch_applied(&self, sequence: u64, now: Instant) {
+    /// Records and returns the publish ack latency of this server's batch `sequence`.
+    pub fn batch_applied(&self, sequence: u64, now: Instant) -> Option<Duration> {
         let mut batches = self.batch_starts.lock();
         while let Some((at, started)) = batches.front().copied()
             && at <= sequence
         {
             batches.pop_front();
             if at == sequence {
-                self.publish_ack_latency.observe(now.saturating_duration_since(started).as_secs_f64());
+                let latency = now.saturating_duration_since(started);
+                self.publish_ack_latency.observe(latency.as_secs_f64());
+                return Some(latency);
             }
         }
+        None
     }
 
     /// Discards all batch timers. Call it when batch sequences restart at 1.

@@ -3,19 +3,20 @@
 use prometheus_client::registry::Unit;
 use restante_proto::client::Status;
 use restante_proto::permission::Grants;
-use restante_proto::query::{Answer, Counters, Query, QueueInfo};
-use restante_proto::{Offset, limits};
+use restante_proto::query::{Answer, Query};
+use restante_proto::{Offset, Time, limits};
 
 use crate::metrics::Metrics;
 use crate::metrics::limits::Limit;
 use crate::metrics::page::MetricsPage;
+use crate::monitoring::resources::put_resources;
 use crate::monitoring::usage::Usage;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 
 /// Renders all metrics in the OpenMetrics text format. `member` is `None` until the server belongs to a cluster.
-/// Only the queues that `grants` may see have series.
-pub(crate) fn render_page(
+/// Only the queues and topics that `grants` may see have series.
+pub(crate) async fn render_page(
     grants: &Grants,
     metrics: &Metrics,
     member: Option<(&Replica, &SessionRegistry)>,
@@ -25,7 +26,8 @@ pub(crate) fn render_page(
     let mut page = MetricsPage::default();
     put_messages(&mut page, metrics, member.map(|(replica, _)| replica));
     if let Some((replica, registry)) = member {
-        put_queues(&mut page, replica, grants);
+        put_totals(&mut page, replica, grants);
+        put_resources(&mut page, replica, grants).await;
         put_namespaces(&mut page, replica);
         let help = "Age of the oldest unacked message in the inboxes whose consumers are connected to this server.";
         let age = oldest_unacked_ms(replica, registry) as f64 / 1000.0;
@@ -87,62 +89,15 @@ fn put_namespaces(page: &mut MetricsPage, replica: &Replica) {
     page.gauges("namespace_storage_quota", "A namespace's storage quota, if it has one.", Some(Unit::Bytes), quotas);
 }
 
-/// Adds the cluster's message counters, and the series of as many queues as one query lists. An administrator of the
-/// cluster gets those of all namespaces.
-fn put_queues(page: &mut MetricsPage, replica: &Replica, grants: &Grants) {
-    let now = replica.estimated_time();
-    // A server that cannot read its checkpoint reports that in its disk condition.
-    let answer = |grants: &Grants, query| {
-        replica.store.state_machine.lock().answer(grants, &query, now, 0).map(|(answer, _)| answer)
-    };
-    let endings = |counters: Counters| counters.endings().map(|(reason, count)| (("reason", reason.to_owned()), count));
-    if let Ok(Answer::Totals { counters, idempotency_keys, .. }) = answer(grants, Query::Totals) {
+/// Adds the cluster's message counters.
+fn put_totals(page: &mut MetricsPage, replica: &Replica, grants: &Grants) {
+    let answer = replica.store.state_machine.lock().answer(grants, &Query::Totals, Time(0), 0);
+    if let Ok((Answer::Totals { counters, idempotency_keys, .. }, _)) = answer {
         page.counter("cluster_messages_received", "Messages that came into inboxes and queues.", counters.received);
-        let ended = endings(counters).map(|(reason, count)| (vec![reason], count));
+        let ended = counters.endings().map(|(reason, count)| (vec![("reason", reason.to_owned())], count));
         page.counters("cluster_messages_ended", "Messages that have left inboxes and queues, by reason.", None, ended);
         page.gauge("idempotency_keys", "Stored idempotency keys.", None, idempotency_keys);
     }
-    let scopes = match grants.is_cluster_admin() {
-        true => replica.store.state_machine.lock().namespaces().map(Grants::unrestricted).collect(),
-        false => vec![grants.clone()],
-    };
-    let mut listed = Vec::new();
-    for grants in scopes {
-        let limit = (limits::QUERY_RESULTS_MAX - listed.len()) as u32;
-        if limit == 0 {
-            break;
-        }
-        let namespace = replica.store.state_machine.lock().namespace(grants.namespace()).map(|(name, _)| name.clone());
-        if let (Some(namespace), Ok(Answer::Queues(queues))) =
-            (namespace, answer(&grants, Query::Queues { after: None, limit }))
-        {
-            listed.extend(queues.items.into_iter().map(|QueueInfo { name, stats, .. }| {
-                (vec![("namespace", namespace.to_string()), ("queue", name.to_string())], stats)
-            }));
-        }
-    }
-    let queues = || listed.iter().map(|(labels, stats)| (labels.clone(), stats));
-    let held = queues().flat_map(|(queue, stats)| {
-        let states = [
-            ("ready", stats.ready),
-            ("in_flight", stats.in_flight),
-            ("blocked", stats.blocked),
-            ("retrying", stats.retrying),
-            ("delayed", stats.delayed),
-        ];
-        states.map(|(state, count)| ([&queue[..], &[("state", state.to_owned())]].concat(), count))
-    });
-    page.gauges("queue_messages", "Messages in a queue, by state.", None, held);
-    let ages = queues().map(|(queue, stats)| (queue, stats.oldest_age_ms.unwrap_or(0) as f64 / 1000.0));
-    page.float_gauges("queue_oldest_age", "How long a queue has held its oldest message.", Some(Unit::Seconds), ages);
-    let consumers = queues().map(|(queue, stats)| (queue, stats.consumers.into()));
-    page.gauges("queue_consumers", "Connected consumers of a queue.", None, consumers);
-    let received = queues().map(|(queue, stats)| (queue, stats.counters.received));
-    page.counters("queue_messages_received", "Messages that came into a queue.", None, received);
-    let ended = queues().flat_map(|(queue, stats)| {
-        endings(stats.counters).map(|(reason, count)| ([&queue[..], &[reason]].concat(), count))
-    });
-    page.counters("queue_messages_ended", "Messages that have left a queue, by reason.", None, ended);
 }
 
 /// Shows a consumer that is connected but hangs. Scanning every inbox would take too long.

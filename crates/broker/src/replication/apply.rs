@@ -1,8 +1,11 @@
 //! Routes the effects of applied entries to sessions and metrics.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use restante_proto::Origin;
+use restante_proto::history::interval_of;
 use restante_runtime as runtime;
 use restante_state::{BatchOutcome, Effect, StateMachine};
 
@@ -20,12 +23,27 @@ pub(crate) struct EffectRouter {
 
     metrics: Arc<Metrics>,
     counters: Counters,
+    /// The publish ack latency of the first of this server's batches in the current entry.
+    latency: Mutex<Option<Duration>>,
 }
 
 impl EffectRouter {
     /// Creates the listener for the server whose batches carry `origin`.
     pub fn new(origin: Origin, registry: Arc<SessionRegistry>, clock: Arc<LocalClock>, metrics: Arc<Metrics>) -> Self {
-        Self { origin, registry, clock, metrics, counters: Counters::new(origin) }
+        Self { origin, registry, clock, metrics, counters: Counters::new(origin), latency: Mutex::new(None) }
+    }
+
+    /// Flushes the counts of the applied entry to the metrics and the history.
+    fn record_entry(&self, state: &StateMachine) {
+        let before = self.metrics.accepted.get();
+        self.counters.applied(&self.metrics, state);
+        let accepted = self.metrics.accepted.get() - before;
+        if let Some(latency) = self.latency.lock().take().filter(|_| accepted > 0) {
+            self.metrics.history.lock().record_latency(interval_of(state.time()), self.origin, latency, accepted);
+        }
+        if let Some(closed) = state.closed_intervals() {
+            self.metrics.history.lock().record(closed);
+        }
     }
 }
 
@@ -33,8 +51,9 @@ impl crate::raft::ApplyListener for EffectRouter {
     fn effect(&self, effect: Effect<'_>) {
         if let Effect::Batch { origin, sequence, outcome: BatchOutcome::Applied } = effect
             && origin == self.origin
+            && let Some(latency) = self.metrics.batch_applied(sequence, runtime::now())
         {
-            self.metrics.batch_applied(sequence, runtime::now());
+            self.latency.lock().get_or_insert(latency);
         }
         self.counters.effect(&self.metrics, &effect);
         self.registry.effect(&effect);
@@ -42,7 +61,7 @@ impl crate::raft::ApplyListener for EffectRouter {
 
     fn applied(&self, state: &StateMachine, id: LogId) {
         self.clock.record_applied(state.stamp(), id.leader_id.term);
-        self.counters.applied(&self.metrics, state);
+        self.record_entry(state);
         let mut registry = self.registry.lock();
 
         registry.wake();

@@ -6,7 +6,9 @@ use std::time::Duration;
 use super::client::Client;
 use crate::error::Error;
 use crate::message::millis_rounded_up;
+use restante_proto::history::{History, Subject};
 use restante_proto::operation::{Operation, Outcome};
+use restante_proto::overview::{Overview, OverviewQuery};
 use restante_proto::query::{Answer, Counters, Page, Query, Subscription};
 use restante_proto::sharing::{Address, is_filter};
 use restante_proto::{ErrorCode, Name, limits};
@@ -38,6 +40,28 @@ impl Client {
                 idempotency_keys,
                 idempotency_window: Duration::from_millis(idempotency_window_ms),
             }),
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    /// Returns one page of the queues, topics or clients that the caller may monitor, searched and sorted by the server.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with [`ErrorCode::Version`] if the server is too old, or a timeout.
+    pub async fn overview(&self, query: OverviewQuery) -> Result<Overview, Error> {
+        match self.query(Query::Overview(query)).await? {
+            Answer::Overview(overview) => Ok(overview),
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    /// Returns the rates, backlog and latency of `subject` in the last `points` intervals of 10 seconds, at most 360.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] if the subject does not exist, a permission is missing or the server is too old, or a timeout.
+    pub async fn history(&self, subject: Subject, points: u32) -> Result<History, Error> {
+        match self.query(Query::History { subject, points }).await? {
+            Answer::History(history) => Ok(history),
             other => Err(mismatch(&other)),
         }
     }

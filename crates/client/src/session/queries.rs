@@ -73,6 +73,8 @@ fn answers(answer: &Answer, query: &Query) -> bool {
         Query::Cursors { .. } => matches!(answer, Answer::Cursors(_)),
         Query::Cursor { .. } => matches!(answer, Answer::Cursor(_)),
         Query::Scheduled { .. } => matches!(answer, Answer::Scheduled { .. }),
+        Query::Overview(_) => matches!(answer, Answer::Overview(_)),
+        Query::History { .. } => matches!(answer, Answer::History(_)),
         Query::Totals => matches!(answer, Answer::Totals { .. }),
         Query::Access(_) => matches!(answer, Answer::Access(_)),
     }

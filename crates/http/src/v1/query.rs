@@ -123,7 +123,7 @@ impl Query {
         self.name_of(NameKind::Client, name)
     }
 
-    fn name_of(&self, kind: NameKind, name: &'static str) -> Result<Option<Name>, QueryError> {
+    pub fn name_of(&self, kind: NameKind, name: &'static str) -> Result<Option<Name>, QueryError> {
         self.exact_text(name)?.map(|text| kind.parse(text).map_err(|why| QueryError::Name { name, why })).transpose()
     }
 

@@ -150,6 +150,23 @@ mod leader_request {
     }
 }
 
+#[test]
+fn history_requests_and_replies() {
+    use restante_proto::Origin;
+    use restante_proto::history::{HistoryReply, HistoryRequest, Interval, LatencyRecord, Sample, Samples};
+
+    let mut golden = Golden::open("peer-history.hex");
+    let request = HistoryRequest { applied: 300, missing: vec![1, 2], latencies_from: 3 };
+    golden.frame("request", peer::HISTORY, &request, b"");
+    let sample = Sample { counts: crate::queues::COUNTS, backlog_before: 7, backlog: 8 };
+    let [namespaces, queues, topics, clients] =
+        [1, 2, 3, 4].map(|id| Samples { by_id: vec![(id, sample)], is_truncated: true });
+    let intervals = vec![(300, Interval { cluster: Some(sample), namespaces, queues, topics, clients })];
+    let record = LatencyRecord { interval: 1, origin: Origin { replica_id: 2, boot: 3 }, buckets: vec![(4, 300)] };
+    golden.frame("reply", peer::HISTORY_REPLY, &HistoryReply { intervals, more: true, latencies: vec![record] }, b"");
+    golden.finish();
+}
+
 /// Other builds would misread a frame whose kind was renumbered.
 #[test]
 fn magics_versions_and_kinds() {

@@ -1,7 +1,11 @@
 //! Goldens of operations and queries, their results, and what they contain.
 
 use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery};
+use restante_proto::history::{Counts, History, Latency, Point, Subject};
 use restante_proto::operation::{Operation, Outcome};
+use restante_proto::overview::{
+    self, ClientDetails, DeadLetters, Details, Item, Listing, Overview, OverviewQuery, QueueDetails, Sort,
+};
 use restante_proto::query::{
     Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, MessageState, Page, Query, QueueInfo, Rates, Scheduled,
     Stats, Subscription, TopicDetails, TopicLog,
@@ -9,12 +13,13 @@ use restante_proto::query::{
 use restante_proto::queue::{LeaseStatus, Nack, QueueSetting, QueueSettings, RetryPolicy, RetrySetting};
 use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
 use restante_proto::sharing::{Address, Overflow, WhenFull};
-use restante_proto::{Epoch, Offset, Timestamp};
+use restante_proto::{Epoch, Offset, Time, Timestamp};
 
 use crate::{Golden, ID, name, variants};
 
 const BOOKMARK: Bookmark = Bookmark { log: ID, after: Offset(300) };
 const INSTANT: Timestamp = Timestamp(1_700_000_000_000);
+pub const COUNTS: Counts = Counts { sent: 1, received: 2, acked: 3, dead_lettered: 4, expired: 5, dropped: 6 };
 const RETENTION: Retention =
     Retention { max_age_ms: Some(300), max_messages: Some(2), max_bytes: Some(1 << 40), last_per_key: true };
 
@@ -121,7 +126,8 @@ goldens!(starts, "starts.hex", Start: Earliest, Latest, Offset, Time, Bookmark;
     [Start::Earliest, Start::Latest, Start::Offset(Offset(300)), Start::Time(INSTANT), Start::Bookmark(BOOKMARK)]);
 
 goldens!(queries, "queries.hex", Query:
-    Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access; [
+    Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
+    Overview, History; [
     Query::Queues { after: Some(name("jobs")), limit: 300 },
     Query::Queue(name("jobs")),
     Query::Consumers { queue: name("jobs"), after: Some(ID), limit: 300 },
@@ -135,10 +141,23 @@ goldens!(queries, "queries.hex", Query:
     Query::Scheduled { to: Some(Address::Queue(name("jobs"))), after: Some((1, 2)), limit: 300 },
     Query::Totals,
     Query::Access(AccessQuery::Identity),
+    Query::Overview(OverviewQuery {
+        listing: Listing::Clients,
+        name: Some(name("bob")),
+        search: "o".to_owned(),
+        has_backlog: true,
+        is_dead_letter_queue: Some(false),
+        sort: Sort::Lag,
+        descending: false,
+        offset: 2,
+        limit: 300,
+    }),
+    Query::History { subject: Subject::Client(name("bob")), points: 300 },
 ]);
 
 goldens!(answers, "answers.hex", Answer:
-    Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access;
+    Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
+    Overview, History;
     answer_examples());
 
 fn page<T>(item: T) -> Page<T> {
@@ -200,6 +219,30 @@ fn answer_examples() -> Vec<Answer> {
     let log = Some(TopicLog { id: ID, retention: RETENTION, first: Offset(1), end: Offset(300), stats });
     let (subscriber, when_full) = (Address::Queue(name("jobs")), WhenFull::Skip);
     let cursor = CursorInfo { name: name("audit"), bookmark: BOOKMARK, missed: 1, idle_ms: 2, stats };
+    let dead_letters = DeadLetters { queue: name("failed"), messages: 1 };
+    let details = [
+        Details::Queue(QueueDetails {
+            paused: true,
+            is_dead_letter_queue: false,
+            dead_letters: dead_letters.clone(),
+            stalled_consumer: None,
+            max_messages: 2,
+            max_bytes: 3,
+            fullness_ppm: 4,
+        }),
+        Details::Topic(overview::TopicDetails { subscriptions: 2, retained: true, cursors: 3, slowest_cursor: None }),
+        Details::Client(ClientDetails {
+            server: name("a"),
+            online: true,
+            last_seen: Time(2),
+            idle_ms: 3,
+            sent_per_minute: 4,
+            producers: 5,
+            dead_letters,
+        }),
+    ];
+    let items = details.map(|details| Item { name: name("jobs"), id: ID, stats, details }).into();
+    let point = Point { counts: Some(COUNTS), backlog: Some(7), latency: Some(Latency { p50_us: 8, p99_us: 9 }) };
     vec![
         Answer::Queues(page(queue.clone())),
         Answer::Queue(Box::new(queue)),
@@ -223,5 +266,7 @@ fn answer_examples() -> Vec<Answer> {
         },
         Answer::Totals { counters, idempotency_keys: 300, idempotency_window_ms: 2 },
         Answer::Access(AccessAnswer::Check(true)),
+        Answer::Overview(Overview { total: 300, depth: 2, rates, is_approximate: true, items }),
+        Answer::History(History { interval_ms: 300, end: INSTANT, points: vec![point] }),
     ]
 }

@@ -50,7 +50,8 @@ impl StateMachine {
 
     pub(crate) fn add_queue(&mut self, id: Id, namespace: NamespaceId, name: Name, settings: QueueSettings) -> u32 {
         let key = self.add_destination(id, Role::Queue, namespace, name);
-        self.destination_mut(key).details_mut().queue = Some(Box::new(Queue { settings, ..Queue::default() }));
+        let queue = Box::new(Queue { settings, ..Queue::default() });
+        self.registry.change_policy(key, |details| details.queue = Some(queue));
         key
     }
 
@@ -62,7 +63,12 @@ impl StateMachine {
     ) -> Result<Outcome, RequestError> {
         let key = self.queue_key(namespace, name)?;
         let settings = self.changed_settings(namespace, name, self.queue(key)?.settings.clone(), changes)?;
-        self.queue_mut(key)?.settings = settings;
+        self.touch_destination(key);
+        self.registry.change_policy(key, |details| {
+            if let Some(queue) = &mut details.queue {
+                queue.settings = settings;
+            }
+        });
         self.review_later(key);
         Ok(Outcome::Done)
     }

@@ -11,6 +11,7 @@ mod catalog;
 mod episode;
 mod native;
 mod operations;
+mod overview;
 mod queues;
 mod reading;
 mod replay;
@@ -93,6 +94,8 @@ const SCRIPTS: &[Script] = &[
     ("clients", |episode| Box::pin(catalog::clients(episode))),
     ("presence", |episode| Box::pin(catalog::presence(episode))),
     ("topics", |episode| Box::pin(catalog::topics(episode))),
+    ("overviews", |episode| Box::pin(overview::listings(episode))),
+    ("history", |episode| Box::pin(overview::history(episode))),
     ("wide names", |episode| Box::pin(catalog::wide_names(episode))),
     ("users and roles", |episode| Box::pin(access::users_and_roles(episode))),
     ("credentials", |episode| Box::pin(access::credentials(episode))),

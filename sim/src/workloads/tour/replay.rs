@@ -36,6 +36,7 @@ pub(super) async fn reads(episode: &mut Episode) -> Step {
     }
     let (resumed, _) = episode.first_event(&events, Some(bookmark), "message").await?;
     verify(&events, &resumed, &json!({ "offset": 2 }))?;
+    episode.expect(read("last=2"), 200, page(&[2, 3])).await?;
     episode.expect(read("offset=5"), 409, json!({ "code": "offset_out_of_range" })).await?;
     episode.expect_wait(read("start=latest&wait=1"), page(&[])).await?;
     let mut live = episode.stream(&format!("{events}?start=latest"), None).await?;

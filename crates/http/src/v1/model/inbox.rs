@@ -74,6 +74,8 @@ pub struct Inbox {
     pub acked: u64,
     /// Number of unacked messages after the offset `after`.
     pub backlog: u64,
+    /// How many of them, from the first, are within the prefetch window of the consumer. The others are ready.
+    pub in_flight: u64,
     /// A page of those messages, in offset order.
     pub messages: Vec<Message>,
     /// Post this to `…/inbox/acks` to ack `messages`. Null if there are none, or if another consumer is attached.
@@ -215,6 +217,7 @@ impl Inbox {
             consumer,
             acked: page.acked.0,
             backlog: page.backlog,
+            in_flight: page.in_flight,
             messages: Vec::new(),
             ack: None,
         }

@@ -3,6 +3,7 @@
 pub(super) mod access;
 mod inbox;
 mod leases;
+mod overview;
 mod payload;
 mod queues;
 mod retained;
@@ -24,6 +25,7 @@ use serde::{Deserialize, Deserializer};
 
 pub use self::inbox::*;
 pub use self::leases::*;
+pub use self::overview::*;
 pub(super) use self::payload::media_type;
 pub use self::queues::*;
 pub use self::retained::*;

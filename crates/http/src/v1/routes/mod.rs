@@ -12,6 +12,7 @@ mod inbox;
 mod leases;
 mod messages;
 mod openapi;
+mod overview;
 mod presence;
 mod queues;
 mod replay;
@@ -42,6 +43,10 @@ pub(crate) fn routes() -> Router {
         .route("/v1/quotas/idempotency", put(admin::set_idempotency_window))
         .route("/v1/totals", get(admin::totals))
         .route("/v1/backups", post(admin::backup))
+        .route("/v1/history", get(overview::history))
+        .route("/v1/overview/queues", get(overview::queues))
+        .route("/v1/overview/topics", get(overview::topics))
+        .route("/v1/overview/clients", get(overview::clients))
         .route("/v1/presence", get(presence::get))
         .route("/v1/presence/events", get(presence::watch))
         .route("/v1/clients", get(clients::list).post(clients::register))

@@ -10,8 +10,8 @@ use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
 use utoipa::openapi::{RefOr, Schema};
 
 use super::{
-    access, admin, clients, cursors, deliveries, events, frames, inbox, leases, messages, presence, queues, replay,
-    requests, retention, scheduled, topics, websocket,
+    access, admin, clients, cursors, deliveries, events, frames, inbox, leases, messages, overview, presence, queues,
+    replay, requests, retention, scheduled, topics, websocket,
 };
 use crate::v1::model;
 use crate::v1::problem::Problem;
@@ -103,6 +103,10 @@ use crate::v1::reply::Reply;
         clients::register,
         clients::get,
         clients::deregister,
+        overview::queues,
+        overview::topics,
+        overview::clients,
+        overview::history,
         presence::get,
         presence::watch,
         clients::status,
@@ -256,7 +260,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 113, "the number of documented operations changed");
+        assert_eq!(operations, 117, "the number of documented operations changed");
     }
 
     #[test]

@@ -120,6 +120,7 @@ pub(super) async fn purge(Extension(caller): Extension<Caller>, TopicPath(topic)
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
         StartParams,
+        ("last" = Option<u32>, Query, description = "Start this many offsets before the end, in place of any other start.", minimum = 1, maximum = 1000),
         ("limit" = Option<u32>, Query, description = "Maximum number of messages. Defaults to 100. Large messages shorten the page.", minimum = 1, maximum = 1000),
         ("wait" = Option<f64>, Query, description = "Seconds to wait for a message at the end of the topic. The wait ends after 30 at the latest.", minimum = 0, maximum = 60),
     ),
@@ -136,7 +137,11 @@ pub(super) async fn read(
     TopicPath(topic): TopicPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    let start = StartRequest::from_query(&query)?.start()?;
+    let mut start = StartRequest::from_query(&query)?.start()?;
+    if let Some(last) = query.count("last", limits::HTTP_INBOX_MESSAGES_MAX)? {
+        let end = read_page(&caller, &topic, Start::Latest, None, 1, Duration::ZERO).await?.next;
+        start = Start::Bookmark(Bookmark { after: Offset(end.after.0.saturating_sub(last as u64)), ..end });
+    }
     Ok(read_page(&caller, &topic, start, None, query.limit()?, query.wait()?).await?.into_reply())
 }
 

@@ -1,0 +1,218 @@
+//! Answers [`OverviewQuery`]s: ranks all items by what is in memory, and then describes those on the page.
+
+use std::cmp::Reverse;
+use std::io;
+use std::ops::Bound;
+
+use restante_proto::overview::{Overview, OverviewQuery, Sort};
+use restante_proto::permission::Grants;
+use restante_proto::{Name, Time, limits};
+use restante_state::{Oldest, StateMachine, Summary};
+
+use crate::api::error::RequestError;
+use crate::api::session::Session;
+use crate::delivery::failure::ReadFailure;
+use crate::monitoring::scan::{READ_PER_STEP, Smallest, scan_all};
+
+/// An item's place in the order. Smaller ones come first.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Ascending(u64, Name),
+    Descending(Reverse<u64>, Name),
+    NameDescending(Reverse<Name>),
+}
+
+impl Rank {
+    fn new(query: &OverviewQuery, value: u64, name: Name) -> Self {
+        match (query.descending, query.sort) {
+            (false, _) => Self::Ascending(value, name),
+            (true, Sort::Name) => Self::NameDescending(Reverse(name)),
+            (true, _) => Self::Descending(Reverse(value), name),
+        }
+    }
+
+    fn name(&self) -> &Name {
+        match self {
+            Self::Ascending(_, name) | Self::Descending(_, name) | Self::NameDescending(Reverse(name)) => name,
+        }
+    }
+}
+
+/// The value by which an age is sorted. It is 0 only for an empty item.
+fn age_value(oldest: Oldest, now: Time) -> u64 {
+    match oldest {
+        Oldest::None => 0,
+        Oldest::Unknown => 1,
+        Oldest::At(time) | Oldest::After(time) => now.0.saturating_sub(time.0).saturating_add(1),
+    }
+}
+
+fn contains_ignoring_case(name: &str, part: &str) -> bool {
+    part.is_empty() || name.as_bytes().windows(part.len()).any(|window| window.eq_ignore_ascii_case(part.as_bytes()))
+}
+
+/// The state of an overview while the items are examined.
+struct Ranking<'a> {
+    query: &'a OverviewQuery,
+    now: Time,
+    sums: Overview,
+    first: Smallest<Rank>,
+    /// The items whose age is to be read, with the time that is known. Those with the oldest knowledge are preferred, so
+    /// that successive queries get to all of them.
+    to_read: Smallest<(Option<Time>, Name)>,
+}
+
+impl<'a> Ranking<'a> {
+    fn new(query: &'a OverviewQuery, count: usize, now: Time) -> Self {
+        let (first, to_read) = (Smallest::new(count), Smallest::new(limits::OVERVIEW_AGE_READS_MAX));
+        Self { query, now, sums: Overview::default(), first, to_read }
+    }
+
+    fn add(&mut self, item: &Summary<'_>) {
+        let Self { query, now, sums, first, to_read } = self;
+        let is_match = query.name.as_ref().is_none_or(|name| name == item.name)
+            && (item.depth > 0 || !query.has_backlog)
+            && query.is_dead_letter_queue.is_none_or(|wanted| wanted == item.is_dead_letter_queue)
+            && contains_ignoring_case(item.name, &query.search);
+        if !is_match {
+            return;
+        }
+        let (received, acked) = (item.rates.received_per_minute, item.rates.acked_per_minute);
+        sums.total += 1;
+        sums.depth = sums.depth.saturating_add(item.depth);
+        sums.rates.received_per_minute = sums.rates.received_per_minute.saturating_add(received);
+        sums.rates.acked_per_minute = sums.rates.acked_per_minute.saturating_add(acked);
+        let value = match (query.sort, item.oldest) {
+            (Sort::Name, _) => 0,
+            (Sort::Depth, _) => item.depth,
+            (Sort::Rate, _) => received.saturating_add(acked).saturating_add(item.sent_per_minute),
+            (Sort::Stall, _) => item.stalled_ms,
+            (Sort::Lag, _) => item.lag(),
+            (Sort::Age, Oldest::None | Oldest::At(_)) => age_value(item.oldest, *now),
+            (Sort::Age, Oldest::After(_) | Oldest::Unknown) => {
+                let known = if let Oldest::After(time) = item.oldest { Some(time) } else { None };
+                return to_read.push_or((known, item.name.clone()), |unread| {
+                    sums.is_approximate = true;
+                    first.push(estimate(query, unread, *now));
+                });
+            }
+        };
+        first.push(Rank::new(query, value, item.name.clone()));
+    }
+
+    /// The sums, the first items so far, and the items that join them once their ages are read.
+    fn finish(self) -> (Overview, Smallest<Rank>, Vec<(Option<Time>, Name)>) {
+        let Self { query, now, mut sums, mut first, mut to_read } = self;
+        to_read.shrink(|unread| {
+            sums.is_approximate = true;
+            first.push(estimate(query, unread, now));
+        });
+        (sums, first, to_read.into_sorted())
+    }
+}
+
+/// The rank of an item whose age is not read.
+fn estimate(query: &OverviewQuery, (known, name): (Option<Time>, Name), now: Time) -> Rank {
+    Rank::new(query, age_value(known.map_or(Oldest::Unknown, Oldest::After), now), name)
+}
+
+impl Session {
+    /// Answers an overview from the local state.
+    pub(super) async fn overview(&self, grants: &Grants, query: &OverviewQuery) -> Result<Overview, RequestError> {
+        let (replica, listing) = (&self.node.replica, query.listing);
+        let now = replica.clock.recent_time().max(replica.estimated_time());
+        let offset = query.offset.min(limits::OVERVIEW_OFFSET_MAX) as usize;
+        let limit = (query.limit as usize).clamp(1, limits::QUERY_RESULTS_MAX);
+        let mut ranking = Ranking::new(query, offset + limit, now);
+        let mut visit = |item: Summary<'_>| ranking.add(&item);
+        match &query.name {
+            Some(name) => drop(self.state().scan(grants, listing, Bound::Included(name), 1, now, &mut visit)),
+            None => {
+                let scan = scan_all(replica, grants, listing, now, &mut visit);
+                self.with_deadline(scan).await.map_err(|_| RequestError::Busy)?;
+            }
+        }
+        let (mut overview, mut first, to_read) = ranking.finish();
+        let read = self.read_each(&to_read, |state, (_, name)| state.read_oldest(grants.namespace(), listing, name));
+        for (time, (_, name)) in read.await?.into_iter().zip(&to_read) {
+            first.push(Rank::new(query, age_value(time.map_or(Oldest::None, Oldest::At), now), name.clone()));
+        }
+        let first = first.into_sorted();
+        let page = first.get(offset..).unwrap_or_default();
+        let items = self.read_each(page, |state, rank| state.overview_item(grants, listing, rank.name(), now)).await?;
+        overview.items = items.into_iter().flatten().collect();
+        Ok(overview)
+    }
+
+    /// Calls `read`, which may read the checkpoint, for each of `items`, and releases the lock after every few.
+    async fn read_each<I, T>(
+        &self,
+        items: &[I],
+        read: impl Fn(&mut StateMachine, &I) -> io::Result<T>,
+    ) -> Result<Vec<T>, RequestError> {
+        let mut results = Vec::with_capacity(items.len());
+        while results.len() < items.len() {
+            if self.is_expired() {
+                return Err(RequestError::Busy);
+            }
+            let step = {
+                let mut state = self.state();
+                let step = items[results.len()..].iter().take(READ_PER_STEP);
+                let step: io::Result<Vec<T>> = step.map(|item| read(&mut state, item)).collect();
+                step.map_err(|error| ReadFailure::record_query(&self.node.replica.store, &state, &error))
+            };
+            results.extend(self.pause_after_failure(step).await?.into_iter().flatten());
+            tokio::task::yield_now().await;
+        }
+        Ok(results)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use restante_proto::Id;
+    use restante_proto::overview::Listing;
+    use restante_proto::query::Rates;
+
+    use super::*;
+
+    fn summary(name: &Name, oldest: Oldest) -> Summary<'_> {
+        Summary {
+            name,
+            id: Id(1),
+            depth: u64::from(oldest != Oldest::None),
+            received: 0,
+            rates: Rates::default(),
+            sent_per_minute: 0,
+            oldest,
+            is_dead_letter_queue: false,
+            stalled_ms: 0,
+            cursors: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn search_ignores_ascii_case() {
+        assert!(contains_ignoring_case("Orders.é", "ders.é") && contains_ignoring_case("Orders", "oRD"));
+        assert!(contains_ignoring_case("a", "") && !contains_ignoring_case("a", "ab"));
+    }
+
+    #[test]
+    fn sorting_by_age_reads_a_bounded_number_and_prefers_the_least_known() {
+        let query = OverviewQuery::new(Listing::Queues, Sort::Age);
+        let mut ranking = Ranking::new(&query, 1, Time(1_000_000));
+        for n in 0..100_000 {
+            let oldest = match n {
+                5 => Oldest::At(Time(1)),
+                99_999 => Oldest::Unknown,
+                _ if n % 2 == 0 => Oldest::None,
+                _ => Oldest::After(Time(n + 10)),
+            };
+            ranking.add(&summary(&Name::new(&format!("q{n}")).unwrap(), oldest));
+        }
+        let (sums, first, to_read) = ranking.finish();
+        assert_eq!((sums.total, sums.depth, sums.is_approximate), (100_000, 50_000, true));
+        assert_eq!((to_read.len(), to_read[0].1.as_str()), (limits::OVERVIEW_AGE_READS_MAX, "q99999"));
+        assert_eq!(first.into_sorted()[0].name().as_str(), "q5");
+    }
+}

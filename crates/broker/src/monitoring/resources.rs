@@ -1,0 +1,273 @@
+//! The Prometheus series of single queues, topics and cursors.
+//!
+//! At most [`METRIC_LABELS_MAX`] of each have series. The choice depends only on the replicated state, so servers agree
+//! on it, and only on orders of magnitude, so it rarely changes.
+
+use std::cmp::Reverse;
+
+use prometheus_client::registry::Unit;
+use restante_proto::limits::METRIC_LABELS_MAX;
+use restante_proto::overview::{Details, Listing, QueueDetails, TopicDetails};
+use restante_proto::permission::Grants;
+use restante_proto::query::{Answer, CursorInfo, Query, Stats};
+use restante_proto::{Id, Name, Time};
+use restante_state::{StateMachine, Summary};
+
+use crate::metrics::page::{Labels, MetricsPage};
+use crate::monitoring::scan::{READ_PER_STEP, Smallest, scan_all};
+use crate::replica::Replica;
+
+/// A backlog or lag of this many messages needs attention even while messages are acked.
+const LARGE_BACKLOG: u64 = 1000;
+
+/// How much an item deserves series. Greater is more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Importance {
+    /// The order of magnitude of its backlog, if that is large or is not being worked on.
+    standing_backlog: Option<u32>,
+    /// The order of magnitude of its messages since it was created.
+    traffic: Option<u32>,
+}
+
+impl Importance {
+    fn new(backlog: u64, acked_per_minute: u64, traffic: u64) -> Self {
+        let is_standing = backlog >= LARGE_BACKLOG || acked_per_minute == 0;
+        Self { standing_backlog: backlog.checked_ilog10().filter(|_| is_standing), traffic: traffic.checked_ilog10() }
+    }
+}
+
+/// An item that may get series. Smaller ones are preferred.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    importance: Reverse<Importance>,
+    /// Ids increase, so the older of two equal items keeps its series.
+    id: Id,
+    /// The index of its [`Scope`].
+    scope: usize,
+    name: Name,
+    cursor: Option<Name>,
+    /// See [`Summary::received`].
+    received: u64,
+}
+
+/// A namespace's name, and what the scraper may see in it.
+type Scope = (Name, Grants);
+
+/// The candidates of one kind.
+struct Selection {
+    best: Smallest<Candidate>,
+    total: usize,
+}
+
+impl Selection {
+    fn new() -> Self {
+        Self { best: Smallest::new(METRIC_LABELS_MAX), total: 0 }
+    }
+
+    fn add(&mut self, scope: usize, item: &Summary<'_>, cursor: Option<&Name>, importance: Importance) {
+        self.total += 1;
+        self.best.push(Candidate {
+            importance: Reverse(importance),
+            id: item.id,
+            scope,
+            name: item.name.clone(),
+            cursor: cursor.cloned(),
+            received: item.received,
+        });
+    }
+
+    /// Describes the chosen items, in name order and with their labels. `label` is the label of their names. Leaves out
+    /// those that cannot be read: the server reports that in its disk condition.
+    async fn describe<T>(
+        self,
+        replica: &Replica,
+        scopes: &[Scope],
+        label: &'static str,
+        read: impl Fn(&StateMachine, &Grants, &Candidate) -> Option<T>,
+    ) -> Vec<(Labels, T)> {
+        let (chosen, mut described) = (self.best.into_sorted(), Vec::new());
+        for step in chosen.chunks(READ_PER_STEP) {
+            {
+                let state = replica.store.state_machine.lock();
+                described.extend(step.iter().filter_map(|item| {
+                    let (namespace, grants) = &scopes[item.scope];
+                    let mut labels = vec![("namespace", namespace.to_string()), (label, item.name.to_string())];
+                    labels.extend(item.cursor.as_ref().map(|cursor| ("cursor", cursor.to_string())));
+                    Some((labels, read(&state, grants, item)?))
+                }));
+            }
+            tokio::task::yield_now().await;
+        }
+        described.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+        described
+    }
+}
+
+/// The namespaces that `grants` may see: all of them for an administrator of the cluster.
+fn scopes_of(state: &StateMachine, grants: &Grants) -> Vec<Scope> {
+    let all = match grants.is_cluster_admin() {
+        true => state.namespaces().map(Grants::unrestricted).collect(),
+        false => vec![grants.clone()],
+    };
+    all.into_iter().filter_map(|grants| Some((state.namespace(grants.namespace())?.0.clone(), grants))).collect()
+}
+
+/// Adds the series of the queues, topics and cursors that `grants` may monitor.
+pub(crate) async fn put_resources(page: &mut MetricsPage, replica: &Replica, grants: &Grants) {
+    let (now, scopes) = (replica.estimated_time(), scopes_of(&replica.store.state_machine.lock(), grants));
+    let (mut queues, mut topics, mut cursors) = (Selection::new(), Selection::new(), Selection::new());
+    let (mut dead_letters, mut stalled_ms, mut lag) = (0_u64, 0, 0);
+    for (scope, (_, grants)) in scopes.iter().enumerate() {
+        let mut add_queue = |queue: Summary<'_>| {
+            queues.add(scope, &queue, None, Importance::new(queue.depth, queue.rates.acked_per_minute, queue.received));
+            dead_letters = dead_letters.saturating_add(if queue.is_dead_letter_queue { queue.depth } else { 0 });
+            stalled_ms = stalled_ms.max(queue.stalled_ms);
+        };
+        scan_all(replica, grants, Listing::Queues, now, &mut add_queue).await;
+        let mut add_topic = |topic: Summary<'_>| {
+            // The count of a topic without a log differs between servers.
+            let mut importance = Importance::new(0, 0, topic.depth);
+            for cursor in &topic.cursors {
+                let own = Importance::new(cursor.lag, cursor.acked_per_minute, cursor.acked);
+                cursors.add(scope, &topic, Some(cursor.name), own);
+                (importance, lag) = (importance.max(own), lag.max(cursor.lag));
+            }
+            topics.add(scope, &topic, None, importance);
+        };
+        scan_all(replica, grants, Listing::Topics, now, &mut add_topic).await;
+    }
+    let totals = [("queue", queues.total), ("topic", topics.total), ("cursor", cursors.total)];
+    let omitted =
+        totals.map(|(kind, total)| (vec![("kind", kind.to_owned())], total.saturating_sub(METRIC_LABELS_MAX) as u64));
+    page.gauges("series_omitted", "Queues, topics and cursors that have no series of their own.", None, omitted);
+    page.gauge("topics", "Topics.", None, topics.total as u64);
+    page.gauge("dead_letter_messages", "Messages in all dead-letter queues.", None, dead_letters);
+    let help = "Longest time for which a consumer of any queue has held leases without acking or nacking one.";
+    page.float_gauges("max_stalled", help, Some(Unit::Seconds), [(Vec::new(), seconds(stalled_ms))]);
+    page.gauge("max_cursor_lag_messages", "Largest lag of any cursor.", None, lag);
+
+    let queues = queues.describe(replica, &scopes, "queue", |state, grants, queue| {
+        let item = state.overview_item(grants, Listing::Queues, &queue.name, now).ok()??;
+        if let Details::Queue(details) = item.details { Some((item.stats, details)) } else { None }
+    });
+    put_queues(page, &queues.await);
+    let topics = topics.describe(replica, &scopes, "topic", |state, grants, topic| {
+        let item = state.overview_item(grants, Listing::Topics, &topic.name, now).ok()??;
+        if let Details::Topic(details) = item.details { Some((item.stats, details, topic.received)) } else { None }
+    });
+    put_topics(page, &topics.await);
+    let cursors =
+        cursors.describe(replica, &scopes, "topic", |state, grants, item| read_cursor(state, grants, item, now));
+    put_cursors(page, &cursors.await);
+}
+
+fn read_cursor(state: &StateMachine, grants: &Grants, item: &Candidate, now: Time) -> Option<CursorInfo> {
+    let query = Query::Cursor { topic: item.name.clone(), name: item.cursor.clone()? };
+    if let (Answer::Cursor(info), _) = state.answer(grants, &query, now, 0).ok()? { Some(info) } else { None }
+}
+
+fn seconds(millis: u64) -> f64 {
+    millis as f64 / 1000.0
+}
+
+/// One value for each of `items`.
+fn each<T, V>(items: &[(Labels, T)], value: impl Fn(&T) -> V) -> impl Iterator<Item = (Labels, V)> {
+    items.iter().map(move |(labels, item)| (labels.clone(), value(item)))
+}
+
+/// Several values for each of `items`, which the label `label` tells apart.
+fn each_by<T, const N: usize>(
+    items: &[(Labels, T)],
+    label: &'static str,
+    values: impl Fn(&T) -> [(&'static str, u64); N],
+) -> impl Iterator<Item = (Labels, u64)> {
+    items.iter().flat_map(move |(labels, item)| {
+        values(item).map(|(name, value)| ([&labels[..], &[(label, name.to_owned())]].concat(), value))
+    })
+}
+
+fn oldest_age(stats: &Stats) -> f64 {
+    seconds(stats.oldest_age_ms.unwrap_or(0))
+}
+
+fn put_queues(page: &mut MetricsPage, queues: &[(Labels, (Stats, QueueDetails))]) {
+    let held = each_by(queues, "state", |(stats, _)| {
+        [
+            ("ready", stats.ready),
+            ("in_flight", stats.in_flight),
+            ("blocked", stats.blocked),
+            ("retrying", stats.retrying),
+            ("delayed", stats.delayed),
+        ]
+    });
+    page.gauges("queue_messages", "Messages in a queue, by state.", None, held);
+    let help = "How long a queue has held its oldest message.";
+    page.float_gauges("queue_oldest_age", help, Some(Unit::Seconds), each(queues, |(stats, _)| oldest_age(stats)));
+    let help = "Connected consumers of a queue.";
+    page.gauges("queue_consumers", help, None, each(queues, |(stats, _)| u64::from(stats.consumers)));
+    let help = "Messages that came into a queue.";
+    page.counters("queue_messages_received", help, None, each(queues, |(stats, _)| stats.counters.received));
+    let ended = each_by(queues, "reason", |(stats, _)| stats.counters.endings());
+    page.counters("queue_messages_ended", "Messages that have left a queue, by reason.", None, ended);
+    let help = "Longest time for which a consumer of a queue has held leases without acking or nacking one.";
+    let stalls = each(queues, |(_, queue)| seconds(queue.stalled_ms()));
+    page.float_gauges("queue_stalled", help, Some(Unit::Seconds), stalls);
+    page.gauges("queue_paused", "1 if a queue is paused.", None, each(queues, |(_, queue)| u64::from(queue.paused)));
+    let help = "1 if a queue is a dead-letter queue.";
+    page.gauges("queue_dead_letter", help, None, each(queues, |(_, queue)| u64::from(queue.is_dead_letter_queue)));
+    let help = "Messages in the dead-letter queue of a queue.";
+    page.gauges("queue_dead_letters", help, None, each(queues, |(_, queue)| queue.dead_letters.messages));
+    let help = "Size of the contents in a queue.";
+    page.gauges("queue_size", help, Some(Unit::Bytes), each(queues, |(stats, _)| stats.bytes));
+    let help = "A queue's limit on messages.";
+    page.gauges("queue_max_messages", help, None, each(queues, |(_, queue)| queue.max_messages));
+    let help = "A queue's limit on bytes.";
+    page.gauges("queue_max_size", help, Some(Unit::Bytes), each(queues, |(_, queue)| queue.max_bytes));
+    let help = "How much of a queue's tighter limit is used.";
+    page.float_gauges("queue_fullness_ratio", help, None, each(queues, |(_, queue)| queue.fullness()));
+}
+
+fn put_topics(page: &mut MetricsPage, topics: &[(Labels, (Stats, TopicDetails, u64))]) {
+    let help = "Subscriptions that match a topic.";
+    page.gauges("topic_subscriptions", help, None, each(topics, |(_, topic, _)| topic.subscriptions));
+    let help = "Messages that were published to a topic.";
+    page.counters("topic_messages_published", help, None, each(topics, |(.., published)| *published));
+    let retained: Vec<_> = topics.iter().filter(|(_, (_, topic, _))| topic.retained).cloned().collect();
+    page.gauges("topic_messages", "Messages that a topic retains.", None, each(&retained, |(stats, ..)| stats.held()));
+    let help = "Size of the contents that a topic retains.";
+    page.gauges("topic_size", help, Some(Unit::Bytes), each(&retained, |(stats, ..)| stats.bytes));
+    let help = "How long a topic has retained its oldest message.";
+    page.float_gauges("topic_oldest_age", help, Some(Unit::Seconds), each(&retained, |(stats, ..)| oldest_age(stats)));
+    page.gauges("topic_cursors", "Named cursors of a topic.", None, each(&retained, |(_, topic, _)| topic.cursors));
+    let help = "Largest lag of a topic's cursors.";
+    page.gauges("topic_cursor_lag_messages", help, None, each(&retained, |(_, topic, _)| topic.lag()));
+}
+
+fn put_cursors(page: &mut MetricsPage, cursors: &[(Labels, CursorInfo)]) {
+    let help = "Retained messages after a cursor.";
+    page.gauges("cursor_lag_messages", help, None, each(cursors, |cursor| cursor.stats.ready));
+    let help = "Age of the first message after a cursor.";
+    page.float_gauges(
+        "cursor_oldest_age",
+        help,
+        Some(Unit::Seconds),
+        each(cursors, |cursor| oldest_age(&cursor.stats)),
+    );
+    let help = "Time since a cursor was last opened, moved or committed.";
+    page.float_gauges("cursor_idle", help, Some(Unit::Seconds), each(cursors, |cursor| seconds(cursor.idle_ms)));
+    let help = "Offsets after a cursor that retention has already removed.";
+    page.gauges("cursor_missed_messages", help, None, each(cursors, |cursor| cursor.missed));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn standing_backlog_outranks_traffic_and_small_changes_do_not_count() {
+        let [stuck, behind, busy, quiet] =
+            [(3, 0, 3), (5000, 60, 9000), (20, 6000, 1 << 30), (0, 0, 12)].map(|(a, b, c)| Importance::new(a, b, c));
+        assert!(behind > stuck && stuck > busy && busy > quiet);
+        assert_eq!(Importance::new(0, 7000, (1 << 30) + 5000), busy);
+    }
+}
