@@ -223,9 +223,7 @@ async fn connect_to_follower(connection: &Connection) -> Result<Client, Failure>
     }
     let other = status.servers.iter().filter(|row| row.voter && row.reachable && row.server.name != status.server);
     let Some(other) = other.min_by_key(|row| row.lag).map(|row| row.server.clone()) else { return Ok(client) };
-    let mut preferred = connection.clone();
-    preferred.servers.insert(0, other.address);
-    match preferred.connect(Some(other.name)).await {
+    match connection.connect(Some(other.name)).await {
         Ok(follower_client) => {
             client.close().await;
             Ok(follower_client)

@@ -12,9 +12,11 @@ use restante_proto::{ClusterId, Name};
 pub struct ClientSettings {
     /// The `host:port` of one or more servers, tried in order. The remaining servers are discovered on connecting. To
     /// spread many clients, vary the order or set `preferred_server`.
+    ///
+    /// The address of a TCP load balancer is enough, even if the servers' own addresses are unreachable from here.
     pub servers: Vec<String>,
     /// The server to connect to if it is ready within `connect_timeout`. The client does not return to it after a
-    /// failover.
+    /// failover. Through a load balancer, it reconnects for that long until the balancer picks this server.
     pub preferred_server: Option<Name>,
     /// The expected cluster id. Defaults to that of the first server reached.
     pub cluster: Option<ClusterId>,

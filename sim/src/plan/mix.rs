@@ -141,6 +141,8 @@ pub struct Mix {
     pub port_change: u64,
     /// If 1, the other servers are configured with different quotas than the bootstrap server. Theirs must be ignored.
     pub mismatched_quotas: u64,
+    /// If 1, the client library knows only a load balancer, and the servers' own addresses never answer it.
+    pub balancer: u64,
 }
 
 impl Default for Mix {
@@ -208,12 +210,13 @@ impl Default for Mix {
             idle_period_ms: 0,
             port_change: 0,
             mismatched_quotas: 0,
+            balancer: 0,
         }
     }
 }
 
 /// The keyword, field accessor and valid range of each numeric setting.
-type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 60];
+type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 61];
 
 const NUMERIC_SETTINGS: NumericSettings = [
     ("producers", |mix| &mut mix.producers, 1..=8),
@@ -277,6 +280,7 @@ const NUMERIC_SETTINGS: NumericSettings = [
     ("idle-period-ms", |mix| &mut mix.idle_period_ms, 0..=3_600_000),
     ("port-change", |mix| &mut mix.port_change, 0..=100),
     ("mismatched-quotas", |mix| &mut mix.mismatched_quotas, 0..=1),
+    ("balancer", |mix| &mut mix.balancer, 0..=1),
 ];
 
 /// Percentage settings that are drawn independently, with the probability that a plan enables each.

@@ -13,8 +13,8 @@ use restante_runtime as runtime;
 use restante_runtime::Instant;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::addresses;
 use super::login::Login;
+use super::{addresses, balancer};
 use crate::history::{Journal, Observation, Process};
 use crate::plan::{Fault, Interval, MembershipFault};
 use crate::rng::{SeededRng, seeded_rng};
@@ -305,6 +305,8 @@ pub(super) async fn connect_as(ctx: &mut ClientContext, login: Login) -> Result<
     if ctx.plan.mix.producers_per_client <= ctx.plan.mix.producers {
         settings.timeout = Duration::MAX;
     }
+    let is_balanced = ctx.plan.mix.balancer > 0;
+    let host = if is_balanced { balancer::host_behind_balancer(ctx) } else { ctx.host.clone() };
     loop {
         // All servers that the client knows may have been replaced. It gets the full list, as if from an operator, when
         // connecting fails or the faults end.
@@ -318,7 +320,10 @@ pub(super) async fn connect_as(ctx: &mut ClientContext, login: Login) -> Result<
             }
             ctx.stages.reached(Stage::Core).await;
         };
-        let starting = Client::start(settings.clone(), ctx.host.clone());
+        if is_balanced {
+            settings.servers = vec![balancer::ADDRESS.to_owned()];
+        }
+        let starting = Client::start(settings.clone(), host.clone());
         let started = match select(std::pin::pin!(starting), std::pin::pin!(faults_end)).await {
             Either::Left((started, _)) => started,
             Either::Right(_) => continue,

@@ -4,6 +4,7 @@
 //! from the plan.
 
 mod backups;
+mod balancer;
 mod calls;
 mod client;
 mod console_events;

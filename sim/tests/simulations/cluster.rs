@@ -79,6 +79,12 @@ fn one_server_loses_its_disk() {
 }
 
 #[test]
+fn clients_behind_a_load_balancer() {
+    run_for_each_server("balancer 1\nat 1.5s for 1s crash WHO\nat 3s for 1s drain WHO");
+    run_for_each_server("balancer 1\nauth 1\nbackup 50\nat 1.5s for 2s pause WHO");
+}
+
+#[test]
 fn repeated_power_loss_on_all_servers() {
     run_for_each_server(
         "at 1.5s for 300ms power-cut\nat 3s for 10ms power-cut\nat 4s for 500ms crash WHO\nat 4.2s for 700ms power-cut",

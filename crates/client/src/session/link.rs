@@ -283,6 +283,7 @@ impl Session {
     pub(super) fn on_redirect(&mut self, now: Duration, reason: &ErrorCode) {
         let current = self.link.server().map(|server| &server.name);
         let awaited = current == self.settings.preferred_server.as_ref()
+            && current.is_some_and(|name| !self.link.servers.is_behind_balancer(name))
             && self.link.preferred_deadline.is_some_and(|until| now < until);
         self.drop_link(now, format!("redirected by the server: {reason}"));
         self.link.redirected_at = Some(now);
@@ -295,7 +296,8 @@ impl Session {
 
     fn next_server(&mut self, now: Duration, cause: String) {
         // Without a majority most addresses refuse connections, but the server that is up says what is wrong.
-        if self.link.redirected_at.is_none_or(|at| now > at + REDIRECT_CAUSE_LIFETIME) || self.link.is_up() {
+        let is_news = self.link.redirected_at.is_none_or(|at| now > at + REDIRECT_CAUSE_LIFETIME) || self.link.is_up();
+        if is_news && !self.link.servers.is_on_detour() {
             self.link.cause = format!("{}: {cause}", self.link.servers.address());
         }
         if let Phase::Up { since, .. } = self.link.phase {
@@ -329,16 +331,19 @@ impl Session {
         if let Some(cluster) = cluster {
             let expected = *self.link.cluster.get_or_insert(cluster);
             if expected != cluster {
-                self.outputs.push_back(Output::Disconnect);
-                self.end(Error::WrongCluster { address, actual: cluster, expected });
+                self.on_connection_rejected(now, ErrorCode::WrongCluster { actual: cluster, expected });
                 return Ok(());
             }
         }
         self.link.servers.learn(&server, servers);
         self.link.login.on_welcome();
         if let Some(preferred) = self.settings.preferred_server.clone().filter(|_| !self.link.preferred_chosen) {
+            if preferred != server && self.link.servers.redial_for(&preferred, now, self.settings.connect_timeout) {
+                self.reconnect_at_once(now);
+                return Ok(());
+            }
             self.link.preferred_chosen = true;
-            if preferred != server {
+            if preferred != server && !self.link.servers.is_behind_balancer(&preferred) {
                 let is_known = self.link.servers.choose(&preferred);
                 if !is_known && cluster.is_none() {
                     // This server is isolated or has just started, so its server list may be stale.
@@ -349,11 +354,10 @@ impl Session {
                     );
                     return Ok(());
                 }
-                self.outputs.push_back(Output::Disconnect);
                 if is_known {
-                    self.link.phase = Phase::Waiting { at: now };
-                    self.control.clear();
+                    self.reconnect_at_once(now);
                 } else {
+                    self.outputs.push_back(Output::Disconnect);
                     let names = servers.iter().map(|s| s.name.as_str()).collect::<Vec<_>>().join(", ");
                     self.end(Error::NoSuchServer { name: preferred, servers: names });
                 }
@@ -374,9 +378,16 @@ impl Session {
         Ok(())
     }
 
+    /// Abandons a handshake in favour of the address that has just been selected.
+    fn reconnect_at_once(&mut self, now: Duration) {
+        self.outputs.push_back(Output::Disconnect);
+        self.link.phase = Phase::Waiting { at: now };
+        self.control.clear();
+    }
+
     pub(super) fn on_connection_rejected(&mut self, now: Duration, error_code: ErrorCode) {
         match error_code {
-            ErrorCode::WrongCluster { actual, expected } => {
+            ErrorCode::WrongCluster { actual, expected } if !self.link.servers.is_on_detour() => {
                 let address = self.link.servers.address().to_owned();
                 self.outputs.push_back(Output::Disconnect);
                 self.end(Error::WrongCluster { address, actual, expected });

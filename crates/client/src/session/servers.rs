@@ -1,10 +1,13 @@
 //! The server list, failover order and reconnect backoff.
 
+mod gateways;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rand::{Rng, rngs::StdRng};
 
+use self::gateways::{Gateways, REJECTIONS_MAX};
 use crate::error::Error;
 use restante_proto::{Name, ServerAddress};
 
@@ -25,6 +28,8 @@ struct Candidate {
     configured: bool,
     /// The server is in the most recently received list.
     advertised: bool,
+    /// Several servers have answered at this configured address, so it has no name and no alternates.
+    is_balancer: bool,
 }
 
 impl Candidate {
@@ -38,11 +43,16 @@ impl Candidate {
             name,
             configured,
             advertised: !configured,
+            is_balancer: false,
         }
     }
 
     fn next_address(&self) -> &str {
-        match self.turn % (self.alternates.len() + 1) {
+        self.address_at(self.turn)
+    }
+
+    fn address_at(&self, turn: usize) -> &str {
+        match turn % (self.alternates.len() + 1) {
             0 => &self.address,
             other => &self.alternates[other - 1],
         }
@@ -87,6 +97,18 @@ pub(super) struct Servers {
     backoff_min: Duration,
     backoff_max: Duration,
     round: Option<Round>,
+    reach: Reach,
+    gateways: Gateways,
+}
+
+/// At which addresses servers have answered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reach {
+    Unknown,
+    /// Only at configured addresses that the cluster does not advertise.
+    Gateways,
+    /// At an advertised address, at least once.
+    Direct,
 }
 
 /// One attempt at every address, which starts when a server fails the client permanently. A welcome ends it.
@@ -97,6 +119,8 @@ struct Round {
     tried: BTreeSet<String>,
     /// The indexes of the candidates that failed permanently.
     failed: BTreeSet<usize>,
+    /// The number of permanent errors. Each one at a load balancer may come from another server.
+    rejections: u32,
 }
 
 /// Backoff cap early in an outage, which keeps failovers fast.
@@ -127,6 +151,8 @@ impl Servers {
             backoff_min,
             backoff_max,
             round: None,
+            reach: Reach::Unknown,
+            gateways: Gateways::default(),
         }
     }
 
@@ -150,8 +176,13 @@ impl Servers {
 
     /// Records that the current server failed with an error that retrying will not resolve.
     pub(super) fn failed_permanently(&mut self, error: Error) {
-        let round = self.round.get_or_insert_with(|| Round { error, tried: BTreeSet::new(), failed: BTreeSet::new() });
+        if self.is_on_detour() {
+            return;
+        }
+        let (tried, failed) = Default::default();
+        let round = self.round.get_or_insert(Round { error, tried, failed, rejections: 0 });
         round.failed.insert(self.current);
+        round.rejections += 1;
     }
 
     /// Records that an attempt at the current server has ended. Returns the error to shut down with if every address was
@@ -161,19 +192,21 @@ impl Servers {
     pub(super) fn conclude_attempt(&mut self) -> Option<Error> {
         let mut round = self.round.take()?;
         round.tried.insert(self.address().to_owned());
-        if !self.addresses().all(|address| round.tried.contains(address)) {
+        let has_gateways = self.reach == Reach::Gateways;
+        let is_early = has_gateways && round.rejections < REJECTIONS_MAX;
+        if is_early || !self.addresses().all(|address| round.tried.contains(address)) {
             self.round = Some(round);
             return None;
         }
         let members = self.candidates.iter().filter(|c| c.advertised).count();
-        (2 * round.failed.len() > members).then_some(round.error)
+        (has_gateways || 2 * round.failed.len() > members).then_some(round.error)
     }
 
     /// Merges the current server's name and server list. Unlisted servers are kept until [`Servers::settled`], because
     /// a lagging or newly started server may send a stale list.
     pub(super) fn learn(&mut self, name: &Name, servers: &[ServerAddress]) {
         (self.answered, self.round) = (true, None);
-        self.candidates[self.current].name = Some(name.clone());
+        self.classify_address(name, servers);
         self.candidates.iter_mut().for_each(|c| c.advertised = false);
         for server in servers.iter().take(LEARNED_MAX) {
             let known = |c: &Candidate| c.address == server.address || c.name.as_ref() == Some(&server.name);
@@ -211,7 +244,7 @@ impl Servers {
     /// Called after a stable connection: resets the backoff and trusts that server's list.
     pub(super) fn settled(&mut self) {
         self.attempts = 0;
-        self.lost_at = None;
+        (self.lost_at, self.gateways.turn_began) = (None, None);
         self.candidates.iter_mut().for_each(Candidate::settle);
         self.forget_unadvertised();
     }
@@ -224,11 +257,12 @@ impl Servers {
     /// Moves to the next server and returns the delay before trying it. The delay doubles after each full round and has
     /// up to 50% jitter, so that clients do not reconnect simultaneously.
     pub(super) fn advance(&mut self, rng: &mut StdRng) -> Duration {
-        let here = &mut self.candidates[self.current];
-        if !std::mem::take(&mut self.answered) {
-            here.turn += 1;
+        if self.reach == Reach::Gateways {
+            self.advance_through_gateways();
+        } else {
+            self.candidates[self.current].turn += usize::from(!std::mem::take(&mut self.answered));
+            self.current = (self.current + 1) % self.candidates.len();
         }
-        self.current = (self.current + 1) % self.candidates.len();
         let rounds = (self.attempts / self.candidates.len() as u32).min(16);
         self.attempts = self.attempts.saturating_add(1);
         let longest = INITIAL_BACKOFF_CAP.max(self.outage / OUTAGE_DIVISOR).max(self.backoff_min).min(self.backoff_max);

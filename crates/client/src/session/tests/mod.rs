@@ -3,6 +3,7 @@
 mod access;
 mod arbitrary;
 mod flushes;
+mod gateways;
 mod link;
 mod nacks;
 mod queues;

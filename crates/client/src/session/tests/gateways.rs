@@ -1,0 +1,135 @@
+//! Tests of clients whose one address is not among those that the cluster advertises.
+
+use restante_proto::auth::AuthFailure;
+
+use super::*;
+
+const GATEWAY: &str = "gateway:1";
+
+fn through_gateway() -> ClientSettings {
+    ClientSettings::new([GATEWAY])
+}
+
+impl Harness {
+    /// Expects a dial of the gateway, and lets `server` answer it.
+    #[track_caller]
+    fn forward_to(&mut self, server: &str) {
+        assert_eq!(self.next_address(), GATEWAY);
+        self.welcome_as(server);
+    }
+
+    fn welcome_as(&mut self, server: &str) {
+        self.session.connected(self.now);
+        let (cluster, servers) = (Some(ClusterId(7)), ["a", "b", "c"].map(address).into());
+        self.reply(&Reply::Welcome { versions: CLIENT_VERSIONS, cluster, server: name(server), servers });
+    }
+
+    /// Refuses every dial of the gateway, and returns the first other address.
+    fn next_detour(&mut self) -> String {
+        loop {
+            match self.next_address() {
+                address if address == GATEWAY => self.session.disconnected(self.now, "refused"),
+                address => return address,
+            }
+        }
+    }
+
+    fn server(&self) -> Option<&str> {
+        self.session.link.server().map(|server| server.name.as_str())
+    }
+}
+
+#[test]
+fn balancer_is_dialed_again_throughout_an_election() {
+    let mut harness = Harness::new(through_gateway());
+    harness.forward_to("a");
+    harness.session.disconnected(harness.now, "gone");
+    assert_eq!(harness.next_address(), GATEWAY);
+    harness.session.disconnected(harness.now, "the balancer picked the dead server");
+    for server in ["b", "c"].into_iter().cycle() {
+        harness.forward_to(server);
+        if harness.now > ms(1500) {
+            break;
+        }
+        harness.reply(&Reply::Redirect { reason: ErrorCode::NoLeader });
+    }
+    assert!(harness.session.link.is_up());
+}
+
+#[test]
+fn other_name_of_a_dead_server_falls_back_to_the_advertised_addresses() {
+    let mut harness = Harness::new(through_gateway());
+    harness.forward_to("a");
+    harness.session.disconnected(harness.now, "gone");
+    assert_eq!(harness.next_detour(), "b:1");
+    assert!(harness.now < ms(200), "{:?}", harness.now);
+    harness.welcome_as("b");
+    harness.session.disconnected(harness.now, "gone");
+    assert_eq!(harness.next_address(), "c:1", "the advertised addresses have proved reachable");
+}
+
+#[test]
+fn gateway_is_dialed_between_silent_addresses() {
+    let mut harness = Harness::new(through_gateway());
+    harness.forward_to("a");
+    harness.session.disconnected(harness.now, "gone");
+    for silent in ["b:1", "c:1", "a:1", "b:1"] {
+        assert_eq!(harness.next_detour(), silent);
+        assert_eq!(harness.next_address(), GATEWAY);
+        assert!(harness.session.link.cause.starts_with(GATEWAY), "{}", harness.session.link.cause);
+        harness.session.disconnected(harness.now, "refused");
+    }
+}
+
+#[test]
+fn errors_at_advertised_addresses_do_not_end_the_client() {
+    let mut harness = Harness::new(through_gateway());
+    harness.forward_to("a");
+    harness.session.disconnected(harness.now, "gone");
+    for _ in 0..10 {
+        harness.next_detour();
+        harness.session.credentials_withheld(harness.now);
+        harness.next_detour();
+        harness.session.connected(harness.now);
+        let error_code = ErrorCode::WrongCluster { actual: ClusterId(8), expected: ClusterId(7) };
+        harness.reply(&Reply::Rejected { request_id: None, error_code });
+    }
+    assert_eq!(harness.session.ended, None);
+}
+
+#[test]
+fn revocation_ends_a_client_behind_a_balancer() {
+    let mut harness = Harness::new(through_gateway());
+    harness.forward_to("a");
+    harness.session.disconnected(harness.now, "gone");
+    harness.forward_to("b");
+    let error_code = ErrorCode::Unauthenticated(AuthFailure::Revoked);
+    let rejected = Reply::Rejected { request_id: None, error_code };
+    harness.reply(&rejected);
+    while let Some(address) = harness.try_next_address() {
+        assert!(harness.now < ms(2000), "the client keeps trying");
+        if address == GATEWAY {
+            harness.session.connected(harness.now);
+            harness.reply(&rejected);
+        }
+    }
+    assert!(matches!(&harness.session.ended, Some(Error::Unauthenticated { address, .. }) if address == GATEWAY));
+}
+
+#[test]
+fn preferred_server_is_sought_through_the_gateway() {
+    let preferring = || Harness::new(ClientSettings { preferred_server: Some(name("c")), ..through_gateway() });
+    let mut balanced = preferring();
+    ["a", "a", "b", "a", "b", "b", "c"].into_iter().for_each(|server| balanced.forward_to(server));
+    assert_eq!(balanced.server(), Some("c"));
+
+    let mut without_c = preferring();
+    ["a", "b"].into_iter().cycle().take(32).for_each(|server| without_c.forward_to(server));
+    assert_eq!(without_c.server(), Some("b"));
+
+    let mut alias = preferring();
+    (0..5).for_each(|_| alias.forward_to("a"));
+    assert_eq!(alias.next_address(), "c:1");
+    alias.forward_to("a");
+    assert_eq!(alias.server(), Some("a"), "the advertised address was silent");
+}
