@@ -90,27 +90,6 @@ pub fn address(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
-/// Web origins, as browsers write them in the `Origin` header.
-#[derive(Debug, Clone)]
-pub struct Origins(pub Vec<String>);
-
-/// Parses a comma-separated list of origins.
-pub fn origins(text: &str) -> Result<Origins, String> {
-    let origin = |given: &str| {
-        let origin = given.trim().trim_end_matches('/').to_ascii_lowercase();
-        let (host, default_port) = match origin.split_once("://") {
-            Some(("http", host)) => (host, ":80"),
-            Some(("https", host)) => (host, ":443"),
-            _ => ("", ""),
-        };
-        if host.is_empty() || !host.chars().all(|c| c.is_ascii_alphanumeric() || ".-_:[]".contains(c)) {
-            return Err(format!("{given:?} is not an origin without path or wildcard, e.g. http://localhost:8000"));
-        }
-        Ok(origin.strip_suffix(default_port).unwrap_or(&origin).to_owned())
-    };
-    text.split(',').map(origin).collect::<Result<_, _>>().map(Origins)
-}
-
 /// Whether the host of a `HOST:PORT` address is `localhost` or a loopback IP address.
 pub fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);

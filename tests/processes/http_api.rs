@@ -377,17 +377,13 @@ fn errors_are_problem_documents_with_codes() {
 }
 
 #[test]
-fn cors_allows_only_cluster_origins() {
-    let cluster = ready_cluster(3, &["alice", "bob"], &[]);
-    let (a, b) = (cluster.address(0), cluster.address(1));
-    let origin = format!("http://{a}");
+fn cors_allows_only_listed_origins() {
+    let origin = "http://localhost:8000".to_owned();
+    let cluster = ready_cluster(1, &["alice", "bob"], &["--allow-origin", &origin]);
+    let b = cluster.address(0);
     let asked = request(&b, "GET", "/v1/status", &[("Origin", &origin)], None);
     assert_eq!((asked.status, asked.header("access-control-allow-origin")), (200, Some(origin.as_str())));
     assert_eq!(asked.header("vary"), Some("origin, access-control-request-headers"));
-    // A user may have opened the console as `localhost`.
-    let by_name = format!("http://localhost:{}", a.rsplit_once(':').expect("a port").1);
-    let asked = request(&b, "GET", "/v1/status", &[("Origin", &by_name)], None);
-    assert_eq!((asked.status, asked.header("access-control-allow-origin")), (200, Some(by_name.as_str())));
     let preflight = [
         ("Origin", origin.as_str()),
         ("Access-Control-Request-Method", "PUT"),
@@ -405,7 +401,7 @@ fn cors_allows_only_cluster_origins() {
         assert_eq!(expect_status(&rejected, 403)["code"], "foreign_origin", "{bad}");
         assert_eq!(rejected.header("access-control-allow-origin"), None, "{bad}");
     }
-    // The legacy routes reject every cross-origin request, even from the cluster's own pages.
+    // The legacy routes reject every cross-origin request, even from a listed origin.
     let legacy = request(&b, "POST", "/share", &[JSON, ("Origin", &origin)], Some(b"{}"));
     assert_eq!(legacy.status, 403);
 }

@@ -88,8 +88,14 @@ pub(super) fn admin_token() -> Secret {
 
 /// Starts a cluster with authentication, and returns it with its administrator at the first server.
 pub(super) fn secured_cluster(servers: usize) -> (Cluster, Agent) {
+    secured_cluster_with(servers, &[])
+}
+
+/// Like [`secured_cluster`], with more arguments for `serve`.
+pub(super) fn secured_cluster_with(servers: usize, arguments: &[&str]) -> (Cluster, Agent) {
     let hash = restante_broker::hash_token(&admin_token()).to_string();
-    let mut cluster = Cluster::prepare(servers).with_arguments(&["--auth", "--admin-token-hash", &hash]);
+    let mut cluster =
+        Cluster::prepare(servers).with_arguments(&[&["--auth", "--admin-token-hash", &hash], arguments].concat());
     cluster.set_environment("RESTANTE_LOG", "info,restante_http=trace");
     cluster.start_all();
     let admin = Agent { address: cluster.address(0), headers: Vec::new() }.bearer(admin_token().expose());

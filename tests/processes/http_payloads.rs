@@ -162,16 +162,6 @@ fn websocket_close_frame_has_the_reason() {
 }
 
 #[test]
-fn only_listed_origins_are_allowed() {
-    let (_cluster, api) = start(&["--allow-origin", "http://localhost:8000"]);
-    let from = |origin, target| request(&api.0, "GET", target, &[("Origin", origin)], None);
-    let allowed = from("http://localhost:8000", "/v1/clients");
-    assert_eq!((allowed.status, allowed.header("access-control-allow-origin")), (200, Some("http://localhost:8000")));
-    assert_eq!(from("http://localhost:8001", "/v1/clients").status, 403);
-    assert_eq!(from("http://localhost:8000", "/inbox/bob").status, 403);
-}
-
-#[test]
 fn legacy_routes_take_any_name() {
     let (_cluster, api) = start(&[]);
     let port = api.0.rsplit_once(':').expect("a port").1;

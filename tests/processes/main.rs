@@ -38,6 +38,7 @@ mod misbehaving_clients;
 mod observability;
 mod offline_backup;
 mod permissions;
+mod proxies;
 mod queue_failover;
 mod retention;
 mod runs;

@@ -84,6 +84,7 @@ pub use auth::{Presented, hash_token};
 pub use backup::export::BackupReader;
 pub use cluster::admin::AdminRequest;
 pub use config::batch_limits::{BatchLimits, PoolSizes};
+pub use config::proxy::{AllowLists, AllowedHosts, AllowedOrigins, BasePath, ProxySettingError, TrustedProxies};
 pub use config::security::PeerPort;
 pub use config::settings::{Settings, SettingsError};
 pub use error::{ServerError, StartError};

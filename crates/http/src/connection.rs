@@ -4,9 +4,9 @@ use std::convert::Infallible;
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
-use axum::http::header::{CONNECTION, HeaderValue};
+use axum::http::header::{CONNECTION, HeaderValue, LOCATION};
 use axum::http::{Request, StatusCode};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -19,7 +19,9 @@ use restante_runtime::{Connection, WatchReceiver};
 use tower_service::Service as _;
 use tracing::Instrument as _;
 
+use crate::transport::base_path::{self, Target};
 use crate::transport::context::{Context, UpgradeSlot};
+use crate::transport::forwarded::Forwarded;
 use crate::transport::io::{Io, Timer};
 use crate::transport::link::Link;
 use crate::transport::request_id;
@@ -51,10 +53,12 @@ pub async fn serve(
 ) -> std::io::Result<()> {
     let io = Io::new(prefix, connection.reader, connection.writer);
     let link = Arc::new(Link::new(connection.peer, connection.tls));
-    let context = Context { broker, over_limit, upgrade: UpgradeSlot::default(), link: link.clone() };
+    let base = broker.settings().base_path.clone();
+    let (upgrade, forwarded) = (UpgradeSlot::default(), Forwarded::default());
+    let context = Context { broker, over_limit, upgrade, link: link.clone(), forwarded, is_under_base_path: false };
     tokio::select! {
         biased;
-        ended = serve_requests(io, context, shutdown) => ended,
+        ended = base_path::scope(base, serve_requests(io, context, shutdown)) => ended,
         () = link.revoked() => Ok(()),
     }
 }
@@ -90,17 +94,15 @@ async fn serve_requests(io: Io, context: Context, mut shutdown: WatchReceiver<bo
 }
 
 /// Routes one request, and records it in the log and the metrics.
-async fn handle(context: Context, mut request: Request<Incoming>) -> Result<Response, Infallible> {
+async fn handle(context: Context, request: Request<Incoming>) -> Result<Response, Infallible> {
     let (broker, over_limit) = (context.broker.clone(), context.over_limit);
     let id = request_id::from_headers(request.headers()).unwrap_or_else(|| generate_request_id(&context));
     // The query is never logged, because it may hold a ticket. A path holds a token if that is mistaken for its id.
     let path = request.uri().path().split_inclusive(TOKEN_PREFIX).next();
     let span = tracing::debug_span!("request", id, method = %request.method(), path);
     context.link.set_recipient(None);
-    request.extensions_mut().insert(context);
 
-    let routing = ROUTER.clone().call(request);
-    let mut response = routing.instrument(span.clone()).await?;
+    let mut response = route(context, request).instrument(span.clone()).await?;
 
     let status = response.status();
     span.in_scope(|| tracing::debug!(status = status.as_u16(), "answered"));
@@ -116,6 +118,20 @@ async fn handle(context: Context, mut request: Request<Incoming>) -> Result<Resp
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     Ok(response)
+}
+
+/// Resolves the base path and the headers of proxies, and calls the request's handler.
+async fn route(mut context: Context, mut request: Request<Incoming>) -> Result<Response, Infallible> {
+    let settings = context.broker.settings();
+    match base_path::resolve(request.uri(), &settings.base_path) {
+        Target::Outside => {}
+        Target::Inside(uri) => (*request.uri_mut(), context.is_under_base_path) = (uri, true),
+        Target::Redirect(to) => return Ok((StatusCode::TEMPORARY_REDIRECT, [(LOCATION, to)]).into_response()),
+    }
+    context.forwarded = Forwarded::read(request.headers(), &context.link.remote, &settings.trusted_proxies);
+    request.extensions_mut().insert(context);
+    let routing = ROUTER.clone().call(request);
+    routing.await
 }
 
 /// The broker's ids give away the server's name, start time and load, which a stranger must not learn.

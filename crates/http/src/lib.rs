@@ -9,7 +9,7 @@
 //! * `v1`: the JSON API, documented in `docs/reference/http-api.md`.
 //! * [`legacy`]: the unversioned routes, documented in `docs/reference/legacy-http.md`.
 //! * `pages`: the console, `/metrics` and `/health`.
-//! * `transport`: what all routes share: byte budgets, timeouts and the `Host` and `Origin` checks.
+//! * `transport`: what all routes share: byte budgets, timeouts, proxies, and the `Host` and `Origin` checks.
 
 #![allow(clippy::result_large_err, reason = "an error is a response, and is no larger than a successful one")]
 

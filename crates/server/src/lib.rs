@@ -8,6 +8,7 @@ mod budget;
 mod eviction;
 mod listener;
 mod native;
+mod proxy_protocol;
 mod rejection;
 mod task;
 

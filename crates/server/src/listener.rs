@@ -17,6 +17,7 @@ use restante_runtime::{Connection, Event, Listener, TlsInfo, WatchReceiver};
 use crate::budget;
 use crate::eviction::evictable;
 use crate::native::handshake::serve_client;
+use crate::proxy_protocol;
 use crate::rejection::{Rejection, RejectionLog};
 
 /// How long a connection may take to send its first four bytes.
@@ -84,7 +85,7 @@ impl Accepted {
         tokio::select! {
             biased;
             _ = closed.changed() => {}
-            ended = self.serve(&broker, connection) => if let Err(error) = ended {
+            ended = self.serve_proxied(&broker, connection) => if let Err(error) = ended {
                 tracing::debug!(%peer, %error, "connection closed with an error");
             },
             () = budget::expired(&broker) => {
@@ -102,6 +103,15 @@ impl Accepted {
                 body_bytes: usage.http_body_bytes,
             }
         });
+    }
+
+    /// Serves a connection, which starts with a PROXY protocol header if a trusted proxy chose to send one.
+    async fn serve_proxied(&mut self, broker: &Broker, mut connection: Connection) -> io::Result<()> {
+        if broker.settings().trusted_proxies.contains_peer(&connection.peer) {
+            let timeout = if self.permit.is_over_limit() { DETECT_TIMEOUT / 10 } else { DETECT_TIMEOUT };
+            connection = runtime::timeout(timeout, proxy_protocol::accept(connection)).await??;
+        }
+        self.serve(broker, connection).await
     }
 
     async fn serve(&mut self, broker: &Broker, connection: Connection) -> io::Result<()> {
@@ -137,6 +147,10 @@ impl Accepted {
                 let (reader, rest) = reader.into_parts();
                 let prefix = [&first[..], &rest].concat();
                 drop(rest);
+                if proxy_protocol::is_header(&prefix) {
+                    self.rejections.record(&peer, "a PROXY protocol header, but not from one of --trusted-proxies");
+                    return Ok(());
+                }
                 let connection = Connection { reader, writer: writer.0, peer, tls };
                 if let (Protocol::Tls, Some(tls)) = (protocol, &broker.settings().tls) {
                     return self.serve_tls(broker, tls, prefix, connection).await;

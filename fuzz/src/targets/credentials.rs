@@ -18,7 +18,7 @@ pub fn credentials(data: &[u8]) {
     if let Ok(credentials) = parse_authorization(data) {
         presented(&credentials);
     }
-    for session in [false, true].into_iter().filter_map(|is_secure| parse_session_cookie(data, is_secure)) {
+    for session in [false, true].into_iter().filter_map(|is_secure| parse_session_cookie(data, is_secure, "")) {
         assert!(!session.expose().is_empty() && !session.expose().contains(';'));
     }
     login_name(&describe_certificate(data, false).common_name);

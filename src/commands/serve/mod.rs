@@ -3,6 +3,7 @@
 mod authentication;
 pub mod location;
 mod members;
+mod proxy;
 pub mod reload;
 mod systemd;
 mod transport;
@@ -23,6 +24,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use self::authentication::AuthArgs;
 use self::location::{Location, Resolved, local_address};
 use self::members::Recorder;
+use self::proxy::ProxyArgs;
 use self::reload::Reloader;
 use self::transport::TransportArgs;
 use crate::common::failure::{Exit, Failure, with_causes};
@@ -58,14 +60,13 @@ pub struct Serve {
     /// Allow a non-loopback address without TLS or authentication. Anyone who can reach the port then has full access
     #[arg(long, env = "RESTANTE_INSECURE")]
     insecure: bool,
-    /// Origins whose web pages may use the HTTP API without --auth, as http://HOST:PORT,… They have full access
-    #[arg(long, value_name = "ORIGINS", env = "RESTANTE_ALLOW_ORIGIN", value_parser = values::origins)]
-    allow_origin: Option<values::Origins>,
 
     #[command(flatten)]
     transport: TransportArgs,
     #[command(flatten)]
     auth: AuthArgs,
+    #[command(flatten)]
+    proxy: ProxyArgs,
 
     /// Interval between the leader's heartbeats
     #[arg(long, value_name = "DURATION", env = "RESTANTE_HEARTBEAT", default_value = "100ms",
@@ -253,7 +254,7 @@ impl Serve {
         let mut settings = Settings::new(name, listen, cluster);
         settings.auth = self.auth.settings()?;
         self.transport.apply(&mut settings, self.insecure)?;
-        settings.allowed_origins = self.allow_origin.clone().map(|origins| origins.0).unwrap_or_default();
+        self.proxy.apply(&mut settings);
         settings.heartbeat = self.heartbeat;
         settings.election_timeout = self.election_timeout;
         settings.connections = self.connections;

@@ -78,6 +78,7 @@ impl Reloader {
         if has_new_tls {
             changed.push("TLS files".to_owned());
         }
+        broker.set_allow_lists(settings.allow_lists);
         self.logs.set_filter(filter);
         for setting in postponed {
             tracing::warn!(setting, "a setting has changed, but takes effect only after a restart");
@@ -91,5 +92,6 @@ impl Reloader {
 /// Whether a reload applies the setting `name`. `has_auth` says that authentication is on, and is to stay on.
 fn is_reloadable(name: &str, has_auth: bool) -> bool {
     // The connection to the identity provider keeps its CA file, and rereads it by itself.
-    name == "log" || (has_auth && name.starts_with("jwt-") && name != "jwt-jwks-ca")
+    matches!(name, "log" | "allow-host" | "allow-origin")
+        || (has_auth && name.starts_with("jwt-") && name != "jwt-jwks-ca")
 }

@@ -5,6 +5,7 @@
 //! own thread.
 
 pub mod browser;
+pub mod forwarder;
 pub mod http;
 pub mod mail;
 pub mod queues;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use parking_lot::Mutex;
 use restante_proto::{ServerAddress, limits};
 use restante_runtime as runtime;
 use restante_runtime::tls::ServerTls;
@@ -11,6 +12,7 @@ use restante_runtime::{Instant, WatchReceiver};
 use crate::api::admission::Admission;
 use crate::api::quotas::NamespaceUsage;
 use crate::auth::Authenticator;
+use crate::config::proxy::AllowLists;
 use crate::config::settings::Settings;
 use crate::lifecycle::process::Process;
 use crate::metrics::Metrics;
@@ -38,6 +40,7 @@ pub struct Broker(pub(super) Arc<Shared>, pub(super) Holder, pub(super) Option<A
 pub(crate) struct Shared {
     pub process: Process,
     pub authenticator: Authenticator,
+    pub allow_lists: Mutex<Arc<AllowLists>>,
     pub started: Instant,
     pub started_unix_ms: u64,
     /// Counter for generating HTTP request ids.
@@ -87,6 +90,7 @@ impl Broker {
             unauthenticated_slots: FairPool::new(process.settings.unauthenticated_connections()),
             unauthenticated_peer_slots: FairPool::new(UNAUTHENTICATED_PEERS_MAX),
             authenticator: Authenticator::new(&process.settings, process.metrics.clone()),
+            allow_lists: Mutex::new(Arc::new(process.settings.allow_lists.clone())),
             process,
             started: runtime::now(),
             started_unix_ms: runtime::unix_millis(),
@@ -153,17 +157,14 @@ impl Broker {
         self.0.process.node().map(|node| node.replica.store.state_machine.lock().stamp()).unwrap_or_default()
     }
 
-    /// Whether `authority` (`host:port`) is the address of one of the cluster's servers. All loopback names are
-    /// equivalent.
-    pub fn is_cluster_authority(&self, authority: &str) -> bool {
-        let same = |address: &str| {
-            let Some(((host, port), (known, known_port))) = authority.rsplit_once(':').zip(address.rsplit_once(':'))
-            else {
-                return false;
-            };
-            port == known_port && (host.eq_ignore_ascii_case(known) || (is_loopback(host) && is_loopback(known)))
-        };
-        self.has_server_address(same)
+    /// The host names and web pages that may use the HTTP API now.
+    pub fn allow_lists(&self) -> Arc<AllowLists> {
+        self.0.allow_lists.lock().clone()
+    }
+
+    /// Replaces the allowed host names and web pages, from the next request on.
+    pub fn set_allow_lists(&self, lists: AllowLists) {
+        *self.0.allow_lists.lock() = Arc::new(lists);
     }
 
     /// Whether `host` is the host name of one of the cluster's servers, or a name in this server's certificate.
@@ -193,9 +194,4 @@ impl Broker {
             None => Err("the server is starting".to_owned()),
         }
     }
-}
-
-fn is_loopback(host: &str) -> bool {
-    let bare = host.trim_start_matches('[').trim_end_matches(']');
-    host.eq_ignore_ascii_case("localhost") || bare.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }

@@ -1,5 +1,6 @@
 //! Server configuration.
 
 pub(crate) mod batch_limits;
+pub(crate) mod proxy;
 pub(crate) mod security;
 pub(crate) mod settings;

@@ -9,6 +9,7 @@ use restante_storage::CheckpointSettings;
 
 use crate::auth::settings::AuthSettings;
 use crate::config::batch_limits::BatchLimits;
+use crate::config::proxy::{AllowLists, BasePath, TrustedProxies};
 use crate::config::security::PeerPort;
 
 /// Lower bound on the timeout for a peer connection and handshake.
@@ -38,8 +39,12 @@ pub struct Settings {
     pub tls: Option<ServerTls>,
     /// Whether clients reach the server through a proxy that terminates TLS.
     pub tls_by_proxy: bool,
-    /// The origins, as `scheme://host[:port]`, whose web pages may use `/v1` while authentication is off.
-    pub allowed_origins: Vec<String>,
+    /// The host names and web pages that may use the HTTP API, until [`crate::Broker::set_allow_lists`] replaces them.
+    pub allow_lists: AllowLists,
+    /// The path under which a proxy publishes the HTTP routes.
+    pub base_path: BasePath,
+    /// The proxies that may state a client's address.
+    pub trusted_proxies: TrustedProxies,
     /// A separate port for other servers. The listen address then refuses them.
     pub peer_port: Option<PeerPort>,
     /// Whether anyone may use the peer protocol if `tls` has no certificate for it. Otherwise no one may.
@@ -174,7 +179,9 @@ impl Settings {
             cluster,
             tls: None,
             tls_by_proxy: false,
-            allowed_origins: Vec::new(),
+            allow_lists: AllowLists::default(),
+            base_path: BasePath::default(),
+            trusted_proxies: TrustedProxies::default(),
             peer_port: None,
             accepts_plain_peers: true,
             auth: None,

@@ -85,9 +85,10 @@ pub(crate) async fn authenticate(head: &mut Parts, is_stream: bool) -> Result<Ca
     let namespace = select_namespace(&head.headers, namespace)?;
     let context = Context::of(head);
     let certificate = context.link.tls.as_ref().and_then(|tls| tls.certificate.clone());
-    let offer = Offer { ticket, is_stream, is_secure: context.is_secure(), has_certificate: certificate.is_some() };
+    let (is_secure, base_path) = (context.is_secure(), context.used_base_path());
+    let offer = Offer { ticket, is_stream, is_secure, base_path, has_certificate: certificate.is_some() };
     let (credentials, token_use) = if context.authenticates() { offer.select(head)? } else { (None, TokenUse::Api) };
-    let presented = Presented { credentials, token_use, certificate, namespace, remote: context.link.remote.clone() };
+    let presented = Presented { credentials, token_use, certificate, namespace, remote: context.remote() };
     let caller = context.broker.authenticate(presented).await.map_err(AuthError::Broker)?;
     context.link.admit(&caller).map_err(AuthError::Broker)?;
     head.extensions.insert(caller.clone());
@@ -127,20 +128,21 @@ pub(crate) fn retry_after(error_code: &ErrorCode) -> u64 {
 }
 
 /// What decides, besides its headers, which credentials a request presents.
-struct Offer {
+struct Offer<'a> {
     ticket: Option<Secret>,
     is_stream: bool,
     is_secure: bool,
+    base_path: &'a str,
     has_certificate: bool,
 }
 
-impl Offer {
+impl Offer<'_> {
     /// Selects the header or the ticket, else the cookie, else nothing, which leaves the client certificate.
     fn select(self, head: &Parts) -> Result<(Option<Credentials>, TokenUse), CredentialError> {
         let header = single(&head.headers, AUTHORIZATION.as_str(), CredentialError::Ambiguous)?;
         let header = header.map(|value| parse_authorization(value.as_bytes())).transpose()?;
         let mut cookies = head.headers.get_all(COOKIE).iter();
-        let cookie = cookies.find_map(|value| parse_session_cookie(value.as_bytes(), self.is_secure));
+        let cookie = cookies.find_map(|value| parse_session_cookie(value.as_bytes(), self.is_secure, self.base_path));
         let site = guard::site_of(head, self.is_secure);
         match (header, self.ticket, cookie) {
             (Some(_), Some(_), _) => Err(CredentialError::Ambiguous),
@@ -197,8 +199,8 @@ mod tests {
     const OWN: (&str, &str) = ("origin", "https://broker.example");
     const FOREIGN: (&str, &str) = ("origin", "https://broker.example:8443");
 
-    fn offer() -> Offer {
-        Offer { ticket: None, is_stream: false, is_secure: true, has_certificate: false }
+    fn offer() -> Offer<'static> {
+        Offer { ticket: None, is_stream: false, is_secure: true, base_path: "", has_certificate: false }
     }
 
     fn head(method: &str, headers: &[(&str, &str)]) -> Parts {
@@ -207,7 +209,7 @@ mod tests {
         request.body(()).unwrap().into_parts().0
     }
 
-    fn usage(offer: Offer, method: &str, headers: &[(&str, &str)]) -> Result<Option<TokenUse>, CredentialError> {
+    fn usage(offer: Offer<'_>, method: &str, headers: &[(&str, &str)]) -> Result<Option<TokenUse>, CredentialError> {
         offer.select(&head(method, headers)).map(|(credentials, usage)| credentials.map(|_| usage))
     }
 

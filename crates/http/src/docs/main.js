@@ -2,7 +2,7 @@
 
 // A problem's `type` links here as `#problem-CODE`. Read that before Swagger UI takes over the fragment.
 const code = location.hash.match(/^#problem-(\w+)$/)?.[1];
-const spec = await (await fetch("/v1/openapi.json")).json();
+const spec = await (await fetch("openapi.json")).json();
 if (code) explain(code);
 
 SwaggerUIBundle({

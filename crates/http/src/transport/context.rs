@@ -9,6 +9,7 @@ use restante_broker::Broker;
 use restante_proto::ErrorCode;
 use restante_runtime::BoxFuture;
 
+use super::forwarded::Forwarded;
 use super::link::Link;
 
 /// The request extension that describes the connection. Most handlers extract the `Caller` instead.
@@ -19,6 +20,9 @@ pub(crate) struct Context {
     pub over_limit: bool,
     pub upgrade: UpgradeSlot,
     pub link: Arc<Link>,
+    pub forwarded: Forwarded,
+    /// Whether the request's path started with the base path, which has been removed from its URI.
+    pub is_under_base_path: bool,
 }
 
 impl Context {
@@ -34,15 +38,35 @@ impl Context {
 
     /// Whether the client connects over TLS, to this server or to a proxy in front of it.
     pub fn is_secure(&self) -> bool {
-        self.link.tls.is_some() || self.broker.settings().tls_by_proxy
+        self.link.tls.is_some() || self.forwarded.is_secure || self.broker.settings().tls_by_proxy
+    }
+
+    /// The client's address, as `host:port`, or without the port if a trusted proxy stated it.
+    pub fn remote(&self) -> String {
+        self.forwarded.client.map_or_else(|| self.link.remote.clone(), |client| client.to_string())
+    }
+
+    /// The base path if the request used it, or else the empty string.
+    pub fn used_base_path(&self) -> &str {
+        if self.is_under_base_path { self.broker.settings().base_path.as_str() } else { "" }
     }
 
     /// Whether requests may name this `host`.
     ///
     /// A foreign name that resolves to this server gains nothing if requests need credentials, and browsers do not
-    /// accept the server's certificate for it. Any name is then allowed, such as that of a load balancer.
+    /// accept the server's certificate for it. Any name is then allowed, unless the operator has listed some.
     pub fn allows_host(&self, host: &str) -> bool {
-        self.authenticates() || self.link.tls.is_some() || self.broker.is_cluster_host(host)
+        let listed = &self.broker.allow_lists().hosts;
+        let allows_any = listed.is_empty() && (self.authenticates() || self.link.tls.is_some());
+        allows_any || listed.contains(host) || self.broker.is_cluster_host(host)
+    }
+
+    /// Whether pages of a foreign `origin` may use `/v1`.
+    ///
+    /// With authentication on they need a token, so any origin is allowed unless the operator has listed some.
+    pub fn allows_origin(&self, origin: &str) -> bool {
+        let listed = &self.broker.allow_lists().origins;
+        (listed.is_empty() && self.authenticates()) || listed.contains(origin)
     }
 
     /// Rejects a request for `path` if the connection is over the server's limit.

@@ -15,11 +15,8 @@ pub(crate) enum HeaderError {
     /// `Origin` names a foreign page.
     #[error("cross-origin request from {0:?} is not allowed")]
     Origin(String),
-    /// `Host` is not a name of this cluster.
-    #[error(
-        "host {0:?} is not a server of this cluster; use an address from the cluster's configuration, \
-             an IP address or localhost"
-    )]
+    /// `Host` is neither a name of this cluster nor listed.
+    #[error("host {0:?} is not allowed; add it to --allow-host on every server, or connect by IP address")]
     Host(String),
     /// `Content-Type` is not JSON.
     #[error("unsupported content type {0:?}; send application/json")]
@@ -34,31 +31,22 @@ pub(crate) fn check_origin(head: &Parts, is_ours: impl Fn(&str) -> bool) -> Resu
     }
 }
 
-/// Like [`check_origin`], but allows pages served by the cluster's other servers, so that the console can fail over.
-/// `is_server` is given the origin's `host:port`.
-pub(crate) fn check_origin_of_cluster(
-    head: &Parts,
-    is_ours: impl Fn(&str) -> bool,
-    is_server: impl Fn(&str) -> bool,
-) -> Result<(), HeaderError> {
-    let Some(origin) = foreign_origin(head, is_ours)? else { return Ok(()) };
-    match origin.split_once("://") {
-        Some((scheme, authority)) if is_server(&with_port(scheme, authority)) => Ok(()),
-        _ => Err(HeaderError::Origin(origin)),
-    }
-}
-
 /// Checks `Host`, and returns `Origin` if the request is cross-origin.
-fn foreign_origin(head: &Parts, is_ours: impl Fn(&str) -> bool) -> Result<Option<String>, HeaderError> {
+pub(crate) fn foreign_origin(head: &Parts, is_ours: impl Fn(&str) -> bool) -> Result<Option<String>, HeaderError> {
     let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
     // The host can also appear in the request line, and a proxy may have used a different copy than we would. Check
     // them all.
     let hosts: Vec<String> = head.headers.get_all(HOST).iter().map(text).collect();
     let authority = head.uri.authority().map(|authority| authority.as_str());
     for named in hosts.iter().map(String::as_str).chain(authority) {
-        if !is_known(without_port(named), &is_ours) {
-            return Err(HeaderError::Host(named.to_owned()));
+        let host = without_port(named);
+        if !is_known(host, &is_ours) {
+            return Err(HeaderError::Host(host.to_owned()));
         }
+    }
+    // Unlike the comparison below, this also holds behind a proxy that rewrites `Host`.
+    if head.headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin") {
+        return Ok(None);
     }
     let named = hosts.first().map(String::as_str).or(authority);
     if let Some(origin) = head.headers.get(ORIGIN).map(text) {
@@ -114,15 +102,6 @@ fn without_port(host: &str) -> &str {
     }
 }
 
-/// Adds the scheme's default port, which browsers omit from `Origin`.
-fn with_port(scheme: &str, authority: &str) -> String {
-    match scheme {
-        "http" if without_port(authority) == authority => format!("{authority}:80"),
-        "https" if without_port(authority) == authority => format!("{authority}:443"),
-        _ => authority.to_owned(),
-    }
-}
-
 /// Accepts a JSON content type, or none at all because legacy clients omit it.
 pub(crate) fn check_content_type(head: &Parts) -> Result<(), HeaderError> {
     let Some(value) = head.headers.get(CONTENT_TYPE) else { return Ok(()) };
@@ -174,21 +153,14 @@ mod tests {
     }
 
     #[test]
-    fn origins_of_cluster_servers_are_allowed() {
-        let of = |origin: &str| {
-            let head = head(&[("host", "127.0.0.1:8081"), ("origin", origin)]);
-            check_origin_of_cluster(&head, |_| false, |authority| authority == "127.0.0.1:8080")
+    fn own_page_is_recognized_behind_a_proxy_that_rewrites_the_host() {
+        let from = |site, host| {
+            let head = head(&[("host", host), ("origin", "https://mq.example"), ("sec-fetch-site", site)]);
+            check_origin(&head, |_| false)
         };
-        assert_eq!(of("http://127.0.0.1:8080"), Ok(()));
-        assert_eq!(of("http://127.0.0.1:8081"), Ok(()), "same origin");
-        let plain = head(&[("host", "10.0.0.1"), ("origin", "http://10.0.0.2")]);
-        let known = check_origin_of_cluster(&plain, |_| false, |authority| authority == "10.0.0.2:80");
-        assert_eq!(known, Ok(()), "default port");
-        for error in ["http://127.0.0.1:9999", "null", "http://evil.example", "127.0.0.1:8080"] {
-            assert!(matches!(of(error), Err(HeaderError::Origin(_))), "{error}");
-        }
-        let elsewhere = head(&[("host", "evil.example"), ("origin", "http://127.0.0.1:8080")]);
-        assert!(matches!(check_origin_of_cluster(&elsewhere, |_| false, |_| true), Err(HeaderError::Host(_))));
+        assert_eq!(from("same-origin", "10.0.0.1:8080"), Ok(()));
+        assert!(matches!(from("same-site", "10.0.0.1:8080"), Err(HeaderError::Origin(_))));
+        assert_eq!(from("same-origin", "mq.example:8080"), Err(HeaderError::Host("mq.example".to_owned())));
     }
 
     #[test]

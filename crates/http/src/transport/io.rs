@@ -175,7 +175,7 @@ fn with_body(bytes: &[u8]) -> Option<Bytes> {
     };
     // The route is unknown, so the problem also has the `message` that clients of the legacy routes read.
     let problem = serde_json::json!({
-        "type": format!("/v1/docs#problem-{code}"), "title": message, "status": status, "detail": detail, "code": code,
+        "type": super::base_path::problem_link(code), "title": message, "status": status, "detail": detail, "code": code,
         "outcome": "nothing_done", "message": message,
     });
     let body = format!("{problem}\n");

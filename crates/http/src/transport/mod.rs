@@ -1,8 +1,10 @@
 //! The parts of HTTP handling that do not depend on the route.
 
+pub(crate) mod base_path;
 pub(crate) mod body;
 pub(crate) mod budget;
 pub(crate) mod context;
+pub(crate) mod forwarded;
 pub(crate) mod guard;
 pub(crate) mod io;
 pub(crate) mod link;

@@ -15,14 +15,14 @@ use super::problem::Problem;
 use super::query::Query;
 use super::routes::{events, query_parameters};
 use crate::transport::context::Context;
-use crate::transport::guard::{self, HeaderError};
+use crate::transport::guard;
 
 /// How long a browser may cache a preflight response.
 const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
 
 /// Adds the middleware to `routes`. A request passes the layers in the reverse of the order below.
 pub(crate) fn with_middleware(routes: Router) -> Router {
-    // `check_origin` runs first, so an origin that reaches this layer is the cluster's, is listed, or needs a token.
+    // `check_origin` runs first, so an origin that reaches this layer is the server's own, is listed, or needs a token.
     // Credentials are not allowed, so browsers do not use cookies across origins.
     let cors = CorsLayer::new()
         .allow_origin(AllowOrigin::mirror_request())
@@ -49,23 +49,16 @@ async fn method_not_allowed() -> Problem {
     )
 }
 
-/// Keeps foreign pages away from a server without authentication.
+/// Rejects host names and foreign pages that are not allowed. `crate::auth` decides which credentials a page may use.
 async fn check_origin(request: Request, next: Next) -> Result<Response, Problem> {
     let (head, body) = request.into_parts();
     let context = Context::of(&head);
-    // Otherwise `crate::auth` decides which credentials a foreign page may use.
-    if !context.authenticates() {
-        let is_server = |server: &str| context.broker.is_cluster_authority(server);
-        let listed = &context.broker.settings().allowed_origins;
-        match guard::check_origin_of_cluster(&head, |host| context.allows_host(host), is_server) {
-            Err(HeaderError::Origin(origin)) if listed.contains(&origin) => {}
-            Err(HeaderError::Origin(origin)) => {
-                let detail =
-                    format!("pages from {origin:?} may not use this server; list that origin in --allow-origin");
-                return Err(Problem::new(StatusCode::FORBIDDEN, "foreign_origin", detail).at("Origin"));
-            }
-            checked => checked?,
-        }
+    // Load balancers and Prometheus choose their own `Host`.
+    let is_monitoring = head.uri.path().starts_with("/health/") || head.uri.path() == "/metrics";
+    let foreign = guard::foreign_origin(&head, |host| is_monitoring || context.allows_host(host))?;
+    if let Some(origin) = foreign.filter(|origin| !context.allows_origin(origin)) {
+        let detail = format!("pages from {origin:?} may not use this server; list that origin in --allow-origin");
+        return Err(Problem::new(StatusCode::FORBIDDEN, "foreign_origin", detail).at("Origin"));
     }
     Ok(next.run(Request::from_parts(head, body)).await)
 }

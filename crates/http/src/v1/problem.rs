@@ -15,6 +15,7 @@ use super::model::LeaseStatus;
 use super::query::QueryError;
 use crate::auth::{self, AuthError, CredentialError};
 use crate::error_text::{code_of, truncate_detail};
+use crate::transport::base_path;
 use crate::transport::budget::BodyError;
 use crate::transport::guard::HeaderError;
 
@@ -98,7 +99,7 @@ impl Problem {
     /// Creates a problem with the outcome [`Outcome::NothingDone`].
     pub fn new(status: StatusCode, code: &str, detail: impl ToString) -> Self {
         Self {
-            kind: format!("/v1/docs#problem-{code}").into(),
+            kind: base_path::problem_link(code).into(),
             title: status,
             status: status.as_u16(),
             detail: truncate_detail(detail).into(),
@@ -379,7 +380,7 @@ impl From<HeaderError> for Problem {
     fn from(error: HeaderError) -> Self {
         match &error {
             HeaderError::Origin(_) => Self::new(StatusCode::FORBIDDEN, "foreign_origin", error),
-            HeaderError::Host(_) => Self::new(StatusCode::FORBIDDEN, "foreign_host", error),
+            HeaderError::Host(_) => Self::new(StatusCode::FORBIDDEN, "foreign_host", error).at("Host"),
             HeaderError::ContentType(_) => {
                 Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type", error).at("Content-Type")
             }

@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use axum::Extension;
 use axum::http::{Method, StatusCode};
 use restante_broker::metrics::event_log::ServerEvent;
 use utoipa::OpenApi;
 use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
-use utoipa::openapi::{RefOr, Schema};
+use utoipa::openapi::{RefOr, Schema, Server};
 
 use super::{
     access, admin, clients, cursors, deliveries, events, frames, inbox, leases, messages, overview, presence, queues,
     replay, requests, retention, scheduled, topics, websocket,
 };
+use crate::transport::context::Context;
 use crate::v1::model;
 use crate::v1::problem::Problem;
 use crate::v1::reply::Reply;
@@ -225,8 +227,12 @@ pub(in crate::v1) fn query_parameters(method: &Method, path: &str) -> Option<&'s
 }
 
 /// `GET /v1/openapi.json`
-pub(super) async fn document() -> Result<Reply, Problem> {
-    let json = openapi_document();
+pub(super) async fn document(Extension(context): Extension<Context>) -> Result<Reply, Problem> {
+    let (mut document, base_path) = (build(), context.broker.settings().base_path.as_str());
+    if !base_path.is_empty() {
+        document.servers = Some(vec![Server::new(base_path)]);
+    }
+    let json = document.to_json();
     let json = json.map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error))?;
     Ok(Reply::bytes(StatusCode::OK, "application/json", json))
 }

@@ -99,13 +99,14 @@ pub(super) async fn create_ticket(Extension(caller): Extension<Caller>) -> Resul
 )]
 pub(super) async fn log_in(Extension(caller): Extension<Caller>, head: Parts) -> Result<Reply, Problem> {
     require_login(&caller)?;
-    let is_secure = Context::of(&head).is_secure();
+    let context = Context::of(&head);
+    let is_secure = context.is_secure();
     // A foreign page could otherwise log its visitor in as someone else.
     if guard::site_of(&head, is_secure) == Site::Foreign {
         return Err(AuthError::from(CredentialError::CrossSite).into());
     }
     let (session, _) = caller.connect()?.create_session(SESSION_LIFETIME).await?;
-    Ok(Reply::no_content().with_header(SET_COOKIE, &set_cookie(Some(&session), is_secure)))
+    Ok(Reply::no_content().with_header(SET_COOKIE, &set_cookie(Some(&session), is_secure, context.used_base_path())))
 }
 
 /// Ends the session of the request's cookie, with its streams and tickets, at all servers.
@@ -117,7 +118,8 @@ pub(super) async fn log_in(Extension(caller): Extension<Caller>, head: Parts) ->
 )]
 pub(super) async fn log_out(Extension(caller): Extension<Caller>, head: Parts) -> Result<Reply, Problem> {
     caller.connect()?.end_session().await?;
-    Ok(Reply::no_content().with_header(SET_COOKIE, &set_cookie(None, Context::of(&head).is_secure())))
+    let context = Context::of(&head);
+    Ok(Reply::no_content().with_header(SET_COOKIE, &set_cookie(None, context.is_secure(), context.used_base_path())))
 }
 
 fn require_login(caller: &Caller) -> Result<(), Problem> {
