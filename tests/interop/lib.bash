@@ -100,3 +100,68 @@ start_cluster() {
     done
     export RESTANTE_SERVERS="127.0.0.1:${ports//,/,127.0.0.1:}" RESTANTE_URL="http://127.0.0.1:${ports%%,*}"
 }
+
+# unpack_debian_packages PACKAGE...: unpacks packages into `$cache/root`, because installing them would start services.
+unpack_debian_packages() {
+    [ -e "$cache/root/$1.done" ] && return
+    command -v apt-get >/dev/null || fail "this test needs apt-get to fetch these packages: $*"
+    local folder package
+    folder=$(mktemp -d -p "$work")
+    # The second attempt has fresh package lists.
+    (cd "$folder" && apt-get download -qq "$@" 2>/dev/null) || { install_debian_packages && (cd "$folder" && apt-get download -qq "$@"); }
+    for package in "$folder"/*.deb; do
+        dpkg --extract "$package" "$cache/root"
+    done
+    touch "$cache/root/$1.done"
+}
+
+# start_proxy haproxy|nginx|caddy A,B,C: runs the file in deploy/proxies until exit, in front of three servers
+# (HOST:PORT), which need `--trusted-proxies 127.0.0.1` and may start later. Only addresses and paths are changed. Exports
+#
+#     PROXY_URL       https://localhost:PORT
+#     PROXY_NATIVE    localhost:PORT for the native protocol over TLS; empty for Caddy
+#     PROXY_CA        the file with the CA of the proxy's certificate
+start_proxy() {
+    local dir=$work/$1 https native a b c
+    IFS=, read -r https native <<<"$(free_ports 2)"
+    IFS=, read -r a b c <<<"$2"
+    "$RESTANTE" init --servers a=localhost --dir "$dir" >/dev/null
+    cp "$dir/servers/a/server.pem" "$dir/proxy.crt"
+    cp "$dir/servers/a/server.key" "$dir/proxy.key"
+    cat "$dir/proxy.crt" "$dir/proxy.key" >"$dir/proxy.pem"
+    local localize=(sed -e "s|10.0.0.1:8080|$a|; s|10.0.0.2:8080|$b|; s|10.0.0.3:8080|$c|; s|/etc/ssl/restante|$dir|g")
+    case $1 in
+    haproxy)
+        PATH=$PATH:/usr/sbin
+        need_program haproxy
+        native=$https
+        "${localize[@]}" -e "s|bind :443|bind 127.0.0.1:$https|" deploy/proxies/haproxy.cfg >"$dir/config"
+        haproxy -db -n 500 -f "$dir/config" >"$dir/log" 2>&1 &
+        ;;
+    nginx)
+        unpack_debian_packages nginx libnginx-mod-stream
+        # The build's own folders and log are in /var.
+        local folders=$(printf "%s_temp_path $dir/temp; " client_body proxy fastcgi uwsgi scgi)
+        "${localize[@]}" -e "s|listen 443|listen 127.0.0.1:$https|; s|listen 8443|listen 127.0.0.1:$native|" \
+            -e "s|/usr/lib/nginx|$cache/root&|; s|^http {|& access_log off; $folders|" deploy/proxies/nginx.conf >"$dir/config"
+        "$cache/root/usr/sbin/nginx" -e stderr -c "$dir/config" -g "daemon off; master_process off; pid $dir/pid;" >"$dir/log" 2>&1 &
+        ;;
+    caddy)
+        unpack_debian_packages caddy
+        native=
+        # Caddy would also listen on port 80, and on a fixed port for administration.
+        printf '{\n\tadmin off\n\tauto_https disable_redirects\n\tdefault_bind 127.0.0.1\n}\n' >"$dir/config"
+        "${localize[@]}" -e "s|mq.example.com:443|localhost:$https|" deploy/proxies/Caddyfile >>"$dir/config"
+        HOME=$dir XDG_CONFIG_HOME=$dir XDG_DATA_HOME=$dir \
+            "$cache/root/usr/bin/caddy" run --adapter caddyfile --config "$dir/config" >"$dir/log" 2>&1 &
+        ;;
+    *) fail "unknown proxy: $1" ;;
+    esac
+    local proxy=$! deadline=$((SECONDS + 60))
+    stop_at_exit+=("$proxy")
+    until (exec 3<>"/dev/tcp/127.0.0.1/$https") 2>/dev/null; do
+        kill -0 "$proxy" 2>/dev/null && [ $SECONDS -lt $deadline ] || fail "$1 did not start: $(cat "$dir/log")"
+        sleep 0.1
+    done
+    export PROXY_URL=https://localhost:$https PROXY_NATIVE=${native:+localhost:$native} PROXY_CA=$dir/server-ca.pem
+}

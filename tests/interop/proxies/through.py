@@ -1,0 +1,220 @@
+"""Uses a cluster through each proxy, while its servers are drained and killed."""
+
+import contextlib
+import csv
+import itertools
+import json
+import os
+import signal
+import socket
+import ssl
+import subprocess
+import sys
+import time
+import unittest
+import urllib.parse
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import httpx
+from httpx_sse import connect_sse
+from websockets.exceptions import InvalidStatus
+from websockets.sync.client import connect
+
+WORK = Path(sys.argv.pop())
+BEARER = {"Authorization": f"Bearer {os.environ['RESTANTE_TOKEN']}"}
+TIMEOUT = 60
+
+
+class Proxy:
+    def __init__(self, name, origin, native, ca):
+        self.name, self.origin, self.native, self.ca = name, origin, native, ca
+        self.tls = ssl.create_default_context(cafile=ca)
+        self.http = self.client(BEARER)
+
+    def client(self, headers, source="127.0.0.1"):
+        transport = httpx.HTTPTransport(verify=self.tls, local_address=source)
+        return httpx.Client(base_url=f"{self.origin}/mq", headers=headers, transport=transport, timeout=TIMEOUT)
+
+    def call(self, method, path, http=None, **options):
+        """Repeats a request while the cluster or the proxy cannot serve it, as during an election."""
+
+        def attempt():
+            response = (http or self.http).request(method, path, **options)
+            return None if response.status_code in (502, 503, 504) else response
+
+        return wait_for(f"{method} {path} through {self.name}", attempt)
+
+    def register(self):
+        """Registers a client whose name needs percent-encoding, and returns its path."""
+        name = uuid.uuid4().hex
+        self.call("POST", "/v1/clients", json={"name": f"{name}/a b"})
+        return f"/v1/clients/{name}%2Fa%20b"
+
+    def send(self, client, payload):
+        headers = {"Idempotency-Key": uuid.uuid4().hex, "Content-Type": "text/plain"}
+        self.call("POST", f"{client}/messages", content=payload, headers=headers).raise_for_status()
+
+    def command(self, *arguments):
+        line = ["restante", *arguments, "--servers", self.native, "--ca", self.ca, "--timeout", f"{TIMEOUT}s"]
+        return subprocess.run(line, stdout=subprocess.PIPE, text=True, timeout=2 * TIMEOUT)
+
+
+PROXIES = [Proxy(*row) for row in csv.reader((WORK / "proxies.csv").read_text().splitlines())]
+
+
+def wait_for(what, attempt):
+    deadline = time.monotonic() + TIMEOUT
+    while not (result := attempt()):
+        assert time.monotonic() < deadline, f"timed out waiting for {what}"
+        time.sleep(0.05)
+    return result
+
+
+def through_each(test):
+    """Runs a test for all proxies at once."""
+
+    def run(self):
+        with ThreadPoolExecutor() as pool:
+            for proxy, outcome in [(proxy, pool.submit(test, self, proxy)) for proxy in PROXIES]:
+                with self.subTest(proxy.name):
+                    outcome.result()
+
+    return run
+
+
+def is_logged(text):
+    return any(text in log.read_text() for log in WORK.glob("?.log"))
+
+
+def log_in_at_native_port(proxy, source):
+    """Sends HTTP with a wrong password and a forged address to the port that the proxy forwards as TCP."""
+    plain = socket.create_connection(("127.0.0.1", int(proxy.native.split(":")[1])), TIMEOUT, (source, 0))
+    with proxy.tls.wrap_socket(plain, server_hostname="localhost") as connection:
+        headers = "Host: localhost\r\nX-Forwarded-For: 203.0.113.7\r\nAuthorization: Basic YTpi"
+        connection.sendall(f"GET /v1/queues HTTP/1.1\r\n{headers}\r\n\r\n".encode())
+        return connection.recv(100)
+
+
+def kill(server):
+    os.kill(int(os.environ.pop(f"PID_{server}")), signal.SIGKILL)
+
+
+def streams_a_message(proxy, client):
+    """Whether a message that is sent after an event stream has opened arrives in it. An election ends the stream."""
+    payload = uuid.uuid4().hex
+    with connect_sse(proxy.http, "GET", f"{client}/inbox/events") as source:
+        if source.response.status_code in (502, 503):
+            return False
+        events = source.iter_sse()
+        next(events)
+        proxy.send(client, payload)
+        return any(event.event == "message" and event.json()["payload"] == payload for event in events)
+
+
+# unittest runs the tests in name order, and the last ones kill servers.
+class Through(unittest.TestCase):
+    @through_each
+    def test_console_is_under_the_base_path(self, proxy):
+        redirect = proxy.call("GET", f"{proxy.origin}/mq")
+        self.assertEqual((redirect.status_code, redirect.headers["location"]), (307, "/mq/"))
+        self.assertIn("<title>", proxy.call("GET", "/").text)
+        self.assertEqual(proxy.call("GET", "/v1/queues", proxy.client({})).status_code, 401)
+
+    @through_each
+    def test_browsers_get_http_2(self, proxy):
+        # Over HTTP/1.1, a browser's event streams would use up its six connections.
+        options = ["--silent", "--http2", "--cacert", proxy.ca, "--output", os.devnull, "--write-out", "%{http_version} %{http_code}"]
+        curl = ["curl", *options, f"{proxy.origin}/mq/"]
+        wait_for("HTTP/2", lambda: subprocess.run(curl, stdout=subprocess.PIPE, text=True).stdout == "2 200")
+
+    @through_each
+    def test_session_works_at_every_server_and_only_for_own_pages(self, proxy):
+        page = proxy.client({"Origin": proxy.origin})
+        login = proxy.call("POST", "/v1/auth/session", page, headers=BEARER)
+        self.assertIn("Path=/mq/; HttpOnly; SameSite=Strict; Secure", login.headers["set-cookie"])
+        for _ in range(6):
+            proxy.call("PUT", "/v1/queues/jobs", page).raise_for_status()
+        foreign = proxy.call("PUT", "/v1/queues/jobs", page, headers={"Origin": "https://other.example"})
+        self.assertEqual(foreign.status_code, 403)
+
+    @through_each
+    def test_audit_log_has_the_address_of_the_client(self, proxy):
+        source = f"127.0.0.{101 + PROXIES.index(proxy)}"
+        stranger = proxy.client({"X-Forwarded-For": "203.0.113.7"}, source)
+        self.assertEqual(proxy.call("GET", "/v1/queues", stranger, auth=("nobody", "wrong password")).status_code, 401)
+        wait_for(source, lambda: is_logged(source))
+        if proxy.native:
+            other = f"127.0.0.{111 + PROXIES.index(proxy)}"
+            wait_for(other, lambda: log_in_at_native_port(proxy, other) and is_logged(other))
+        self.assertFalse(is_logged("203.0.113.7"))
+
+    @through_each
+    def test_largest_message_passes(self, proxy):
+        client, payload = proxy.register(), "x" * (1 << 20)
+        name = urllib.parse.unquote(client.split("/")[-1])
+        proxy.call("POST", "/v1/messages", json={"to": name, "payload": payload}).raise_for_status()
+        self.assertEqual(proxy.call("GET", f"{client}/inbox").json()["messages"][0]["payload"], payload)
+
+    @through_each
+    def test_long_poll_is_held_and_event_stream_is_not_buffered(self, proxy):
+        client = proxy.register()
+        self.assertEqual(proxy.call("GET", f"{client}/inbox?wait=2").json()["messages"], [])
+        wait_for("an event", lambda: streams_a_message(proxy, client))
+
+    @through_each
+    def test_websocket_opens_with_a_ticket(self, proxy):
+        client = proxy.register()
+        proxy.send(client, "hello")
+
+        def receive():
+            ticket = proxy.call("POST", "/v1/auth/tickets").json()["ticket"]
+            url = f"{proxy.origin.replace('https', 'wss')}/mq{client}/inbox/socket?attach=true&ticket={ticket}"
+            with contextlib.suppress(InvalidStatus), connect(url, ssl=proxy.tls, proxy=None, open_timeout=TIMEOUT) as connection:
+                frames = (json.loads(connection.recv(TIMEOUT)) for _ in itertools.count())
+                return next(frame for frame in frames if frame["type"] in ("message", "problem")).get("payload")
+
+        self.assertEqual(wait_for("a message", receive), "hello")
+
+    def test_x_drained_server_is_avoided(self):
+        PROXIES[0].command("server", "drain", "b").check_returncode()
+        self.check_service()
+        PROXIES[0].command("server", "undrain", "b").check_returncode()
+
+    def test_y_dead_leader_is_avoided(self):
+        kill(wait_for("a leader", lambda: PROXIES[0].call("GET", "/v1/cluster").json()["leader"]))
+        self.check_service()
+
+    def test_z_console_is_served_without_a_majority(self):
+        for server in [server for server in "abc" if f"PID_{server}" in os.environ][1:]:
+            kill(server)
+        self.check_console()
+
+    @through_each
+    def check_console(self, proxy):
+        # Health checks need a moment to take the last server out, so only a later page shows the fallback.
+        wait_for("the loss of the majority", lambda: proxy.http.get("/health/serving").text.startswith("not"))
+        until = time.monotonic() + 3
+        wait_for("the console", lambda: time.monotonic() > until and "<title>" in proxy.call("GET", "/").text)
+
+    @through_each
+    def check_service(self, proxy):
+        client = proxy.register()
+
+        def serves_without_retries():
+            return all(proxy.http.post(f"{client}/messages", json={}).is_success for _ in range(12))
+
+        wait_for("twelve sends in a row", serves_without_retries)
+        wait_for("an event", lambda: streams_a_message(proxy, client))
+        if proxy.native:
+            name = uuid.uuid4().hex
+            proxy.command("register", name).check_returncode()
+            proxy.command("send", "--to", name, "native").check_returncode()
+            self.assertEqual(proxy.call("GET", f"/v1/clients/{name}/inbox").json()["messages"][0]["payload"], "native")
+            status = json.loads(proxy.command("status", "--json").stdout)
+            self.assertEqual([server["name"] for server in status["servers"]], ["a", "b", "c"])
+            proxy.command("backup", str(WORK / name)).check_returncode()
+
+
+unittest.main(verbosity=2, warnings="ignore")
