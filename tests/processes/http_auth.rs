@@ -135,7 +135,7 @@ fn metrics_token_opens_only_the_metrics_even_before_bootstrap() {
 fn only_health_checks_and_static_pages_are_public() {
     let (cluster, admin) = secured_cluster(1);
     let stranger = admin.anonymous();
-    for path in ["/", "/console/login.js", "/v1/docs", "/v1/openapi.json", "/health/live", "/health/ready"] {
+    for path in ["/", "/console/main.js", "/v1/docs", "/v1/openapi.json", "/health/live", "/health/ready"] {
         let response = stranger.send("GET", path, &Value::Null);
         assert_eq!((response.status, response.header("x-content-type-options")), (200, Some("nosniff")), "{path}");
         assert!(!response.header("x-request-id").expect("an id").starts_with(&format!("{}-", cluster.name(0))));

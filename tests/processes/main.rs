@@ -15,7 +15,6 @@ mod cli_operations;
 mod cli_queues;
 mod client_queues;
 mod client_topics;
-mod console;
 mod corruption;
 mod cursors;
 mod data_directory;

@@ -201,17 +201,10 @@ fn console_assets_are_embedded() {
     assert_eq!((index.status, index.header("content-type")), (200, Some("text/html; charset=utf-8")));
     assert!(index.header("content-security-policy").is_some_and(|policy| policy.starts_with("default-src 'none'")));
     // Every asset that the index page references must be served.
-    let named = index.text.split('"').filter(|text| text.starts_with("/console/") || *text == "/v1/docs");
-    let named: Vec<&str> = named.collect();
+    let named = index.text.split('"').filter(|text| text.starts_with("console/"));
+    let named: Vec<String> = named.map(|path| format!("/{path}")).collect();
     assert!(named.len() >= 3, "{named:?}");
-    for path in named.into_iter().chain([
-        "/console/store.js",
-        "/console/cluster.js",
-        "/console/picture.js",
-        "/console/clients.js",
-        "/console/client.js",
-        "/v1/docs/main.js",
-    ]) {
+    for path in named.iter().map(String::as_str).chain(["/v1/docs", "/v1/docs/main.js"]) {
         let file = ask(&address, "GET", path, None);
         assert_eq!(file.status, 200, "{path}");
         assert!(!file.text.contains("https://"), "{path} would load something from the network");

@@ -12,28 +12,68 @@ use crate::v1::problem::Problem;
 use crate::v1::reply::Reply;
 
 const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
+const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
+const CSS: &str = "text/css; charset=utf-8";
 
-/// The console's content security policy. It may connect to any address because it watches all servers, and a public
-/// page must not list them. The console never renders user data as HTML; the policy is defence in depth.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src http: https:; \
-                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+/// The pages' content security policy. They never render user data as HTML; the policy is defence in depth.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; font-src 'self'; \
+                      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The files of the console and the API browser: path, content type and contents.
-const FILES: [(&str, &str, &str); 17] = [
-    ("/", "text/html; charset=utf-8", include_str!("console/index.html")),
-    // A service worker's scope is limited to its own directory, so it is served from the root.
-    ("/worker.js", "text/javascript; charset=utf-8", include_str!("console/worker.js")),
-    ("/console/style.css", "text/css; charset=utf-8", include_str!("console/style.css")),
-    ("/console/main.js", "text/javascript; charset=utf-8", include_str!("console/main.js")),
-    ("/console/login.js", "text/javascript; charset=utf-8", include_str!("console/login.js")),
-    ("/console/store.js", "text/javascript; charset=utf-8", include_str!("console/store.js")),
-    ("/console/cluster.js", "text/javascript; charset=utf-8", include_str!("console/cluster.js")),
-    ("/console/picture.js", "text/javascript; charset=utf-8", include_str!("console/picture.js")),
-    ("/console/queues.js", "text/javascript; charset=utf-8", include_str!("console/queues.js")),
-    ("/console/topics.js", "text/javascript; charset=utf-8", include_str!("console/topics.js")),
-    ("/console/clients.js", "text/javascript; charset=utf-8", include_str!("console/clients.js")),
-    ("/console/client.js", "text/javascript; charset=utf-8", include_str!("console/client.js")),
-    ("/console/icon.svg", "image/svg+xml", include_str!("console/icon.svg")),
+/// A file of `src/console`, or with `vendor` of `vendor/console`: its path, content type and contents.
+macro_rules! console {
+    (vendor $name:literal, $content_type:expr) => {
+        (concat!("/console/vendor/", $name), $content_type, include_bytes!(concat!("../vendor/console/", $name)))
+    };
+    ($name:literal, $content_type:expr) => {
+        (concat!("/console/", $name), $content_type, include_bytes!(concat!("console/", $name)))
+    };
+}
+
+const CONSOLE_FILES: &[(&str, &str, &[u8])] = &[
+    ("/", "text/html; charset=utf-8", include_bytes!("console/index.html")),
+    console!("icon.svg", "image/svg+xml"),
+    console!("style.css", CSS),
+    console!("lib/api.js", JAVASCRIPT),
+    console!("lib/format.js", JAVASCRIPT),
+    console!("lib/payload.js", JAVASCRIPT),
+    console!("lib/preact.js", JAVASCRIPT),
+    console!("lib/resource.js", JAVASCRIPT),
+    console!("lib/router.js", JAVASCRIPT),
+    console!("lib/session.js", JAVASCRIPT),
+    console!("main.js", JAVASCRIPT),
+    console!("pages/access.js", JAVASCRIPT),
+    console!("pages/account.js", JAVASCRIPT),
+    console!("pages/clients.js", JAVASCRIPT),
+    console!("pages/overview.js", JAVASCRIPT),
+    console!("pages/queues.js", JAVASCRIPT),
+    console!("pages/quotas.js", JAVASCRIPT),
+    console!("pages/servers.js", JAVASCRIPT),
+    console!("pages/topics.js", JAVASCRIPT),
+    console!("parts/backlog.js", JAVASCRIPT),
+    console!("parts/cluster.js", JAVASCRIPT),
+    console!("parts/detail.js", JAVASCRIPT),
+    console!("parts/history.js", JAVASCRIPT),
+    console!("parts/listing.js", JAVASCRIPT),
+    console!("parts/messages.js", JAVASCRIPT),
+    console!("parts/send.js", JAVASCRIPT),
+    console!("parts/subscriptions.js", JAVASCRIPT),
+    console!("ui/basics.js", JAVASCRIPT),
+    console!("ui/chart.js", JAVASCRIPT),
+    console!("ui/dialog.js", JAVASCRIPT),
+    console!("ui/form.js", JAVASCRIPT),
+    console!("ui/table.js", JAVASCRIPT),
+    console!(vendor "LICENSES.txt", PLAIN_TEXT),
+    console!(vendor "hooks.js", JAVASCRIPT),
+    console!(vendor "htm.js", JAVASCRIPT),
+    console!(vendor "icons.js", JAVASCRIPT),
+    console!(vendor "inter.woff2", "font/woff2"),
+    console!(vendor "preact.js", JAVASCRIPT),
+    console!(vendor "uplot.css", CSS),
+    console!(vendor "uplot.js", JAVASCRIPT),
+];
+
+/// The files of the API browser: path, content type and contents.
+const FILES: [(&str, &str, &str); 4] = [
     ("/v1/docs", "text/html; charset=utf-8", include_str!("docs/index.html")),
     ("/v1/docs/main.js", "text/javascript; charset=utf-8", include_str!("docs/main.js")),
     ("/v1/docs/style.css", "text/css; charset=utf-8", include_str!("docs/style.css")),
@@ -51,7 +91,10 @@ const GZIPPED_FILES: [(&str, &str, &[u8]); 2] = [
 ];
 
 pub(crate) fn routes() -> Router {
-    let files = FILES.into_iter().fold(Router::new(), |router, (path, content_type, contents)| {
+    let files = CONSOLE_FILES.iter().fold(Router::new(), |router, &(path, content_type, contents)| {
+        router.route(path, get(move || async move { file(content_type, contents) }))
+    });
+    let files = FILES.into_iter().fold(files, |router, (path, content_type, contents)| {
         router.route(path, get(move || async move { file(content_type, contents.as_bytes()) }))
     });
     let files = GZIPPED_FILES.into_iter().fold(files, |router, (path, content_type, contents)| {
@@ -84,4 +127,39 @@ fn file(content_type: &str, contents: &'static [u8]) -> Reply {
         .with_header(CONTENT_SECURITY_POLICY, POLICY)
         .with_header(REFERRER_POLICY, "no-referrer")
         .with_header(CACHE_CONTROL, "no-cache")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Resolves a relative `reference` in the file at `path`, as a browser does.
+    fn resolve(path: &str, reference: &str) -> String {
+        let mut segments: Vec<&str> = path.split('/').collect();
+        segments.pop();
+        for segment in reference.split('/') {
+            match segment {
+                "." => {}
+                ".." => segments.truncate(segments.len() - 1),
+                _ => segments.push(segment),
+            }
+        }
+        segments.join("/")
+    }
+
+    #[test]
+    fn every_import_of_the_console_is_embedded() {
+        let mut imports = 0;
+        for (path, _, contents) in CONSOLE_FILES.iter().filter(|(_, content_type, _)| *content_type == JAVASCRIPT) {
+            for line in std::str::from_utf8(contents).unwrap().lines() {
+                let Some((_, reference)) = line.strip_suffix("\";").and_then(|line| line.split_once(" from \"")) else {
+                    continue;
+                };
+                let imported = resolve(path, reference);
+                assert!(CONSOLE_FILES.iter().any(|(path, ..)| *path == imported), "{path} imports {imported}");
+                imports += 1;
+            }
+        }
+        assert!(imports > 0);
+    }
 }

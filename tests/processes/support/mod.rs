@@ -4,7 +4,6 @@
 //! the *thread* that started it exits, so that an aborted test leaks no process. Always start servers from the test's
 //! own thread.
 
-pub mod browser;
 pub mod forwarder;
 pub mod http;
 pub mod mail;

@@ -1,75 +1,147 @@
-// The console's router, and the indicator of the server in use.
-import { drawCluster } from "./cluster.js";
-import { clientsView } from "./clients.js";
-import { clientView } from "./client.js";
-import { identify, loginView, restrictedView } from "./login.js";
-import { queuesView } from "./queues.js";
-import { topicView, topicsView } from "./topics.js";
-import { choose, element, isLive, news, onNews, origin, state } from "./store.js";
+// The web console: its frame and its routes.
+//
+// `lib` talks to the API and formats values, `ui` has components that know nothing of Restante, `parts` has those that
+// several pages share, and `pages` has one module per entry of the navigation.
+import { namespace } from "./lib/api.js";
+import { clock, sentence } from "./lib/format.js";
+import { html, render, useErrorBoundary, useLayoutEffect, useRef, useState } from "./lib/preact.js";
+import { outdated, useResource } from "./lib/resource.js";
+import { href, route } from "./lib/router.js";
+import { identity, isAdmin, logOut, session, watchIdentity } from "./lib/session.js";
+import { Access } from "./pages/access.js";
+import { Account, Login } from "./pages/account.js";
+import { Client, Clients } from "./pages/clients.js";
+import { Overview, ServersAndEvents } from "./pages/overview.js";
+import { Queue, Queues } from "./pages/queues.js";
+import { Quotas } from "./pages/quotas.js";
+import { Servers } from "./pages/servers.js";
+import { Topic, Topics } from "./pages/topics.js";
+import { Verdict, healthOf } from "./parts/cluster.js";
+import { Button, Card, Empty, Icon, Loaded, Notice, PageHeader } from "./ui/basics.js";
+import { Overlays, closeDialog, perform } from "./ui/dialog.js";
 
-const views = { login: loginView, restricted: restrictedView, cluster: drawCluster, clients: clientsView, client: clientView, queues: queuesView, topics: topicsView, topic: topicView };
-/** Maps each detail view to the navigation link of its list. */
-const one = { client: "clients", topic: "topics" };
-let leave = () => {};
+const NAMESPACES_INTERVAL_MS = 30_000;
 
-/** Decodes a segment of the URL fragment, keeping it as is if its escapes are invalid. */
-function decoded(part) {
-  try { return decodeURIComponent(part); } catch { return part; }
+/** `#/ID` shows a section's `Page`, and `#/ID/NAME/TAB` its `Detail`. Those with an `icon` are in the navigation. */
+const SECTIONS = [
+  { id: "", title: "Overview", icon: "layout-dashboard", Page: Overview },
+  { id: "queues", title: "Queues", icon: "layers", Page: Queues, Detail: Queue },
+  { id: "topics", title: "Topics", icon: "radio-tower", Page: Topics, Detail: Topic },
+  { id: "clients", title: "Clients", icon: "users", Page: Clients, Detail: Client },
+  { id: "servers", title: "Servers", icon: "server", Page: Servers, isShown: () => identity().monitors_cluster },
+  { id: "access", title: "Access", icon: "key-round", Page: Access, isShown: isAdmin },
+  { id: "quotas", title: "Quotas", icon: "gauge", Page: Quotas },
+  { id: "account", Page: Account },
+];
+
+function NamespaceSwitcher() {
+  const { administers_cluster, namespace: current } = identity();
+  const { data } = useResource(administers_cluster ? "namespaces?limit=500" : null, { intervalMs: NAMESPACES_INTERVAL_MS });
+  const names = [...new Set([...(data?.namespaces.map(({ name }) => name) ?? []), current])];
+  if (names.length === 1 && current === "default") return null;
+  // Loading the page again discards everything that belongs to the previous namespace.
+  const select = ({ target: { value } }) => location.assign(`./${value === "default" ? "" : `?namespace=${encodeURIComponent(value)}`}${href(route.get().segments[0])}`);
+  return html`
+    <div class="field">
+      <label for="namespace">Namespace</label>
+      <select id="namespace" value=${current} disabled=${names.length === 1} onChange=${select}>${names.map((name) => html`<option value=${name}>${name}</option>`)}</select>
+    </div>`;
 }
 
-function route() {
-  const parts = location.hash.replace(/^#\/?/, "").split("/").map(decoded);
-  const asked = Object.hasOwn(one, parts[0]) && parts[1] ? parts[0] : ["clients", "queues", "topics"].includes(parts[0]) ? parts[0] : "cluster";
-  const name = state.needsLogin ? "login" : asked === "cluster" && state.identity?.monitors_cluster === false ? "restricted" : asked;
-  leave();
-  for (const view of document.querySelectorAll(".view")) view.hidden = view.id !== name;
-  for (const link of document.querySelectorAll("nav a[data-view]")) {
-    const on = link.dataset.view === (one[asked] ?? asked);
-    if (on) link.setAttribute("aria-current", "page"); else link.removeAttribute("aria-current");
-  }
-  document.title = name === "login" ? "Log in – Restante" : one[name] ? `${parts[1]} – Restante` : asked === "cluster" ? "Restante" : `${name[0].toUpperCase()}${name.slice(1)} – Restante`;
-  leave = views[name](parts[1]) ?? (() => {});
+function Sidebar({ current, cluster }) {
+  const [isOpen, setOpen] = useState(false);
+  const { user, monitors_cluster } = identity();
+  const health = healthOf(cluster);
+  const links = SECTIONS.filter(({ icon, isShown }) => icon && (isShown?.() ?? true));
+  return html`
+    <header class="sidebar ${isOpen ? "open" : ""}" onClick=${(event) => event.target.closest("a") && setOpen(false)}>
+      <a class="brand" href=${href()}><img src="console/icon.svg" alt="" width="28" height="28" />Restante</a>
+      ${monitors_cluster && html`<a class="health ${health.tone}" href=${href()}><${Icon} name=${health.icon} />${health.word}</a>`}
+      <${Button} kind="quiet menu" icon=${isOpen ? "x" : "menu"} label="Menu" aria-expanded=${isOpen} onClick=${() => setOpen(!isOpen)} />
+      <div class="menu-items">
+        <${NamespaceSwitcher} />
+        <nav aria-label="Main">
+          ${links.map(({ id, title, icon }) => html`<a href=${href(id)} aria-current=${id === current ? "page" : undefined}><${Icon} name=${icon} />${title}</a>`)}
+          <a class="last" href="v1/docs"><${Icon} name="book-open" />API reference</a>
+        </nav>
+        ${user !== null && html`
+          <div class="account">
+            <a href=${href("account")}><span class="avatar" aria-hidden="true">${[...user][0]}</span><span>${user}</span></a>
+            <${Button} kind="small quiet" icon="log-out" label="Log out" onClick=${() => perform(logOut)} />
+          </div>`}
+      </div>
+    </header>`;
 }
 
-function via() {
-  const words = document.querySelector("#via .words");
-  const place = document.getElementById("via");
-  if (state.identity?.user) return viaOrigin(place, words);
-  choose();
-  const home = state.servers.get(state.originServer);
-  const lost = state.current && home && !isLive(home);
-  place.className = `via ${state.current ? "live" : "lost"}`;
-  // Without a quorum, servers respond but are not ready.
-  const unavailable = [...state.servers.values()].some(isLive) ? "no server is ready" : "no server is reachable";
-  const text = !state.originServer ? "connecting" : !state.current ? unavailable : lost ? `${state.originServer} is down: via ${state.current}` : `via ${state.current}`;
-  if (words.textContent !== text) words.textContent = text;
-  // The API reference is a separate page, so link to a server that is up.
-  const server = state.servers.get(state.current), docs = `${server ? origin(server.address) : location.origin}/v1/docs`;
-  const link = document.querySelector("nav a:not([data-view])");
-  if (link.href !== docs) link.href = docs;
+function OutdatedBanner() {
+  const entries = [...outdated.use().values()];
+  if (entries.length === 0) return null;
+  const since = Math.min(...entries.map(({ loadedAt }) => loadedAt ?? Infinity));
+  return html`
+    <div class="outdated">
+      <${Notice} tone="warning" icon="wifi-off" role="alert" title=${since === Infinity ? "No data." : `Not updated since ${clock(since)}.`}>
+        ${sentence(entries[0].error.message)} The console keeps trying.
+      <//>
+    </div>`;
 }
 
-/** The session's cookie is sent only to the page's own server, so a user who is logged in cannot fail over. */
-function viaOrigin(place, words) {
-  const home = state.servers.get(state.originServer);
-  const problem = home?.status ? (!isLive(home) ? "is down" : home.status.ready ? null : "is not ready") : state.answers ? null : "is unavailable";
-  const text = problem ? `${state.originServer ?? "the server"} ${problem}` : state.originServer ? `via ${state.originServer}` : "connected";
-  place.className = `via ${problem ? "lost" : "live"}`;
-  if (words.textContent !== text) words.textContent = text;
-  const others = [...state.servers.values()].filter((server) => problem && server !== home && isLive(server) && server.status.ready);
-  const banner = document.getElementById("elsewhere"), key = others.map((server) => server.name).join(" ");
-  if (banner.dataset.key === key) return;
-  banner.dataset.key = key;
-  banner.hidden = others.length === 0;
-  banner.replaceChildren("This page's server cannot serve requests. Continue at:", ...others.map((server) => element("a", { href: `${origin(server.address)}/${location.search}` }, server.name)));
+function NotFound() {
+  return html`<${PageHeader} title="Not found" /><${Card}><${Empty} icon="search" title="There is no such page" action=${html`<a href=${href()}>Go to the overview</a>`} /><//>`;
 }
 
-onNews(via);
-setInterval(news, 1000);
-addEventListener("hashchange", () => { route(); document.getElementById("main").focus({ preventScroll: true }); });
-// The router would treat the skip link's fragment as a view, so move the focus by hand.
-document.querySelector(".skip").addEventListener("click", (event) => { event.preventDefault(); document.getElementById("main").focus(); });
-identify(route);
-news();
-// Service workers are only available on localhost or over TLS.
-navigator.serviceWorker?.register("/worker.js").catch(() => {});
+/** Keeps the navigation usable if a page fails, as it may with a server of another version. */
+function Boundary({ children }) {
+  const [error] = useErrorBoundary((error) => console.error(error));
+  const reload = html`<${Button} onClick=${() => location.reload()}>Reload<//>`;
+  return error ? html`<${Card}><${Empty} icon="circle-exclamation-point" title="This page failed" action=${reload}>${String(error)}<//><//>` : children;
+}
+
+function Console() {
+  const [id, name, tab] = route.use().segments;
+  const cluster = useResource(identity().monitors_cluster ? "cluster" : null);
+  const section = SECTIONS.find((section) => section.id === id);
+  const Page = (name && section?.Detail) || section?.Page || NotFound;
+  const key = href(id, (section?.Detail && name) || "");
+
+  // A new page starts at its top, also for the keyboard and for screen readers.
+  const main = useRef();
+  const previous = useRef(key);
+  useLayoutEffect(() => {
+    if (previous.current !== key) {
+      main.current.focus();
+      scrollTo(0, 0);
+    }
+    previous.current = key;
+    return closeDialog;
+  }, [key]);
+
+  return html`
+    <button type="button" class="skip button" onClick=${() => main.current.focus()}>Skip to content</button>
+    <${Sidebar} current=${id} cluster=${cluster} />
+    <main ref=${main} class="page" tabindex="-1">
+      <${OutdatedBanner} />
+      <${Boundary} key=${key}><${Page} name=${name} tab=${tab} cluster=${cluster} /><//>
+    </main>
+    <${Overlays} />`;
+}
+
+/** The page before the identity is known. That takes a leader, but the cluster's health does not. */
+function Waiting({ error }) {
+  const cluster = useResource(error?.isTransient ? "cluster" : null);
+  if (!error) return html`<main class="page alone"><${Loaded} resource=${{}} /></main>`;
+  return html`
+    <main class="page alone">
+      <${PageHeader} title="Restante">${namespace && html`<a href="./">Go to your own namespace</a>`}<//>
+      ${cluster.data ? html`<${Verdict} cluster=${cluster} /><${ServersAndEvents} cluster=${cluster} />` : html`<${Card}><${Loaded} resource=${{ error }} /><//>`}
+    </main>`;
+}
+
+function App() {
+  const { identity, needsLogin, notice, error } = session.use();
+  if (needsLogin) return html`<${Login} notice=${notice} />`;
+  return identity ? html`<${Console} key=${identity.user} />` : html`<${Waiting} error=${error} />`;
+}
+
+watchIdentity();
+document.getElementById("starting").remove();
+render(html`<${App} />`, document.getElementById("app"));

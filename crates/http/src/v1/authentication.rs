@@ -21,7 +21,7 @@ use crate::transport::context::Context;
 
 /// Whether the route with this path template needs no credentials. Such a route reveals nothing about the cluster.
 fn is_public(route: &str) -> bool {
-    matches!(route, "/" | "/worker.js" | "/v1/openapi.json")
+    matches!(route, "/" | "/v1/openapi.json")
         || ["/console/", "/health/", "/v1/docs"].iter().any(|prefix| route.starts_with(prefix))
 }
 

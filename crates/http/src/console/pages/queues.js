@@ -1,0 +1,201 @@
+// The list of queues, and the page of one queue.
+import { change, ensure, path, withQuery } from "../lib/api.js";
+import { age, number, plural, rate } from "../lib/format.js";
+import { html } from "../lib/preact.js";
+import { useResource } from "../lib/resource.js";
+import { go, href } from "../lib/router.js";
+import { maySome, useMay } from "../lib/session.js";
+import { BacklogFigures, QueueStatus, STUCK_MS, columns, depthOf, diagnose } from "../parts/backlog.js";
+import { Counters, DetailPage, Link, OVERFLOW_FIELD, RETRY_FIELDS, Settings, purge } from "../parts/detail.js";
+import { History } from "../parts/history.js";
+import { Listing, useRow } from "../parts/listing.js";
+import { MESSAGES_PER_PAGE, MessageBrowser, Scheduled } from "../parts/messages.js";
+import { compose } from "../parts/send.js";
+import { Subscriptions } from "../parts/subscriptions.js";
+import { Badge, Button, Card, Empty, Notice, PageHeader, Value } from "../ui/basics.js";
+import { ask, perform } from "../ui/dialog.js";
+import { PagedTable } from "../ui/table.js";
+
+/** A redrive answers when its last message has moved. */
+const REDRIVE_TIMEOUT_MS = 600_000;
+
+const FIELDS = [
+  { name: "lease_ms", label: "Lease", type: "duration", required: true, half: true },
+  { name: "grace_ms", label: "Grace after a server fails", type: "duration", required: true, half: true },
+  ...RETRY_FIELDS,
+  { name: "max_messages", label: "Maximum messages", type: "number", unset: "Cluster quota", half: true },
+  { name: "max_bytes", label: "Maximum size", type: "size", unset: "Cluster quota", half: true },
+  OVERFLOW_FIELD,
+  { name: "ttl_ms", label: "Time to live", type: "duration", unset: "No limit", half: true },
+];
+
+/** Links to the messages in a dead-letter queue, if there are any. */
+export function DeadLetters({ of: { dead_letters, dead_letter_queue } }) {
+  if (dead_letters === 0) return html`<span class="faint">0</span>`;
+  return html`<a class="warning" href=${href("queues", dead_letter_queue, "messages")}>${number(dead_letters)}</a>`;
+}
+
+const COLUMNS = [
+  { title: "Name", kind: "name", sort: "name", cell: ({ name }) => html`<${Link} kind="queue" name=${name} />` },
+  { title: "Status", kind: "wide", cell: (queue) => html`<${QueueStatus} queue=${queue} />` },
+  columns.depth,
+  columns.oldest,
+  columns.received,
+  columns.acked,
+  { title: "Consumers", kind: "number widest", cell: ({ stats }) => html`<${Value} of=${stats.consumers} format=${number} />` },
+  { title: "Dead letters", kind: "number widest", cell: (queue) => html`<${DeadLetters} of=${queue} />` },
+];
+
+const FILTERS = {
+  all: { title: "All" },
+  backlog: { title: "With a backlog", query: { backlog: true } },
+  dead: { title: "Dead letters", query: { backlog: true, dead_letter: true } },
+};
+
+function create() {
+  const optional = (field) => ({ ...field, required: false, unset: "Default", advanced: true });
+  ask({
+    title: "Create a queue",
+    fields: [{ name: "name", label: "Name", required: true }, ...FIELDS.map(optional)],
+    initial: { overflow: "reject" },
+    confirm: "Create queue",
+    async action(_, { name, ...settings }) {
+      await ensure("PUT", path`queues/${name}`, settings);
+      go("queues", name);
+    },
+  });
+}
+
+export function Queues() {
+  const button = maySome("manage", "queue") && html`<${Button} kind="primary" icon="plus" onClick=${create}>Create queue<//>`;
+  return html`
+    <${PageHeader} title="Queues">${button}<//>
+    <${Listing} kind="queues" columns=${COLUMNS} filters=${FILTERS} defaultSort="depth"
+      summary=${(totals) => `${plural(totals.depth, "message")} waiting · ${rate(totals.received_per_minute)} in`}
+      empty=${html`<${Empty} icon="layers" title="No queues">A queue hands each message to one of its consumers, and retries it until it is acked.<//>`} />`;
+}
+
+const isStuck = (consumer) => consumer.stalled_ms >= STUCK_MS;
+
+function consumerStatus(consumer) {
+  if (isStuck(consumer)) return html`<${Badge} tone="bad">Stuck for ${age(consumer.stalled_ms)}<//>`;
+  return html`<span class="muted">${consumer.in_flight > 0 ? "Working" : "Waiting"}</span>`;
+}
+
+const CONSUMER_COLUMNS = [
+  { title: "Consumer", kind: "name", cell: ({ id }) => String(id) },
+  { title: "Status", cell: consumerStatus },
+  { title: "Server", kind: "wide", cell: ({ server }) => server ?? html`<span class="muted">HTTP or disconnected</span>` },
+  { title: "In flight", kind: "number", cell: ({ in_flight, prefetch }) => html`${number(in_flight)} <span class="muted">of ${number(prefetch)}</span>` },
+  { title: "Delivered", kind: "number wide", cell: ({ delivered }) => number(delivered) },
+];
+
+function Consumers({ name }) {
+  return html`
+    <${Card} title="Consumers">
+      <${PagedTable} label="Consumers" url=${path`queues/${name}/consumers`} field="consumers" columns=${CONSUMER_COLUMNS}
+        rowKey=${({ id }) => id} rowTone=${(consumer) => (isStuck(consumer) ? "bad" : undefined)}
+        arrange=${(consumers) => consumers.toSorted((one, other) => isStuck(other) - isStuck(one))}
+        empty=${html`<${Empty} title="No consumers">A consumer over HTTP is listed only while it holds leases.<//>`} />
+    <//>`;
+}
+
+/** Asks before moving `count` messages. `range` limits the offsets. */
+function redrive(name, count, range) {
+  ask({
+    title: `Redrive from ${name}?`,
+    body: html`<p>This moves <strong>${plural(count, "message")}</strong> out of this queue, to be tried again from the first attempt.</p>`,
+    fields: [{ name: "to", label: "To queue", unset: "Where each message came from" }],
+    confirm: `Redrive ${plural(count, "message")}`,
+    async action({ to }) {
+      const { moved, skipped } = await change("POST", path`queues/${name}/redrive`, { ...range, to }, { timeoutMs: REDRIVE_TIMEOUT_MS });
+      const stay = `${plural(skipped, "message stays", "messages stay")}: the destination is unknown, missing or full.`;
+      if (moved === 0 && skipped > 0) throw new Error(stay);
+      return `Redrove ${plural(moved, "message")}.${skipped > 0 ? ` ${stay}` : ""}`;
+    },
+  });
+}
+
+function Messages({ queue: { name, id }, mayManage }) {
+  function remove({ offset }) {
+    ask({
+      title: `Delete message #${offset}?`,
+      body: html`<p>This deletes <strong>1 message</strong> from ${name}. It cannot be undone.</p>`,
+      confirm: "Delete 1 message",
+      danger: true,
+      async action() {
+        await change("DELETE", path`queues/${name}/messages/${offset}?queue_id=${id}`);
+        return `Deleted message #${offset}.`;
+      },
+    });
+  }
+  const actions = ({ offset, state, dead_letter }) => mayManage && state !== "in_flight" && html`
+    ${dead_letter && html`<${Button} kind="small" icon="undo-2" onClick=${() => redrive(name, 1, { from: offset, up_to: offset })}>Redrive message<//>`}
+    <${Button} kind="small danger" icon="trash" onClick=${() => remove({ offset })}>Delete message<//>`;
+  return html`
+    <${MessageBrowser} key=${id}
+      url=${(after) => withQuery(path`queues/${name}/messages`, { after, queue_id: id, limit: MESSAGES_PER_PAGE })}
+      next=${({ more, messages }) => more && messages.at(-1)?.offset}
+      messages=${(data) => data.messages}
+      actions=${actions}
+      empty=${html`<${Empty} icon="circle-check" title="No messages are waiting" />`} />`;
+}
+
+function remove({ name, stats }) {
+  const messages = plural(depthOf(stats) + stats.delayed, "message");
+  ask({
+    title: `Delete ${name}?`,
+    body: html`<p>This deletes the queue with its <strong>${messages}</strong> and its subscriptions. It cannot be undone. Its dead-letter queue stays.</p>`,
+    confirm: `Delete queue and ${messages}`,
+    danger: true,
+    async action() {
+      await change("DELETE", path`queues/${name}`);
+      go("queues");
+      return `Deleted ${name}.`;
+    },
+  });
+}
+
+export function Queue({ name, tab }) {
+  const url = path`queues/${name}`;
+  const resource = useResource(url);
+  const row = useRow("queues", name);
+  const [maySend, mayConsume, mayManage] = [useMay("send", "queue", name), useMay("consume", "queue", name), useMay("manage", "queue", name)];
+
+  function content(queue) {
+    const { stats, settings } = queue;
+    const finding = row && diagnose(row);
+    const removable = depthOf(stats) - stats.in_flight;
+    const togglePause = () => perform(async () => {
+      await ensure("PATCH", url, { paused: !settings.paused });
+      return `${settings.paused ? "Resumed" : "Paused"} ${name}.`;
+    });
+    const purgeQueue = () => purge({ name, url: `${url}/messages`, count: removable, remark: "Leased and scheduled messages stay." });
+    const figures = [
+      { label: "Connected consumers", value: number(stats.consumers), note: `${number(stats.in_flight)} in flight` },
+      ...(row?.dead_letter ? [] : [{ label: "Dead letters", value: row ? html`<${DeadLetters} of=${row} />` : "–", note: `in ${queue.dead_letter_queue}` }]),
+    ];
+    return {
+      badges: html`${row?.dead_letter && html`<${Badge}>Dead-letter queue<//>`}${settings.paused && html`<${Badge} tone="info">Paused<//>`}`,
+      actions: html`
+        ${mayManage && html`
+          <${Button} icon=${settings.paused ? "play" : "pause"} onClick=${togglePause}>${settings.paused ? "Resume" : "Pause"}<//>
+          <${Button} disabled=${removable === 0} onClick=${purgeQueue}>Purge<//>
+          <${Button} icon="trash" label="Delete queue" onClick=${() => remove(queue)} />`}
+        ${row?.dead_letter
+          ? mayManage && html`<${Button} kind="primary" icon="undo-2" disabled=${removable === 0} onClick=${() => redrive(name, removable)}>Redrive<//>`
+          : maySend && html`<${Button} kind="primary" icon="send" onClick=${() => compose({ to: { queue: name } })}>Send message<//>`}`,
+      summary: html`
+        ${finding && html`<${Notice} tone=${finding.tone} title="This queue ${finding.message}.">${finding.action}<//>`}
+        <${BacklogFigures} stats=${stats} more=${figures} />`,
+      tabs: [
+        { id: "activity", title: "Activity", content: html`<${Consumers} name=${name} /><${History} scope=${{ queue: name }} /><${Counters} counters=${stats.counters} />` },
+        mayConsume && { id: "messages", title: "Messages", count: depthOf(stats), content: html`<${Messages} queue=${queue} mayManage=${mayManage} />` },
+        mayConsume && { id: "scheduled", title: "Scheduled", count: stats.delayed, content: html`<${Scheduled} query=${{ queue: name }} count=${stats.delayed} mayCancel=${mayManage} />` },
+        { id: "subscriptions", title: "Subscriptions", content: html`<${Subscriptions} kind="queue" name=${name} mayChange=${mayManage} />` },
+        { id: "settings", title: "Settings", content: html`<${Settings} title="Settings" fields=${FIELDS} values=${settings} save=${mayManage && ((changes) => ensure("PATCH", url, changes))} />` },
+      ],
+    };
+  }
+  return html`<${DetailPage} kind="queues" name=${name} tab=${tab} resource=${resource} content=${content} />`;
+}

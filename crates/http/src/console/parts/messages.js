@@ -1,0 +1,151 @@
+// The message browser. Looking at messages neither leases nor acks them.
+import { change, withQuery } from "../lib/api.js";
+import { dateTime, duration, label, number, plural, relative, size } from "../lib/format.js";
+import { bytesOf, hexDump, indentJson, isJson } from "../lib/payload.js";
+import { html, useState } from "../lib/preact.js";
+import { usePages } from "../lib/resource.js";
+import { Badge, Button, Card, CopyButton, Empty, Facts, Icon, Loaded, Notice, Segments } from "../ui/basics.js";
+import { ask } from "../ui/dialog.js";
+import { Pager } from "../ui/table.js";
+import { Destination, Link } from "./detail.js";
+
+export const MESSAGES_PER_PAGE = 25;
+const PREVIEW_CHARACTERS = 200;
+/** Limits that keep a large payload from freezing the page. The download is always complete. */
+const HIGHLIGHTED_TOKENS_MAX = 20_000;
+const DUMPED_BYTES_MAX = 16_384;
+
+function download(bytes, name) {
+  const url = URL.createObjectURL(new Blob([bytes], { type: "application/octet-stream" }));
+  Object.assign(document.createElement("a"), { href: url, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(url));
+}
+
+function highlight(json) {
+  const pieces = indentJson(json);
+  if (pieces.length > HIGHLIGHTED_TOKENS_MAX) return pieces.map(({ text }) => text).join("");
+  return pieces.map(({ text, kind }) => (kind ? html`<span class=${kind}>${text}</span>` : text));
+}
+
+function Payload({ message }) {
+  const bytes = bytesOf(message);
+  const text = message.payload_base64 == null ? (message.payload ?? "") : null;
+  const views = text === null ? { hex: "Hex", raw: "Base64" } : { ...(isJson(text) && { json: "JSON" }), raw: "Text", hex: "Hex" };
+  const [view, setView] = useState(Object.keys(views)[0]);
+  const raw = text ?? message.payload_base64;
+  const content = { json: () => highlight(text), raw: () => raw, hex: () => hexDump(bytes.subarray(0, DUMPED_BYTES_MAX)) }[view]();
+  return html`
+    <div class="payload">
+      <div class="actions">
+        <${Segments} label="Payload format" options=${views} value=${view} onChange=${setView} />
+        <span class="muted">${size(bytes.length)}${view === "hex" && bytes.length > DUMPED_BYTES_MAX && `, the first ${size(DUMPED_BYTES_MAX)} shown`}</span>
+        <${CopyButton} text=${raw} />
+        <${Button} kind="small" icon="download" label="Download the payload" onClick=${() => download(bytes, `message-${message.message_id}`)} />
+      </div>
+      <pre class=${view} tabindex="0" role="group" aria-label="Payload">${content}</pre>
+    </div>`;
+}
+
+function Details({ message, actions }) {
+  const { dead_letter: dead, headers, receipt } = message;
+  const facts = [
+    ["Accepted", html`<time datetime=${message.timestamp}>${message.timestamp}</time>`],
+    ["From", message.from],
+    ["Topic", message.topic != null && html`<${Link} kind="topic" name=${message.topic} />`],
+    ["Key", message.key],
+    ["Message id", String(message.message_id)],
+    ["Priority", message.priority > 0 && message.priority],
+    ["Attempt", message.attempt > 1 && message.attempt],
+    ["Last error", !dead && message.last_error],
+    ["Next attempt", message.retry_at != null && dateTime(message.retry_at)],
+    ["Due", message.deliver_at != null && dateTime(message.deliver_at)],
+    ["Expires in", message.ttl_ms != null && duration(message.ttl_ms)],
+    ["Receipt", receipt != null && `Sequence ${receipt.sequence} of producer ${receipt.producer} was ${receipt.outcome.delivered ? "" : "not "}delivered`],
+  ];
+  return html`
+    <div class="details">
+      ${dead && html`
+        <${Notice} tone="warning" title=${dead.error ?? "No reason was given."}>
+          <br />Dead-lettered from <${Destination} to=${dead.origin} /> after ${plural(dead.attempts, "attempt")}, at ${dateTime(dead.at)}.
+        <//>`}
+      <${Payload} message=${message} />
+      <div class="properties">
+        <${Facts} facts=${facts} />
+        ${Object.keys(headers).length > 0 && html`<h3>Headers</h3><${Facts} facts=${Object.entries(headers)} />`}
+        <div class="actions">${actions}</div>
+      </div>
+    </div>`;
+}
+
+function preview({ payload, payload_base64, receipt }) {
+  if (receipt) return html`<em>Delivery receipt</em>`;
+  if (payload_base64 != null) return html`<em>Binary, ${size(Math.floor((payload_base64.replace(/=+$/, "").length * 3) / 4))}</em>`;
+  return payload ? payload.slice(0, PREVIEW_CHARACTERS) : html`<em>Empty</em>`;
+}
+
+function status({ state, dead_letter, deliver_at }) {
+  if (deliver_at) return html`<${Badge}>Due ${relative(deliver_at)}<//>`;
+  if (state && state !== "ready") return html`<${Badge} tone=${state === "in_flight" ? "info" : "warning"}>${label(state)}<//>`;
+  return dead_letter && html`<${Badge} tone="warning">${dead_letter.error ?? "Dead letter"}<//>`;
+}
+
+/**
+ * Pages through messages. `url(position)` and `next(data)` are those of `usePages`, and `messages(data)` returns a page's
+ * messages. `actions(message, data)` and `toolbar(data)` render buttons. The list stands still while a message is open.
+ */
+export function MessageBrowser({ title = "Messages", url, next, messages, actions, toolbar, empty }) {
+  const [opened, setOpened] = useState(null);
+  const pages = usePages(url, next, { paused: opened !== null });
+  const rows = pages.data ? messages(pages.data) : [];
+  const keyOf = (message) => message.id ?? message.offset;
+  if (opened !== null && !rows.some((message) => keyOf(message) === opened)) setOpened(null);
+
+  const item = (message) => {
+    const key = keyOf(message);
+    return html`
+      <li key=${key}>
+        <button type="button" class="summary" aria-expanded=${key === opened} onClick=${() => setOpened(key === opened ? null : key)}>
+          <${Icon} name="chevron-right" />
+          ${message.offset > 0 && html`<span class="offset">#${message.offset}</span>`}
+          <time datetime=${message.timestamp}>${dateTime(message.timestamp)}</time>
+          <span class="sender">${message.from}</span>
+          ${message.key != null && html`<span class="sender"><${Icon} name="key-round" /><span class="visually-hidden">key</span> ${message.key}</span>`}
+          <code>${preview(message)}</code>
+          ${status(message)}
+        </button>
+        ${key === opened && html`<${Details} message=${message} actions=${actions?.(message, pages.data)} />`}
+      </li>`;
+  };
+  return html`
+    <${Card} title=${title} actions=${pages.data && toolbar?.(pages.data)}>
+      <${Loaded} resource=${pages}>
+        ${() => html`
+          ${rows.length > 0 ? html`<ol class="messages">${rows.map(item)}</ol>` : empty}
+          ${(rows.length > 0 || pages.back) && html`
+            <${Pager} ...${pages}>Page ${number(pages.number)} · ${opened === null ? "updates live" : "paused while a message is open"}<//>`}`}
+      <//>
+    <//>`;
+}
+
+/** The delayed messages of a destination. `query` names it, as in `{ queue: "jobs" }`. `count` is their number, if known. */
+export function Scheduled({ query, count, mayCancel }) {
+  const url = withQuery("scheduled", query);
+  function cancel(what, id) {
+    ask({
+      title: `Cancel ${what}?`,
+      body: html`<p>This deletes <strong>${what}</strong> before delivery. It cannot be undone.</p>`,
+      confirm: `Delete ${what}`,
+      danger: true,
+      action: async () => `Cancelled ${plural((await change("DELETE", withQuery(url, { id }))).removed, "message")}.`,
+    });
+  }
+  const all = ({ scheduled, next }) => `${count == null && next ? "more than " : ""}${plural(count || scheduled.length, "scheduled message")}`;
+  return html`
+    <${MessageBrowser} title="Scheduled messages"
+      url=${(after) => withQuery(url, { after, limit: MESSAGES_PER_PAGE })}
+      next=${(data) => data.next}
+      messages=${(data) => data.scheduled.map(({ id, deliver_at, message }) => ({ ...message, id, deliver_at }))}
+      actions=${({ id }) => mayCancel && html`<${Button} kind="small danger" icon="x" onClick=${() => cancel("1 scheduled message", id)}>Cancel message<//>`}
+      toolbar=${(data) => mayCancel && data.scheduled.length > 0 && html`<${Button} kind="small danger" onClick=${() => cancel(all(data))}>Cancel all<//>`}
+      empty=${html`<${Empty} title="Nothing is scheduled">A message that is sent with a delay waits here until it is due.<//>`} />`;
+}

@@ -1,0 +1,72 @@
+// The dialog that sends or publishes a message.
+import { ensure } from "../lib/api.js";
+import { dateTime, plural } from "../lib/format.js";
+import { isJson } from "../lib/payload.js";
+import { ask } from "../ui/dialog.js";
+import { splitDestination } from "./detail.js";
+
+const DESTINATION_FIELDS = [
+  { name: "kind", label: "To", type: "select", half: true, options: { client: "A client", queue: "A queue", topic: "A topic", all: "All clients" } },
+  { name: "name", label: "Name", required: true, half: true, when: ({ kind }) => kind !== "all" },
+];
+
+const MESSAGE_FIELDS = [
+  { name: "payload", label: "Payload", type: "code", rows: 7, placeholder: '{"order": 17}' },
+  { name: "format", label: "Format", type: "select", half: true, options: { auto: "JSON if valid, or else text", json: "JSON", text: "Text", base64: "Binary, written in base64" } },
+  { name: "key", label: "Key", unset: "None", half: true },
+  { name: "headers", label: "Headers", type: "lines", placeholder: "name: value", hint: "One per line.", advanced: true },
+  { name: "from", label: "From client", unset: "anonymous", half: true, advanced: true },
+  { name: "priority", label: "Priority", type: "select", half: true, advanced: true, options: { 0: "0 (default)", 1: "1", 2: "2", 3: "3 (highest)" } },
+  { name: "delay_ms", label: "Delay", type: "duration", unset: "None", half: true, advanced: true },
+  { name: "ttl_ms", label: "Time to live", type: "duration", unset: "No limit", half: true, advanced: true },
+];
+
+function parseHeader(line) {
+  const [, name, value] = line.match(/^([^:]+):(.*)$/) ?? [];
+  if (!name) throw new Error(`the header \`${line}\` must be written as \`name: value\``);
+  return [name.trim(), value.trim()];
+}
+
+/** The payload is sent as text even if it is JSON, so that it is stored exactly as it was written. */
+function toMessage(to, { payload, format, key, headers, from, priority, delay_ms, ttl_ms }) {
+  const text = payload ?? "";
+  if (format === "json" && !isJson(text)) throw new Error("the payload is not valid JSON");
+  const named = Object.fromEntries((headers ?? []).map(parseHeader));
+  const hasType = Object.keys(named).some((name) => name.toLowerCase() === "content-type");
+  const isTypedAsJson = !hasType && ["auto", "json"].includes(format) && isJson(text);
+  const message = {
+    to, from, key, delay_ms, ttl_ms,
+    headers: named,
+    priority: Number(priority),
+    content_type: isTypedAsJson ? "application/json" : null,
+    ...(format === "base64" ? { payload_base64: text.replace(/\s/g, "") } : { payload: text }),
+  };
+  return Object.fromEntries(Object.entries(message).filter(([, value]) => value !== null));
+}
+
+function describeAck({ offset, inboxes, matched, full, deliver_at }) {
+  if (deliver_at) return `Scheduled for ${dateTime(deliver_at)}.`;
+  if (matched == null && offset != null) return `Sent, at offset ${offset}.`;
+  return `Published to ${plural(inboxes, "subscriber")}${offset == null ? "" : `, and retained at offset ${offset}`}.${full ? ` ${full} skipped because they are full.` : ""}`;
+}
+
+/** Opens the dialog for the destination `to`. Without one, it asks for it. `from` and `name` fill in those fields. */
+export function compose({ to, from, name }) {
+  const [kind, target] = to ? splitDestination(to) : [];
+  const verb = kind === "topic" ? "Publish" : "Send";
+  // Submitting the same message again after an error reuses its key, so that it is stored once.
+  const keys = new Map();
+  ask({
+    title: to ? `${verb} to ${target}` : `Send as ${from}`,
+    fields: [...(to ? [] : DESTINATION_FIELDS), ...MESSAGE_FIELDS],
+    initial: { kind: "client", name, from, format: "auto", priority: "0" },
+    confirm: verb,
+    async action(values) {
+      const chosen = values.kind === "client" ? values.name : { [values.kind]: values.name ?? "clients" };
+      const message = toMessage(to ?? chosen, values);
+      const text = JSON.stringify(message);
+      if (!keys.has(text)) keys.set(text, crypto.getRandomValues(new Uint32Array(4)).join("-"));
+      return describeAck(await ensure("POST", "messages", message, { headers: { "Idempotency-Key": keys.get(text) } }));
+    },
+  });
+}
