@@ -36,15 +36,22 @@ const SECTIONS = [
 
 function NamespaceSwitcher() {
   const { administers_cluster, namespace: current } = identity();
-  const { data } = useResource(administers_cluster ? "namespaces?limit=500" : null, { intervalMs: NAMESPACES_INTERVAL_MS });
+  const { data } = useResource(administers_cluster ? "namespaces?limit=500" : null, {
+    intervalMs: NAMESPACES_INTERVAL_MS,
+  });
   const names = [...new Set([...(data?.namespaces.map(({ name }) => name) ?? []), current])];
   if (names.length === 1 && current === "default") return null;
   // Loading the page again discards everything that belongs to the previous namespace.
-  const select = ({ target: { value } }) => location.assign(`./${value === "default" ? "" : `?namespace=${encodeURIComponent(value)}`}${href(route.get().segments[0])}`);
+  const select = ({ target: { value } }) =>
+    location.assign(
+      `./${value === "default" ? "" : `?namespace=${encodeURIComponent(value)}`}${href(route.get().segments[0])}`,
+    );
   return html`
     <div class="field">
       <label for="namespace">Namespace</label>
-      <select id="namespace" value=${current} disabled=${names.length === 1} onChange=${select}>${names.map((name) => html`<option value=${name}>${name}</option>`)}</select>
+      <select id="namespace" value=${current} disabled=${names.length === 1} onChange=${select}>
+        ${names.map((name) => html`<option value=${name}>${name}</option>`)}
+      </select>
     </div>`;
 }
 
@@ -57,11 +64,13 @@ function Sidebar({ current, cluster }) {
     <header class="sidebar ${isOpen ? "open" : ""}" onClick=${(event) => event.target.closest("a") && setOpen(false)}>
       <a class="brand" href=${href()}><img src="console/icon.svg" alt="" width="28" height="28" />Restante</a>
       ${monitors_cluster && html`<a class="health ${health.tone}" href=${href()}><${Icon} name=${health.icon} />${health.word}</a>`}
-      <${Button} kind="quiet menu" icon=${isOpen ? "x" : "menu"} label="Menu" aria-expanded=${isOpen} onClick=${() => setOpen(!isOpen)} />
+      <${Button} kind="quiet menu" icon=${isOpen ? "x" : "menu"} label="Menu" aria-expanded=${isOpen}
+        onClick=${() => setOpen(!isOpen)} />
       <div class="menu-items">
         <${NamespaceSwitcher} />
         <nav aria-label="Main">
-          ${links.map(({ id, title, icon }) => html`<a href=${href(id)} aria-current=${id === current ? "page" : undefined}><${Icon} name=${icon} />${title}</a>`)}
+          ${links.map(({ id, title, icon }) => html`
+            <a href=${href(id)} aria-current=${id === current ? "page" : undefined}><${Icon} name=${icon} />${title}</a>`)}
           <a class="last" href="v1/docs"><${Icon} name="book-open" />API reference</a>
         </nav>
         ${user !== null && html`
@@ -79,21 +88,28 @@ function OutdatedBanner() {
   const since = Math.min(...entries.map(({ loadedAt }) => loadedAt ?? Infinity));
   return html`
     <div class="outdated">
-      <${Notice} tone="warning" icon="wifi-off" role="alert" title=${since === Infinity ? "No data." : `Not updated since ${clock(since)}.`}>
+      <${Notice} tone="warning" icon="wifi-off" role="alert"
+        title=${since === Infinity ? "No data." : `Not updated since ${clock(since)}.`}>
         ${sentence(entries[0].error.message)} The console keeps trying.
       <//>
     </div>`;
 }
 
 function NotFound() {
-  return html`<${PageHeader} title="Not found" /><${Card}><${Empty} icon="search" title="There is no such page" action=${html`<a href=${href()}>Go to the overview</a>`} /><//>`;
+  return html`
+    <${PageHeader} title="Not found" />
+    <${Card}>
+      <${Empty} icon="search" title="There is no such page" action=${html`<a href=${href()}>Go to the overview</a>`} />
+    <//>`;
 }
 
 /** Keeps the navigation usable if a page fails, as it may with a server of another version. */
 function Boundary({ children }) {
   const [error] = useErrorBoundary((error) => console.error(error));
   const reload = html`<${Button} onClick=${() => location.reload()}>Reload<//>`;
-  return error ? html`<${Card}><${Empty} icon="circle-exclamation-point" title="This page failed" action=${reload}>${String(error)}<//><//>` : children;
+  return error
+    ? html`<${Card}><${Empty} icon="circle-exclamation-point" title="This page failed" action=${reload}>${String(error)}<//><//>`
+    : children;
 }
 
 function Console() {
@@ -132,7 +148,9 @@ function Waiting({ error }) {
   return html`
     <main class="page alone">
       <${PageHeader} title="Restante">${namespace && html`<a href="./">Go to your own namespace</a>`}<//>
-      ${cluster.data ? html`<${Verdict} cluster=${cluster} /><${ServersAndEvents} cluster=${cluster} />` : html`<${Card}><${Loaded} resource=${{ error }} /><//>`}
+      ${cluster.data
+        ? html`<${Verdict} cluster=${cluster} /><${ServersAndEvents} cluster=${cluster} />`
+        : html`<${Card}><${Loaded} resource=${{ error }} /><//>`}
     </main>`;
 }
 

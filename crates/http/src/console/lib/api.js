@@ -46,7 +46,8 @@ export async function request(method, url, { body, headers, signal, timeoutMs = 
       body: body && JSON.stringify(body),
       headers: {
         ...(body && { "Content-Type": "application/json" }),
-        ...(namespace && { "Restante-Namespace": encodeURIComponent(namespace) }),
+        // A session belongs to its user, whichever namespace is selected.
+        ...(namespace && url !== "auth/session" && { "Restante-Namespace": encodeURIComponent(namespace) }),
         ...headers,
       },
       cache: "no-store",

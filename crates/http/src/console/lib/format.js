@@ -19,7 +19,9 @@ export const compact = orNone(short.format);
 
 export const plural = (count, noun, nouns = `${noun}s`) => `${number(count)} ${count === 1 ? noun : nouns}`;
 
-export const perSecond = orNone((rate) => `${rate > 0 && rate < 0.05 ? "<0.1" : (rate < 10 ? tenths : whole).format(rate)}/s`);
+export const perSecond = orNone(
+  (rate) => `${rate > 0 && rate < 0.05 ? "<0.1" : (rate < 10 ? tenths : whole).format(rate)}/s`,
+);
 
 /** Shows a rate that the API gives per minute in the console's unit, per second. */
 export const rate = orNone((perMinute) => perSecond(perMinute / 60));
@@ -69,7 +71,9 @@ function quantity(units, separator) {
   const factorOf = (unit) => Object.entries(units).find(([name]) => name.toLowerCase() === unit)?.[1];
   return {
     write(value) {
-      const [unit, factor] = Object.entries(units).find(([, factor]) => value >= factor && value % factor === 0) ?? Object.entries(units).at(-1);
+      const [unit, factor] =
+        Object.entries(units).find(([, factor]) => value >= factor && value % factor === 0) ??
+        Object.entries(units).at(-1);
       return `${value / factor}${separator}${unit}`;
     },
     parse(text) {

@@ -50,7 +50,12 @@ export function hexDump(bytes) {
   for (let offset = 0; offset < bytes.length; offset += 16) {
     const line = [...bytes.subarray(offset, offset + 16)];
     const printable = line.map((byte) => (byte >= 0x20 && byte < 0x7f ? String.fromCharCode(byte) : "."));
-    lines.push(`${hex(offset, 6)}  ${line.map((byte) => hex(byte, 2)).join(" ").padEnd(47)}  ${printable.join("")}`);
+    lines.push(
+      `${hex(offset, 6)}  ${line
+        .map((byte) => hex(byte, 2))
+        .join(" ")
+        .padEnd(47)}  ${printable.join("")}`,
+    );
   }
   return lines.join("\n");
 }

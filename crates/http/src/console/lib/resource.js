@@ -45,9 +45,12 @@ export function useResource(url, { intervalMs = INTERVAL_MS, keep = false, pause
     let timer;
     let failures = 0;
     async function load() {
-      const { data, error } = await request("GET", url, { signal: aborter.signal }).then((data) => ({ data }), (error) => ({ error }));
+      const { data, error } = await request("GET", url, { signal: aborter.signal }).then(
+        (data) => ({ data }),
+        (error) => ({ error }),
+      );
       if (aborter.signal.aborted) return;
-      failures = error?.isTransient ? failures + 1 : 0;
+      failures = error?.isTransient || error?.status === 429 ? failures + 1 : 0;
       if (failures === 0) {
         loadedAt.current = Date.now();
         setOutdated(loadedAt, null);
@@ -70,15 +73,21 @@ export function useResource(url, { intervalMs = INTERVAL_MS, keep = false, pause
 }
 
 /**
- * Loads a list that the API pages by position. `next(data)` returns the position after a page, or nothing at the end,
- * and `url(position)` the URL of a page. Returns the resource, with `back` and `forward` where they are possible.
+ * Loads a list that the API pages by position. `url(position)` returns the URL of a page, and `next(data, position)` the
+ * position after it, or nothing at the end. The first page's position is undefined.
+ *
+ * Returns the resource with its `position` and `number`, and with `back` and `forward` where they are possible.
  */
 export function usePages(url, next, options) {
   const [positions, setPositions] = useState([]);
-  const resource = useResource(url(positions.at(-1)), { keep: true, ...options });
-  const following = resource.data && next(resource.data);
+  const position = positions.at(-1);
+  const resource = useResource(url(position), { keep: true, ...options });
+  const loaded = useRef();
+  if (!resource.isLoading) loaded.current = position;
+  const following = resource.data && next(resource.data, loaded.current);
   return {
     ...resource,
+    position: loaded.current,
     number: positions.length + 1,
     back: positions.length > 0 ? () => setPositions(positions.slice(0, -1)) : null,
     forward: following ? () => resource.isLoading || setPositions([...positions, following]) : null,

@@ -12,7 +12,8 @@ export const session = store({});
 export const identity = () => session.get().identity;
 
 apiEvents.addEventListener("unauthenticated", () => {
-  if (!session.get().needsLogin) session.set({ needsLogin: true, notice: identity() && "Your session has ended. Log in again." });
+  if (!session.get().needsLogin)
+    session.set({ needsLogin: true, notice: identity() && "Your session has ended. Log in again." });
 });
 
 /** Keeps the identity current, because permissions can change during a session. */
@@ -37,8 +38,9 @@ export async function logIn({ user, password, token }) {
   try {
     session.set({ identity: await ensure("GET", "auth/identity") });
   } catch (error) {
-    if (error.status !== 401) throw error;
-    throw new ApiError(401, { detail: "the browser did not keep the session cookie; allow cookies, and use https if a proxy provides TLS" });
+    const detail = "the browser did not keep the session cookie; allow cookies, and use https if a proxy provides TLS";
+    if (error.status === 401) throw new ApiError(401, { detail });
+    session.set({ error });
   }
 }
 
@@ -53,7 +55,8 @@ export async function logOut() {
 export const isAdmin = () => identity().user === null || identity().permissions.includes("admin");
 
 /** Whether the user may do `action` to at least some names of this `kind`. */
-export const maySome = (action, kind) => isAdmin() || identity().permissions.some((text) => text.startsWith(`${action} ${kind}:`));
+export const maySome = (action, kind) =>
+  isAdmin() || identity().permissions.some((text) => text.startsWith(`${action} ${kind}:`));
 
 function useCheck(permission) {
   const url = permission && !isAdmin() ? withQuery("auth/check", { permission }) : null;

@@ -25,22 +25,23 @@ export function PermissionList({ permissions }) {
 }
 
 function RemoveButton({ verb = "Delete", what, consequence, url }) {
-  const confirm = () => ask({
-    title: `${verb} ${what}?`,
-    body: html`<p>${consequence} It cannot be undone.</p>`,
-    confirm: verb,
-    danger: true,
-    async action() {
-      await change("DELETE", url);
-      return `${verb}d ${what}.`;
-    },
-  });
+  const confirm = () =>
+    ask({
+      title: `${verb} ${what}?`,
+      body: html`<p>${consequence} It cannot be undone.</p>`,
+      confirm: verb,
+      danger: true,
+      async action() {
+        await change("DELETE", url);
+        return `${verb}d ${what}.`;
+      },
+    });
   return html`<${Button} kind="small quiet" icon="trash" label="${verb} ${what}" onClick=${confirm} />`;
 }
 
 async function rolesField() {
   const options = [];
-  for (let more = true; more; ) {
+  for (let more = true; more;) {
     const page = await request("GET", withQuery("roles", { after: options.at(-1) }));
     options.push(...page.roles.map(byName));
     more = page.more;
@@ -48,52 +49,79 @@ async function rolesField() {
   return { name: "roles", label: "Roles", type: "checkboxes", options };
 }
 
-const createUser = () => perform(async () => {
-  // If the password is rejected, the user exists already when the form is submitted again.
-  let created;
-  ask({
-    title: "Create a user",
-    fields: [{ name: "name", label: "Name", required: true }, await rolesField(), { ...PASSWORD_FIELD, hint: "At least 8 characters. A service needs none: give it a token." }],
-    confirm: "Create user",
-    async action({ name, roles, password }) {
-      await (created === name ? ensure("PATCH", path`users/${name}`, { roles }) : change("POST", "users", { name, roles }));
-      created = name;
-      if (password) await ensure("PUT", path`users/${name}/password`, { password });
-      return `Created ${name}.`;
-    },
+const createUser = () =>
+  perform(async () => {
+    // If the password is rejected, the user exists already when the form is submitted again.
+    let created;
+    ask({
+      title: "Create a user",
+      fields: [
+        { name: "name", label: "Name", required: true },
+        await rolesField(),
+        { ...PASSWORD_FIELD, hint: "At least 8 characters. A service needs none: give it a token." },
+      ],
+      confirm: "Create user",
+      async action({ name, roles, password }) {
+        await (created === name
+          ? ensure("PATCH", path`users/${name}`, { roles })
+          : change("POST", "users", { name, roles }));
+        created = name;
+        if (password) await ensure("PUT", path`users/${name}/password`, { password });
+        return `Created ${name}.`;
+      },
+    });
   });
-});
 
-const editUser = (user) => perform(async () => {
-  const url = path`users/${user.name}`;
-  ask({
-    title: `Edit ${user.name}`,
-    fields: [
-      await rolesField(),
-      { ...PASSWORD_FIELD, label: "New password", unset: "Unchanged", hint: "Changing it ends the sessions that used the old one." },
-      { name: "disabled", label: "Disabled", type: "checkbox", hint: "A disabled user cannot connect, and keeps its password and tokens." },
-    ],
-    initial: user,
-    confirm: "Save",
-    async action({ roles, disabled, password }) {
-      await ensure("PATCH", url, { roles, disabled });
-      if (password) await ensure("PUT", `${url}/password`, { password });
-      return `Saved ${user.name}.`;
-    },
+const editUser = (user) =>
+  perform(async () => {
+    const url = path`users/${user.name}`;
+    ask({
+      title: `Edit ${user.name}`,
+      fields: [
+        await rolesField(),
+        {
+          ...PASSWORD_FIELD,
+          label: "New password",
+          unset: "Unchanged",
+          hint: "Changing it ends the sessions that used the old one.",
+        },
+        {
+          name: "disabled",
+          label: "Disabled",
+          type: "checkbox",
+          hint: "A disabled user cannot connect, and keeps its password and tokens.",
+        },
+      ],
+      initial: user,
+      confirm: "Save",
+      async action({ roles, disabled, password }) {
+        await ensure("PATCH", url, { roles, disabled });
+        if (password) await ensure("PUT", `${url}/password`, { password });
+        return `Saved ${user.name}.`;
+      },
+    });
   });
-});
 
 const USER_COLUMNS = [
-  { title: "Name", kind: "name", cell: ({ name, disabled }) => html`${name} ${disabled && html`<${Badge} tone="warning">Disabled<//>`}` },
+  {
+    title: "Name",
+    kind: "name",
+    cell: ({ name, disabled }) => html`${name} ${disabled && html`<${Badge} tone="warning">Disabled<//>`}`,
+  },
   { title: "Roles", kind: "text", cell: ({ roles }) => roles.join(", ") || html`<span class="muted">None</span>` },
-  { title: "Password", kind: "wide", cell: ({ has_password }) => (has_password ? "Set" : html`<span class="muted">None</span>`) },
+  {
+    title: "Password",
+    kind: "wide",
+    cell: ({ has_password }) => (has_password ? "Set" : html`<span class="muted">None</span>`),
+  },
   { title: "Created", kind: "wide", cell: ({ created_at }) => html`<${Time} at=${created_at} />` },
   {
     kind: "buttons",
     cell: (user) => html`
       <${Button} kind="small quiet" icon="key-round" label="Create a token for ${user.name}" onClick=${() => createToken(user.name)} />
       <${Button} kind="small quiet" icon="pencil" label="Edit ${user.name}" onClick=${() => editUser(user)} />
-      <${RemoveButton} what="the user ${user.name}" url=${path`users/${user.name}`} consequence="Its tokens are revoked and its connections end." />`,
+      <${RemoveButton} what="the user ${user.name}" url=${path`users/${user.name}`}
+        consequence="Its tokens are revoked and its connections end." />`,
   },
 ];
 
@@ -105,35 +133,48 @@ function Users() {
     <//>`;
 }
 
-const createRole = () => ask({
-  title: "Create a role",
-  fields: [{ name: "name", label: "Name", required: true }, PERMISSIONS_FIELD],
-  confirm: "Create role",
-  async action({ name, permissions }) {
-    await change("POST", "roles", { name, permissions: permissions ?? [] });
-    return `Created ${name}.`;
-  },
-});
+const createRole = () =>
+  ask({
+    title: "Create a role",
+    fields: [{ name: "name", label: "Name", required: true }, PERMISSIONS_FIELD],
+    confirm: "Create role",
+    async action({ name, permissions }) {
+      await change("POST", "roles", { name, permissions: permissions ?? [] });
+      return `Created ${name}.`;
+    },
+  });
 
-const editRole = (role) => ask({
-  title: `Edit ${role.name}`,
-  fields: [PERMISSIONS_FIELD],
-  initial: role,
-  confirm: "Save",
-  async action({ permissions }) {
-    await ensure("PATCH", path`roles/${role.name}`, { permissions: permissions ?? [] });
-    return `Saved ${role.name}.`;
-  },
-});
+const editRole = (role) =>
+  ask({
+    title: `Edit ${role.name}`,
+    fields: [PERMISSIONS_FIELD],
+    initial: role,
+    confirm: "Save",
+    async action({ permissions }) {
+      await ensure("PATCH", path`roles/${role.name}`, { permissions: permissions ?? [] });
+      return `Saved ${role.name}.`;
+    },
+  });
 
 const ROLE_COLUMNS = [
-  { title: "Name", kind: "name", cell: ({ name, built_in }) => html`${name} ${built_in && html`<${Badge}>Built in<//>`}` },
-  { title: "Permissions", kind: "text", cell: ({ permissions }) => html`<${PermissionList} permissions=${permissions} />` },
+  {
+    title: "Name",
+    kind: "name",
+    cell: ({ name, built_in }) => html`${name} ${built_in && html`<${Badge}>Built in<//>`}`,
+  },
+  {
+    title: "Permissions",
+    kind: "text",
+    cell: ({ permissions }) => html`<${PermissionList} permissions=${permissions} />`,
+  },
   {
     kind: "buttons",
-    cell: (role) => !role.built_in && html`
+    cell: (role) =>
+      !role.built_in &&
+      html`
       <${Button} kind="small quiet" icon="pencil" label="Edit ${role.name}" onClick=${() => editRole(role)} />
-      <${RemoveButton} what="the role ${role.name}" url=${path`roles/${role.name}`} consequence="Nobody can be given this role afterwards." />`,
+      <${RemoveButton} what="the role ${role.name}" url=${path`roles/${role.name}`}
+        consequence="Nobody can be given this role afterwards." />`,
   },
 ];
 
@@ -159,7 +200,10 @@ function createToken(user) {
       const { token } = await change("POST", "tokens", { user, description: description ?? "", expires_at });
       ask({
         title: `The token of ${user}`,
-        body: html`<p>Copy it now. The cluster stores only its hash, and cannot show it again.</p><code class="secret">${token}</code><${CopyButton} text=${token} />`,
+        body: html`
+          <p>Copy it now. The cluster stores only its hash, and cannot show it again.</p>
+          <code class="secret">${token}</code>
+          <${CopyButton} text=${token} />`,
         confirm: "Done",
       });
     },
@@ -168,39 +212,56 @@ function createToken(user) {
 
 function expiry({ expires_at }) {
   if (!expires_at) return html`<span class="muted">Never</span>`;
-  return new Date(expires_at) < Date.now() ? html`<${Badge} tone="warning">Expired<//>` : html`<${Time} at=${expires_at} />`;
+  return new Date(expires_at) < Date.now()
+    ? html`<${Badge} tone="warning">Expired<//>`
+    : html`<${Time} at=${expires_at} />`;
 }
 
 const TOKEN_COLUMNS = [
   { title: "User", kind: "name", cell: ({ user }) => user },
-  { title: "Description", kind: "text", cell: ({ description }) => description || html`<span class="muted">None</span>` },
+  {
+    title: "Description",
+    kind: "text",
+    cell: ({ description }) => description || html`<span class="muted">None</span>`,
+  },
   { title: "Id", kind: "widest", cell: ({ id }) => html`<code>${id}</code>` },
   { title: "Created", kind: "wide", cell: ({ created_at }) => html`<${Time} at=${created_at} />` },
   { title: "Expires", kind: "wide", cell: expiry },
   {
     kind: "buttons",
-    cell: ({ id, user }) => html`<${RemoveButton} verb="Revoke" what="the token ${id} of ${user}" url=${path`tokens/${id}`} consequence="The connections and sessions that use it end within a second." />`,
+    cell: ({ id, user }) =>
+      html`<${RemoveButton} verb="Revoke" what="the token ${id} of ${user}" url=${path`tokens/${id}`}
+        consequence="The connections and sessions that use it end within a second." />`,
   },
 ];
 
 /** The tokens of `user`, or of everybody. */
 export function Tokens({ user }) {
-  const create = isAdmin() && html`<${Button} kind="small primary" icon="plus" onClick=${() => createToken(user)}>Create token<//>`;
+  const create =
+    isAdmin() && html`<${Button} kind="small primary" icon="plus" onClick=${() => createToken(user)}>Create token<//>`;
   return html`
     <${Card} title="API tokens" actions=${create}>
-      <${PagedTable} label="API tokens" url=${withQuery("tokens", { user })} field="tokens" columns=${TOKEN_COLUMNS} rowKey=${({ id }) => id}
+      <${PagedTable} label="API tokens" url=${withQuery("tokens", { user })} field="tokens"
+        columns=${TOKEN_COLUMNS} rowKey=${({ id }) => id}
         empty=${html`<${Empty} icon="key-round" title="No tokens">A token lets a program act as a user.<//>`} />
     <//>`;
 }
 
-const SECTIONS = [{ id: "users", title: "Users", Section: Users }, { id: "roles", title: "Roles", Section: Roles }, { id: "tokens", title: "Tokens", Section: Tokens }];
+const SECTIONS = [
+  { id: "users", title: "Users", Section: Users },
+  { id: "roles", title: "Roles", Section: Roles },
+  { id: "tokens", title: "Tokens", Section: Tokens },
+];
 
 export function Access({ name }) {
   if (!isAdmin()) return html`<${PageHeader} title="Access" /><${Card}><${Forbidden} permission="admin" /><//>`;
   const { id, Section } = SECTIONS.find(({ id }) => id === name) ?? SECTIONS[0];
   return html`
     <${PageHeader} title="Access" />
-    ${identity().user === null && html`<${Notice} tone="warning" title="Authentication is off.">Users and roles take effect once the servers run with <code>--auth</code>.<//>`}
+    ${identity().user === null && html`
+      <${Notice} tone="warning" title="Authentication is off.">
+        Users and roles take effect once the servers run with <code>--auth</code>.
+      <//>`}
     <${Tabs} tabs=${SECTIONS.map((section) => ({ ...section, href: href("access", section.id) }))} current=${id} />
     <${Section} />`;
 }

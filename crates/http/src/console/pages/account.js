@@ -8,10 +8,25 @@ import { PermissionList, Tokens } from "./access.js";
 const METHODS = { password: "Password", token: "Token" };
 const FIELDS = {
   password: [
-    { name: "user", label: "User", required: true, autocomplete: "username", hint: "Outside the default namespace, write namespace/user." },
+    {
+      name: "user",
+      label: "User",
+      required: true,
+      autocomplete: "username",
+      hint: "Outside the default namespace, write namespace/user.",
+    },
     { name: "password", label: "Password", type: "password", required: true, autocomplete: "current-password" },
   ],
-  token: [{ name: "token", label: "API token or JWT", type: "password", required: true, placeholder: "rst_…", hint: "restante init writes the first token to admin.toml." }],
+  token: [
+    {
+      name: "token",
+      label: "API token or JWT",
+      type: "password",
+      required: true,
+      placeholder: "rst_…",
+      hint: "restante init writes the first token to admin.toml.",
+    },
+  ],
 };
 
 export function Login({ notice }) {
@@ -39,7 +54,8 @@ export function Permissions() {
 
 export function Account() {
   const { user, namespace } = identity();
-  if (user === null) return html`<${PageHeader} title="Account" /><${Notice} title="Authentication is off.">Everybody may do everything.<//>`;
+  if (user === null)
+    return html`<${PageHeader} title="Account" /><${Notice} title="Authentication is off.">Everybody may do everything.<//>`;
   return html`
     <${PageHeader} title=${user} description="Acting in the namespace ${namespace}" />
     <${Permissions} />

@@ -1,6 +1,6 @@
 // The list of clients, and the page of one client with its inbox.
 import { change, ensure, path, withQuery } from "../lib/api.js";
-import { number, plural, rate, relative } from "../lib/format.js";
+import { age, plural, rate } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { go } from "../lib/router.js";
@@ -23,8 +23,8 @@ const INBOX_FIELDS = [
   { name: "retain_ms", label: "Retain them for", type: "duration", unset: "No limit", half: true },
 ];
 
-function State({ client: { state, last_seen } }) {
-  if (state === "offline") return html`<span class="muted">Offline, seen ${relative(last_seen)}</span>`;
+function State({ client: { state, idle_ms } }) {
+  if (state === "offline") return html`<span class="muted">Offline, seen ${age(idle_ms)} ago</span>`;
   return html`<${Badge} tone="good">${state === "online" ? "Online" : "Sending"}<//>`;
 }
 
@@ -36,7 +36,11 @@ const COLUMNS = [
   columns.oldest,
   columns.received,
   { ...columns.acked, kind: "number widest" },
-  { title: "Sent", kind: "number wide", cell: ({ sent_per_minute }) => html`<${Value} of=${sent_per_minute} format=${rate} />` },
+  {
+    title: "Sent",
+    kind: "number wide",
+    cell: ({ sent_per_minute }) => html`<${Value} of=${sent_per_minute} format=${rate} />`,
+  },
 ];
 
 const FILTERS = { all: { title: "All" }, backlog: { title: "With a backlog", query: { backlog: true } } };
@@ -45,24 +49,35 @@ const FILTERS = { all: { title: "All" }, backlog: { title: "With a backlog", que
 function serverField({ data }, unset) {
   const field = { name: "server", label: "Server", unset, required: !unset };
   if (!data) return field;
-  return { ...field, type: "select", options: Object.fromEntries([...(unset ? [["", unset]] : []), ...data.servers.map(({ name }) => [name, name])]) };
+  return {
+    ...field,
+    type: "select",
+    options: Object.fromEntries([...(unset ? [["", unset]] : []), ...data.servers.map(({ name }) => [name, name])]),
+  };
 }
 
 export function Clients({ cluster }) {
-  const register = () => ask({
-    title: "Register a client",
-    fields: [{ name: "name", label: "Name", required: true }, serverField(cluster, "Any")],
-    confirm: "Register client",
-    async action(client) {
-      await ensure("POST", "clients", client);
-      go("clients", client.name);
-    },
-  });
+  const register = () =>
+    ask({
+      title: "Register a client",
+      fields: [{ name: "name", label: "Name", required: true }, serverField(cluster, "Any")],
+      confirm: "Register client",
+      async action(client) {
+        await ensure("POST", "clients", client);
+        go("clients", client.name);
+      },
+    });
   return html`
-    <${PageHeader} title="Clients">${maySome("manage", "client") && html`<${Button} kind="primary" icon="plus" onClick=${register}>Register client<//>`}<//>
+    <${PageHeader} title="Clients">
+      ${maySome("manage", "client") && html`
+        <${Button} kind="primary" icon="plus" onClick=${register}>Register client<//>`}
+    <//>
     <${Listing} kind="clients" columns=${COLUMNS} filters=${FILTERS} defaultSort="depth"
       summary=${(totals) => `${plural(totals.depth, "message")} waiting · ${rate(totals.received_per_minute)} in`}
-      empty=${html`<${Empty} icon="users" title="No clients">A client is a name with an inbox. Register two, and send a message from one to the other.<//>`} />`;
+      empty=${html`
+        <${Empty} icon="users" title="No clients">
+          A client is a name with an inbox. Register two, and send a message from one to the other.
+        <//>`} />`;
 }
 
 function Inbox({ client: { name, registration }, mayManage }) {
@@ -80,13 +95,17 @@ function Inbox({ client: { name, registration }, mayManage }) {
       },
     });
   }
-  const reply = ({ from }) => mayManage && from !== "anonymous" && html`
+  const reply = ({ from }) =>
+    mayManage &&
+    from !== "anonymous" &&
+    html`
     <${Button} kind="small" icon="undo-2" onClick=${() => compose({ from: name, name: from })}>Reply<//>`;
   return html`
     <${MessageBrowser} key=${registration} title="Inbox"
       url=${(after) => withQuery(url, { after, registration, limit: MESSAGES_PER_PAGE })}
       next=${({ backlog, messages }) => backlog > messages.length && messages.at(-1)?.offset}
-      messages=${({ messages, in_flight }) => messages.map((message, index) => ({ ...message, state: index < in_flight ? "in_flight" : "ready" }))}
+      messages=${({ messages, in_flight }) =>
+        messages.map((message, index) => ({ ...message, state: index < in_flight ? "in_flight" : "ready" }))}
       actions=${reply}
       toolbar=${(page) => page.ack && html`<${Button} kind="small" icon="check" onClick=${() => ackPage(page)}>Ack this page<//>`}
       empty=${html`<${Empty} icon="circle-check" title="The inbox is empty">Messages appear as they arrive.<//>`} />`;
@@ -97,19 +116,25 @@ function ClientSettings({ client: { name, server }, retry, cluster, mayManage })
   // The API writes "no limit" as 0 here, and replaces all settings at once.
   const inbox = ({ overflow, max_bytes, retain_messages, retain_ms }) => {
     const values = { overflow, max_bytes, retain_messages, retain_ms: retain_ms || null };
-    return html`<${Settings} title="Inbox" fields=${INBOX_FIELDS} values=${values} save=${mayManage && ((changes) => ensure("PUT", `${url}/settings`, { ...values, ...changes }))} />`;
+    return html`
+      <${Settings} title="Inbox" fields=${INBOX_FIELDS} values=${values}
+        save=${mayManage && ((changes) => ensure("PUT", `${url}/settings`, { ...values, ...changes }))} />`;
   };
   return html`
     <${Loaded} resource=${useResource(`${url}/settings`)}>${inbox}<//>
-    <${Settings} title="Retries" fields=${RETRY_FIELDS} values=${retry} save=${mayManage && ((changes) => ensure("PATCH", `${url}/retry`, changes))} />
-    <${Settings} title="Assignment" fields=${[serverField(cluster)]} values=${{ server }} save=${mayManage && ((changes) => ensure("POST", "clients", { name, ...changes }))} />`;
+    <${Settings} title="Retries" fields=${RETRY_FIELDS} values=${retry}
+      save=${mayManage && ((changes) => ensure("PATCH", `${url}/retry`, changes))} />
+    <${Settings} title="Assignment" fields=${[serverField(cluster)]} values=${{ server }}
+      save=${mayManage && ((changes) => ensure("POST", "clients", { name, ...changes }))} />`;
 }
 
 function deregister({ name, registration }, stats) {
   const messages = plural(depthOf(stats) + stats.delayed, "message");
   ask({
     title: `Deregister ${name}?`,
-    body: html`<p>This deletes its inbox with <strong>${messages}</strong>, ends its subscriptions and closes its producers. It cannot be undone.</p>`,
+    body: html`
+      <p>This deletes its inbox with <strong>${messages}</strong>, ends its subscriptions and closes its producers.</p>
+      <p>It cannot be undone.</p>`,
     confirm: `Deregister and delete ${messages}`,
     danger: true,
     async action() {
@@ -123,31 +148,64 @@ function deregister({ name, registration }, stats) {
 export function Client({ name, tab, cluster }) {
   const inbox = useResource(path`clients/${name}/inbox/stats`);
   const client = useRow("clients", name);
-  const [maySend, mayConsume, mayManage] = [useMay("send", "client", name), useMay("consume", "client", name), useMay("manage", "client", name)];
+  const [maySend, mayConsume, mayManage] = [
+    useMay("send", "client", name),
+    useMay("consume", "client", name),
+    useMay("manage", "client", name),
+  ];
 
   function content({ stats, retry }) {
     const count = depthOf(stats);
+    const purgeInbox = () =>
+      purge({ name, url: path`clients/${name}/messages`, count, remark: "Scheduled messages stay." });
     const figures = [
       { label: "Sent", value: rate(client.sent_per_minute), note: plural(client.producers, "producer") },
-      ...(client.dead_letters > 0 ? [{ label: "Dead letters", value: html`<${DeadLetters} of=${client} />`, note: `in ${client.dead_letter_queue}` }] : []),
+      client.dead_letters > 0 && {
+        label: "Dead letters",
+        value: html`<${DeadLetters} of=${client} />`,
+        note: `in ${client.dead_letter_queue}`,
+      },
     ];
     return {
       badges: html`<${Badge}>Server ${client.server}<//><${State} client=${client} />`,
       actions: html`
         ${mayManage && html`
-          <${Button} disabled=${count === 0} onClick=${() => purge({ name, url: path`clients/${name}/messages`, count, remark: "Scheduled messages stay." })}>Purge<//>
+          <${Button} disabled=${count === 0} onClick=${purgeInbox}>Purge<//>
           <${Button} icon="trash" label="Deregister client" onClick=${() => deregister(client, stats)} />
           <${Button} onClick=${() => compose({ from: name })}>Send as this client<//>`}
         ${maySend && html`<${Button} kind="primary" icon="send" onClick=${() => compose({ to: name })}>Send to inbox<//>`}`,
       summary: html`<${BacklogFigures} stats=${stats} more=${figures} />`,
       tabs: [
-        mayConsume && { id: "messages", title: "Inbox", count, content: html`<${Inbox} client=${client} mayManage=${mayManage} />` },
-        { id: "activity", title: "Activity", content: html`<${History} scope=${{ client: name }} /><${Counters} counters=${stats.counters} />` },
-        mayConsume && { id: "scheduled", title: "Scheduled", count: stats.delayed, content: html`<${Scheduled} query=${{ to: name }} count=${stats.delayed} mayCancel=${mayManage} />` },
-        { id: "subscriptions", title: "Subscriptions", content: html`<${Subscriptions} kind="client" name=${name} mayChange=${mayManage} />` },
-        { id: "settings", title: "Settings", content: html`<${ClientSettings} client=${client} retry=${retry} cluster=${cluster} mayManage=${mayManage} />` },
+        mayConsume && {
+          id: "messages",
+          title: "Inbox",
+          count,
+          content: html`<${Inbox} client=${client} mayManage=${mayManage} />`,
+        },
+        {
+          id: "activity",
+          title: "Activity",
+          content: html`<${History} scope=${{ client: name }} /><${Counters} counters=${stats.counters} />`,
+        },
+        mayConsume && {
+          id: "scheduled",
+          title: "Scheduled",
+          count: stats.delayed,
+          content: html`<${Scheduled} query=${{ to: name }} count=${stats.delayed} mayCancel=${mayManage} />`,
+        },
+        {
+          id: "subscriptions",
+          title: "Subscriptions",
+          content: html`<${Subscriptions} kind="client" name=${name} mayChange=${mayManage} />`,
+        },
+        {
+          id: "settings",
+          title: "Settings",
+          content: html`<${ClientSettings} client=${client} retry=${retry} cluster=${cluster} mayManage=${mayManage} />`,
+        },
       ],
     };
   }
-  return html`<${DetailPage} kind="clients" name=${name} tab=${tab} resource=${{ ...inbox, data: client && inbox.data }} content=${content} />`;
+  const resource = { ...inbox, data: client && inbox.data };
+  return html`<${DetailPage} kind="clients" name=${name} tab=${tab} resource=${resource} content=${content} />`;
 }

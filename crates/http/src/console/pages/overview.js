@@ -17,8 +17,18 @@ const FINDINGS_MAX = 3;
 const INTERVAL_MS = 3000;
 
 const NAME = { title: "Queue", kind: "name", cell: ({ name }) => html`<${Link} kind="queue" name=${name} />` };
-const STUCK_COLUMNS = [NAME, { title: "Status", kind: "wide", cell: (queue) => html`<${QueueStatus} queue=${queue} />` }, columns.depth, columns.oldest];
-const BUSY_COLUMNS = [NAME, { ...columns.received, kind: "number" }, { ...columns.acked, kind: "number" }, { ...columns.depth, kind: "number wide" }];
+const STUCK_COLUMNS = [
+  NAME,
+  { title: "Status", kind: "wide", cell: (queue) => html`<${QueueStatus} queue=${queue} />` },
+  columns.depth,
+  columns.oldest,
+];
+const BUSY_COLUMNS = [
+  NAME,
+  { ...columns.received, kind: "number" },
+  { ...columns.acked, kind: "number" },
+  { ...columns.depth, kind: "number wide" },
+];
 const SERVER_COLUMNS = [
   { title: "Server", kind: "name", cell: ({ name }) => name },
   { title: "State", cell: (server) => html`<${ServerState} server=${server} />` },
@@ -33,7 +43,9 @@ function QueueCard({ title, more, resource, rows, columns, empty }) {
   return html`
     <${Card} title=${title} actions=${html`<a href=${more}>All queues</a>`}>
       <${Loaded} resource=${resource}>
-        ${() => (rows.length > 0 ? html`<${Table} label=${title} columns=${columns} rows=${rows} rowKey=${(row) => row.name} />` : empty)}
+        ${() => (rows.length > 0
+          ? html`<${Table} label=${title} columns=${columns} rows=${rows} rowKey=${(row) => row.name} />`
+          : empty)}
       <//>
     <//>`;
 }
@@ -43,10 +55,15 @@ export function ServersAndEvents({ cluster, links }) {
   return html`
     <div class="pair">
       <${Card} title="Servers" actions=${link("Details")}>
-        <${Loaded} resource=${cluster}>${({ servers }) => html`<${Table} label="Servers" columns=${SERVER_COLUMNS} rows=${servers} rowKey=${(row) => row.name} />`}<//>
+        <${Loaded} resource=${cluster}>
+          ${({ servers }) => html`
+            <${Table} label="Servers" columns=${SERVER_COLUMNS} rows=${servers} rowKey=${(row) => row.name} />`}
+        <//>
       <//>
       <${Card} title="Recent events" actions=${link("All events")}>
-        <${Loaded} resource=${cluster}>${({ events, servers }) => html`<${Events} servers=${servers} events=${events.slice(0, ROWS)} />`}<//>
+        <${Loaded} resource=${cluster}>
+          ${({ events, servers }) => html`<${Events} servers=${servers} events=${events.slice(0, ROWS)} />`}
+        <//>
       <//>
     </div>`;
 }
@@ -54,29 +71,44 @@ export function ServersAndEvents({ cluster, links }) {
 export function Overview({ cluster }) {
   const { monitors_cluster } = identity();
   const seesNamespace = [useMay("monitor", "queue", "*"), useMay("monitor", "client", "*")].every(Boolean);
-  const [oldest, stalled, busiest] = [useQueues("sort=age&backlog=true"), useQueues("sort=stall&backlog=true"), useQueues("sort=rate")];
+  const [oldest, stalled, busiest] = [
+    useQueues("sort=age&backlog=true"),
+    useQueues("sort=stall&backlog=true"),
+    useQueues("sort=rate"),
+  ];
 
   // A stuck consumer or a full queue is more urgent than an old message.
   const isUrgent = (queue) => diagnose(queue)?.tone === "bad";
   const candidates = [...(stalled.data?.items ?? []).filter(isUrgent), ...(oldest.data?.items ?? [])];
   const stuck = [...new Map(candidates.map((queue) => [queue.name, queue])).values()].slice(0, ROWS);
-  const findings = stuck.filter(isUrgent).slice(0, FINDINGS_MAX).map((queue) => {
-    const finding = diagnose(queue);
-    return { ...finding, tone: "warning", message: html`Queue <${Link} kind="queue" name=${queue.name} /> ${finding.message}` };
-  });
+  const findings = stuck
+    .filter(isUrgent)
+    .slice(0, FINDINGS_MAX)
+    .map((queue) => {
+      const finding = diagnose(queue);
+      return {
+        ...finding,
+        tone: "warning",
+        message: html`Queue <${Link} kind="queue" name=${queue.name} /> ${finding.message}`,
+      };
+    });
   const busy = busiest.data?.items.filter(({ stats }) => hasTraffic(stats));
 
   const { clients, queues, topics } = cluster.data ?? {};
-  const counts = queues != null && html`<span class="muted">${plural(queues, "queue")} · ${plural(topics, "topic")} · ${plural(clients, "client")}</span>`;
+  const counts =
+    queues != null &&
+    html`<span class="muted">${plural(queues, "queue")} · ${plural(topics, "topic")} · ${plural(clients, "client")}</span>`;
   return html`
     <${PageHeader} title="Overview">${counts}<//>
     ${monitors_cluster && html`<${Verdict} cluster=${cluster} findings=${findings} />`}
     ${seesNamespace && html`<${History} scope=${{}} />`}
     ${!seesNamespace && monitors_cluster && html`<${History} scope=${{ scope: "cluster" }} />`}
     <div class="pair">
-      <${QueueCard} title="Most stuck queues" more="${href("queues")}?sort=age" resource=${oldest} rows=${stuck} columns=${STUCK_COLUMNS}
+      <${QueueCard} title="Most stuck queues" more="${href("queues")}?sort=age"
+        resource=${oldest} rows=${stuck} columns=${STUCK_COLUMNS}
         empty=${html`<${Empty} icon="circle-check" title="No queue has a backlog" />`} />
-      <${QueueCard} title="Busiest queues" more="${href("queues")}?sort=rate" resource=${busiest} rows=${busy} columns=${BUSY_COLUMNS}
+      <${QueueCard} title="Busiest queues" more="${href("queues")}?sort=rate"
+        resource=${busiest} rows=${busy} columns=${BUSY_COLUMNS}
         empty=${html`<${Empty} icon="layers" title="No queue has traffic" />`} />
     </div>
     ${monitors_cluster ? html`<${ServersAndEvents} cluster=${cluster} links />` : html`<${Permissions} />`}`;

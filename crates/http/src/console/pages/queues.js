@@ -1,6 +1,6 @@
 // The list of queues, and the page of one queue.
 import { change, ensure, path, withQuery } from "../lib/api.js";
-import { age, number, plural, rate } from "../lib/format.js";
+import { NONE, age, number, plural, rate } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { go, href } from "../lib/router.js";
@@ -42,7 +42,11 @@ const COLUMNS = [
   columns.oldest,
   columns.received,
   columns.acked,
-  { title: "Consumers", kind: "number widest", cell: ({ stats }) => html`<${Value} of=${stats.consumers} format=${number} />` },
+  {
+    title: "Consumers",
+    kind: "number widest",
+    cell: ({ stats }) => html`<${Value} of=${stats.consumers} format=${number} />`,
+  },
   { title: "Dead letters", kind: "number widest", cell: (queue) => html`<${DeadLetters} of=${queue} />` },
 ];
 
@@ -67,12 +71,16 @@ function create() {
 }
 
 export function Queues() {
-  const button = maySome("manage", "queue") && html`<${Button} kind="primary" icon="plus" onClick=${create}>Create queue<//>`;
+  const button =
+    maySome("manage", "queue") && html`<${Button} kind="primary" icon="plus" onClick=${create}>Create queue<//>`;
   return html`
     <${PageHeader} title="Queues">${button}<//>
     <${Listing} kind="queues" columns=${COLUMNS} filters=${FILTERS} defaultSort="depth"
       summary=${(totals) => `${plural(totals.depth, "message")} waiting · ${rate(totals.received_per_minute)} in`}
-      empty=${html`<${Empty} icon="layers" title="No queues">A queue hands each message to one of its consumers, and retries it until it is acked.<//>`} />`;
+      empty=${html`
+        <${Empty} icon="layers" title="No queues">
+          A queue hands each message to one of its consumers, and retries it until it is acked.
+        <//>`} />`;
 }
 
 const isStuck = (consumer) => consumer.stalled_ms >= STUCK_MS;
@@ -85,8 +93,16 @@ function consumerStatus(consumer) {
 const CONSUMER_COLUMNS = [
   { title: "Consumer", kind: "name", cell: ({ id }) => String(id) },
   { title: "Status", cell: consumerStatus },
-  { title: "Server", kind: "wide", cell: ({ server }) => server ?? html`<span class="muted">HTTP or disconnected</span>` },
-  { title: "In flight", kind: "number", cell: ({ in_flight, prefetch }) => html`${number(in_flight)} <span class="muted">of ${number(prefetch)}</span>` },
+  {
+    title: "Server",
+    kind: "wide",
+    cell: ({ server }) => server ?? html`<span class="muted">HTTP or disconnected</span>`,
+  },
+  {
+    title: "In flight",
+    kind: "number",
+    cell: ({ in_flight, prefetch }) => html`${number(in_flight)} <span class="muted">of ${number(prefetch)}</span>`,
+  },
   { title: "Delivered", kind: "number wide", cell: ({ delivered }) => number(delivered) },
 ];
 
@@ -108,7 +124,12 @@ function redrive(name, count, range) {
     fields: [{ name: "to", label: "To queue", unset: "Where each message came from" }],
     confirm: `Redrive ${plural(count, "message")}`,
     async action({ to }) {
-      const { moved, skipped } = await change("POST", path`queues/${name}/redrive`, { ...range, to }, { timeoutMs: REDRIVE_TIMEOUT_MS });
+      const { moved, skipped } = await change(
+        "POST",
+        path`queues/${name}/redrive`,
+        { ...range, to },
+        { timeoutMs: REDRIVE_TIMEOUT_MS },
+      );
       const stay = `${plural(skipped, "message stays", "messages stay")}: the destination is unknown, missing or full.`;
       if (moved === 0 && skipped > 0) throw new Error(stay);
       return `Redrove ${plural(moved, "message")}.${skipped > 0 ? ` ${stay}` : ""}`;
@@ -129,8 +150,12 @@ function Messages({ queue: { name, id }, mayManage }) {
       },
     });
   }
-  const actions = ({ offset, state, dead_letter }) => mayManage && state !== "in_flight" && html`
-    ${dead_letter && html`<${Button} kind="small" icon="undo-2" onClick=${() => redrive(name, 1, { from: offset, up_to: offset })}>Redrive message<//>`}
+  const actions = ({ offset, state, dead_letter }) =>
+    mayManage &&
+    state !== "in_flight" &&
+    html`
+    ${dead_letter && html`
+      <${Button} kind="small" icon="undo-2" onClick=${() => redrive(name, 1, { from: offset, up_to: offset })}>Redrive message<//>`}
     <${Button} kind="small danger" icon="trash" onClick=${() => remove({ offset })}>Delete message<//>`;
   return html`
     <${MessageBrowser} key=${id}
@@ -141,11 +166,19 @@ function Messages({ queue: { name, id }, mayManage }) {
       empty=${html`<${Empty} icon="circle-check" title="No messages are waiting" />`} />`;
 }
 
+function QueueSettings({ queue: { name, settings }, mayManage }) {
+  return html`
+    <${Settings} title="Settings" description="A change also applies to the messages that are waiting, so a lower limit can drop some."
+      fields=${FIELDS} values=${settings} save=${mayManage && ((changes) => ensure("PATCH", path`queues/${name}`, changes))} />`;
+}
+
 function remove({ name, stats }) {
   const messages = plural(depthOf(stats) + stats.delayed, "message");
   ask({
     title: `Delete ${name}?`,
-    body: html`<p>This deletes the queue with its <strong>${messages}</strong> and its subscriptions. It cannot be undone. Its dead-letter queue stays.</p>`,
+    body: html`
+      <p>This deletes the queue with its <strong>${messages}</strong> and its subscriptions.</p>
+      <p>It cannot be undone. Its dead-letter queue stays.</p>`,
     confirm: `Delete queue and ${messages}`,
     danger: true,
     async action() {
@@ -160,40 +193,80 @@ export function Queue({ name, tab }) {
   const url = path`queues/${name}`;
   const resource = useResource(url);
   const row = useRow("queues", name);
-  const [maySend, mayConsume, mayManage] = [useMay("send", "queue", name), useMay("consume", "queue", name), useMay("manage", "queue", name)];
+  const [maySend, mayConsume, mayManage] = [
+    useMay("send", "queue", name),
+    useMay("consume", "queue", name),
+    useMay("manage", "queue", name),
+  ];
 
   function content(queue) {
     const { stats, settings } = queue;
     const finding = row && diagnose(row);
     const removable = depthOf(stats) - stats.in_flight;
-    const togglePause = () => perform(async () => {
-      await ensure("PATCH", url, { paused: !settings.paused });
-      return `${settings.paused ? "Resumed" : "Paused"} ${name}.`;
-    });
-    const purgeQueue = () => purge({ name, url: `${url}/messages`, count: removable, remark: "Leased and scheduled messages stay." });
+    const togglePause = () =>
+      perform(async () => {
+        await ensure("PATCH", url, { paused: !settings.paused });
+        return `${settings.paused ? "Resumed" : "Paused"} ${name}.`;
+      });
+    const purgeQueue = () =>
+      purge({ name, url: `${url}/messages`, count: removable, remark: "Leased and scheduled messages stay." });
     const figures = [
       { label: "Connected consumers", value: number(stats.consumers), note: `${number(stats.in_flight)} in flight` },
-      ...(row?.dead_letter ? [] : [{ label: "Dead letters", value: row ? html`<${DeadLetters} of=${row} />` : "–", note: `in ${queue.dead_letter_queue}` }]),
+      !row?.dead_letter && {
+        label: "Dead letters",
+        value: row ? html`<${DeadLetters} of=${row} />` : NONE,
+        note: `in ${queue.dead_letter_queue}`,
+      },
     ];
     return {
-      badges: html`${row?.dead_letter && html`<${Badge}>Dead-letter queue<//>`}${settings.paused && html`<${Badge} tone="info">Paused<//>`}`,
+      badges: html`
+        ${row?.dead_letter && html`<${Badge}>Dead-letter queue<//>`}
+        ${settings.paused && html`<${Badge} tone="info">Paused<//>`}`,
       actions: html`
         ${mayManage && html`
           <${Button} icon=${settings.paused ? "play" : "pause"} onClick=${togglePause}>${settings.paused ? "Resume" : "Pause"}<//>
           <${Button} disabled=${removable === 0} onClick=${purgeQueue}>Purge<//>
           <${Button} icon="trash" label="Delete queue" onClick=${() => remove(queue)} />`}
-        ${row?.dead_letter
-          ? mayManage && html`<${Button} kind="primary" icon="undo-2" disabled=${removable === 0} onClick=${() => redrive(name, removable)}>Redrive<//>`
-          : maySend && html`<${Button} kind="primary" icon="send" onClick=${() => compose({ to: { queue: name } })}>Send message<//>`}`,
+        ${row?.dead_letter && mayManage && html`
+          <${Button} kind="primary" icon="undo-2" disabled=${removable === 0} onClick=${() => redrive(name, removable)}>
+            Redrive
+          <//>`}
+        ${!row?.dead_letter && maySend && html`
+          <${Button} kind="primary" icon="send" onClick=${() => compose({ to: { queue: name } })}>Send message<//>`}`,
       summary: html`
         ${finding && html`<${Notice} tone=${finding.tone} title="This queue ${finding.message}.">${finding.action}<//>`}
         <${BacklogFigures} stats=${stats} more=${figures} />`,
       tabs: [
-        { id: "activity", title: "Activity", content: html`<${Consumers} name=${name} /><${History} scope=${{ queue: name }} /><${Counters} counters=${stats.counters} />` },
-        mayConsume && { id: "messages", title: "Messages", count: depthOf(stats), content: html`<${Messages} queue=${queue} mayManage=${mayManage} />` },
-        mayConsume && { id: "scheduled", title: "Scheduled", count: stats.delayed, content: html`<${Scheduled} query=${{ queue: name }} count=${stats.delayed} mayCancel=${mayManage} />` },
-        { id: "subscriptions", title: "Subscriptions", content: html`<${Subscriptions} kind="queue" name=${name} mayChange=${mayManage} />` },
-        { id: "settings", title: "Settings", content: html`<${Settings} title="Settings" fields=${FIELDS} values=${settings} save=${mayManage && ((changes) => ensure("PATCH", url, changes))} />` },
+        {
+          id: "activity",
+          title: "Activity",
+          content: html`
+            <${Consumers} name=${name} />
+            <${History} scope=${{ queue: name }} />
+            <${Counters} counters=${stats.counters} />`,
+        },
+        mayConsume && {
+          id: "messages",
+          title: "Messages",
+          count: depthOf(stats),
+          content: html`<${Messages} queue=${queue} mayManage=${mayManage} />`,
+        },
+        mayConsume && {
+          id: "scheduled",
+          title: "Scheduled",
+          count: stats.delayed,
+          content: html`<${Scheduled} query=${{ queue: name }} count=${stats.delayed} mayCancel=${mayManage} />`,
+        },
+        {
+          id: "subscriptions",
+          title: "Subscriptions",
+          content: html`<${Subscriptions} kind="queue" name=${name} mayChange=${mayManage} />`,
+        },
+        {
+          id: "settings",
+          title: "Settings",
+          content: html`<${QueueSettings} queue=${queue} mayManage=${mayManage} />`,
+        },
       ],
     };
   }

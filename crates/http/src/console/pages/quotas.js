@@ -15,48 +15,71 @@ const CLUSTER_FIELDS = [
   { name: "inbox_messages", label: "Messages in an inbox or queue", type: "number", unset: "No limit", half: true },
   { name: "clients", label: "Clients", type: "number", required: true, half: true },
   { name: "producers_per_client", label: "Producers per client", type: "number", required: true, half: true },
-  { name: "producer_max_in_flight", label: "Unconfirmed sends per producer", type: "number", required: true, half: true },
+  {
+    name: "producer_max_in_flight",
+    label: "Unconfirmed sends per producer",
+    type: "number",
+    required: true,
+    half: true,
+  },
   { name: "producer_idle_ms", label: "Close an idle producer after", type: "duration", required: true, half: true },
-  { name: "idempotency_window_ms", label: "Remember idempotency keys for", type: "duration", required: true, half: true },
+  {
+    name: "idempotency_window_ms",
+    label: "Remember idempotency keys for",
+    type: "duration",
+    required: true,
+    half: true,
+  },
 ];
 
 const NAMESPACE_FIELDS = [
   { name: "storage_bytes", label: "Storage", type: "size", unset: "No limit" },
   { name: "connections", label: "Connections per server", type: "number", unset: "No limit", half: true },
-  { name: "messages_per_second", label: "Messages per second per server", type: "number", unset: "No limit", half: true },
+  {
+    name: "messages_per_second",
+    label: "Messages per second per server",
+    type: "number",
+    unset: "No limit",
+    half: true,
+  },
 ];
 
-const createNamespace = () => ask({
-  title: "Create a namespace",
-  fields: [{ name: "name", label: "Name", required: true }, ...NAMESPACE_FIELDS],
-  confirm: "Create namespace",
-  async action({ name, ...quotas }) {
-    await change("POST", "namespaces", { name, quotas });
-    return `Created ${name}.`;
-  },
-});
+const createNamespace = () =>
+  ask({
+    title: "Create a namespace",
+    fields: [{ name: "name", label: "Name", required: true }, ...NAMESPACE_FIELDS],
+    confirm: "Create namespace",
+    async action({ name, ...quotas }) {
+      await change("POST", "namespaces", { name, quotas });
+      return `Created ${name}.`;
+    },
+  });
 
-const editNamespace = ({ name, quotas }) => ask({
-  title: `Edit the quotas of ${name}`,
-  fields: NAMESPACE_FIELDS,
-  initial: quotas,
-  confirm: "Save",
-  async action(_, changes) {
-    await ensure("PATCH", path`namespaces/${name}/quotas`, changes);
-    return "Saved.";
-  },
-});
+const editNamespace = ({ name, quotas }) =>
+  ask({
+    title: `Edit the quotas of ${name}`,
+    fields: NAMESPACE_FIELDS,
+    initial: quotas,
+    confirm: "Save",
+    async action(_, changes) {
+      await ensure("PATCH", path`namespaces/${name}/quotas`, changes);
+      return "Saved.";
+    },
+  });
 
-const deleteNamespace = (namespace) => ask({
-  title: `Delete ${namespace.name}?`,
-  body: html`<p>This deletes its <strong>${plural(namespace.users, "user")}</strong>, roles and tokens. It cannot be undone. Its queues, topics and clients must be deleted first.</p>`,
-  confirm: "Delete namespace",
-  danger: true,
-  async action() {
-    await change("DELETE", path`namespaces/${namespace.name}`);
-    return `Deleted ${namespace.name}.`;
-  },
-});
+const deleteNamespace = (namespace) =>
+  ask({
+    title: `Delete ${namespace.name}?`,
+    body: html`
+      <p>This deletes its <strong>${plural(namespace.users, "user")}</strong>, roles and tokens.</p>
+      <p>It cannot be undone. Its queues, topics and clients must be deleted first.</p>`,
+    confirm: "Delete namespace",
+    danger: true,
+    async action() {
+      await change("DELETE", path`namespaces/${namespace.name}`);
+      return `Deleted ${namespace.name}.`;
+    },
+  });
 
 function storage({ stored_bytes, quotas: { storage_bytes } }) {
   if (storage_bytes == null) return size(stored_bytes);
@@ -65,7 +88,8 @@ function storage({ stored_bytes, quotas: { storage_bytes } }) {
 
 const buttons = (namespace) => html`
   <${Button} kind="small quiet" icon="pencil" label="Edit the quotas of ${namespace.name}" onClick=${() => editNamespace(namespace)} />
-  <${Button} kind="small quiet" icon="trash" label="Delete ${namespace.name}" disabled=${namespace.name === "default"} onClick=${() => deleteNamespace(namespace)} />`;
+  <${Button} kind="small quiet" icon="trash" label="Delete ${namespace.name}"
+    disabled=${namespace.name === "default"} onClick=${() => deleteNamespace(namespace)} />`;
 
 const NAMESPACE_COLUMNS = [
   { title: "Name", kind: "name", cell: ({ name }) => name },
@@ -73,16 +97,26 @@ const NAMESPACE_COLUMNS = [
   { title: "Topics", kind: "number widest", cell: ({ topics }) => number(topics) },
   { title: "Clients", kind: "number widest", cell: ({ clients }) => number(clients) },
   { title: "Storage", kind: "number", cell: storage },
-  { title: "Connections", kind: "number wide", cell: ({ quotas }) => describe(NAMESPACE_FIELDS[1], quotas.connections) },
-  { title: "Messages/s", kind: "number wide", cell: ({ quotas }) => describe(NAMESPACE_FIELDS[2], quotas.messages_per_second) },
+  {
+    title: "Connections",
+    kind: "number wide",
+    cell: ({ quotas }) => describe(NAMESPACE_FIELDS[1], quotas.connections),
+  },
+  {
+    title: "Messages/s",
+    kind: "number wide",
+    cell: ({ quotas }) => describe(NAMESPACE_FIELDS[2], quotas.messages_per_second),
+  },
 ];
 
 export function Quotas() {
   const { monitors_cluster, administers_cluster } = identity();
   const quotas = useResource(monitors_cluster ? "quotas" : null);
-  const create = administers_cluster && html`<${Button} kind="small" icon="plus" onClick=${createNamespace}>Create namespace<//>`;
+  const create =
+    administers_cluster && html`<${Button} kind="small" icon="plus" onClick=${createNamespace}>Create namespace<//>`;
   const settings = quotas.data
-    ? html`<${Settings} title="Cluster quotas" description="A change applies at once, on all servers." fields=${CLUSTER_FIELDS} values=${quotas.data}
+    ? html`<${Settings} title="Cluster quotas" description="A change applies at once, on all servers."
+      fields=${CLUSTER_FIELDS} values=${quotas.data}
         save=${administers_cluster && ((changes) => ensure("PATCH", "quotas", changes))} />`
     : html`<${Card} title="Cluster quotas"><${Loaded} resource=${quotas} /><//>`;
   return html`

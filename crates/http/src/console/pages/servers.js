@@ -10,7 +10,9 @@ import { ask, perform } from "../ui/dialog.js";
 function drain({ name, sessions }) {
   ask({
     title: `Drain ${name}?`,
-    body: html`<p>It stops leading, and its <strong>${plural(sessions ?? 0, "session")}</strong> move to other servers. It keeps replicating, so that it can be restarted safely.</p>`,
+    body: html`
+      <p>It stops leading, and its <strong>${plural(sessions ?? 0, "session")}</strong> move to other servers.</p>
+      <p>It keeps replicating, so that it can be restarted safely.</p>`,
     confirm: "Drain server",
     danger: true,
     async action() {
@@ -20,10 +22,11 @@ function drain({ name, sessions }) {
   });
 }
 
-const undrain = ({ name }) => perform(async () => {
-  await ensure("DELETE", path`servers/${name}/drain`);
-  return `${name} serves clients again.`;
-});
+const undrain = ({ name }) =>
+  perform(async () => {
+    await ensure("DELETE", path`servers/${name}/drain`);
+    return `${name} serves clients again.`;
+  });
 
 function makeLeader({ name }) {
   ask({
@@ -47,7 +50,13 @@ function Server({ server }) {
     ["Drained", server.drained && server.state !== "drained" && "Yes"],
     ["Replication lag", known(server.lag, (lag) => plural(lag, "entry", "entries"))],
     ["Sessions", known(server.sessions, number)],
-    ["Disk", known(disk, ({ condition, free_bytes }) => `${label(condition)}${free_bytes == null ? "" : `, ${size(free_bytes)} free`}`)],
+    [
+      "Disk",
+      known(
+        disk,
+        ({ condition, free_bytes }) => `${label(condition)}${free_bytes == null ? "" : `, ${size(free_bytes)} free`}`,
+      ),
+    ],
     ["Data", known(disk, ({ checkpoint_bytes }) => `${size(checkpoint_bytes)}, and ${size(server.log_bytes)} of WAL`)],
     ["Quarantined", disk?.quarantine.length > 0 && plural(disk.quarantine.length, "copy", "copies")],
     ["Memory limit", known(memory?.limit_bytes, size)],
@@ -63,13 +72,15 @@ function Server({ server }) {
           ${server.drained
             ? html`<${Button} kind="small" icon="play" onClick=${() => undrain(server)}>Undrain<//>`
             : html`<${Button} kind="small" icon="pause" onClick=${() => drain(server)}>Drain<//>`}
-          ${role === "follower" && server.state === "serving" && html`<${Button} kind="small" onClick=${() => makeLeader(server)}>Make leader<//>`}
+          ${role === "follower" && server.state === "serving" && html`
+            <${Button} kind="small" onClick=${() => makeLeader(server)}>Make leader<//>`}
         </footer>`}
     <//>`;
 }
 
 export function Servers({ cluster }) {
-  if (!identity().monitors_cluster) return html`<${PageHeader} title="Servers" /><${Card}><${Forbidden} permission="monitor cluster" /><//>`;
+  if (!identity().monitors_cluster)
+    return html`<${PageHeader} title="Servers" /><${Card}><${Forbidden} permission="monitor cluster" /><//>`;
   const { data } = cluster;
   return html`
     <${PageHeader} title="Servers">

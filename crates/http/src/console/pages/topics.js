@@ -25,18 +25,46 @@ const RETENTION_FIELDS = [
 
 const PLACE_FIELDS = [
   { name: "offset", label: "Offset", type: "number", required: true, when: ({ place }) => place === "offset" },
-  { name: "time", label: "Time", type: "instant", required: true, hint: "In this browser's time zone.", when: ({ place }) => place === "time" },
+  {
+    name: "time",
+    label: "Time",
+    type: "instant",
+    required: true,
+    hint: "In this browser's time zone.",
+    when: ({ place }) => place === "time",
+  },
 ];
 
-const lagOf = ({ slowest_cursor: cursor }) => (cursor ? html`<${Depth} count=${cursor.lag} tone=${ageTone(cursor.stats)} />` : html`<span class="faint">${NONE}</span>`);
+const lagOf = ({ slowest_cursor: cursor }) =>
+  cursor
+    ? html`<${Depth} count=${cursor.lag} tone=${ageTone(cursor.stats)} />`
+    : html`<span class="faint">${NONE}</span>`;
 
 const COLUMNS = [
   { title: "Name", kind: "name", sort: "name", cell: ({ name }) => html`<${Link} kind="topic" name=${name} />` },
   { ...columns.received, title: "Published", kind: "number" },
-  { title: "Subscriptions", kind: "number widest", cell: ({ subscriptions }) => html`<${Value} of=${subscriptions} format=${number} />` },
-  { title: "Retained", kind: "number wide", sort: "depth", cell: ({ retained, depth }) => html`<${Value} of=${retained ? depth : null} format=${number} />` },
-  { title: "Oldest", kind: "number wide", sort: "age", cell: ({ stats }) => html`<${Value} of=${stats.oldest_age_ms} format=${age} />` },
-  { title: "Cursors", kind: "number widest", cell: ({ retained, cursors }) => html`<${Value} of=${retained ? cursors : null} format=${number} />` },
+  {
+    title: "Subscriptions",
+    kind: "number widest",
+    cell: ({ subscriptions }) => html`<${Value} of=${subscriptions} format=${number} />`,
+  },
+  {
+    title: "Retained",
+    kind: "number wide",
+    sort: "depth",
+    cell: ({ retained, depth }) => html`<${Value} of=${retained ? depth : null} format=${number} />`,
+  },
+  {
+    title: "Oldest",
+    kind: "number wide",
+    sort: "age",
+    cell: ({ stats }) => html`<${Value} of=${stats.oldest_age_ms} format=${age} />`,
+  },
+  {
+    title: "Cursors",
+    kind: "number widest",
+    cell: ({ retained, cursors }) => html`<${Value} of=${retained ? cursors : null} format=${number} />`,
+  },
   { title: "Cursor lag", kind: "number", sort: "lag", cell: lagOf },
 ];
 
@@ -47,7 +75,12 @@ function create() {
     title: "Create a topic",
     fields: [
       { name: "name", label: "Name", required: true, placeholder: "orders.created" },
-      { name: "retained", label: "Retain its messages", type: "checkbox", hint: "A retained topic can be browsed and replayed." },
+      {
+        name: "retained",
+        label: "Retain its messages",
+        type: "checkbox",
+        hint: "A retained topic can be browsed and replayed.",
+      },
       ...RETENTION_FIELDS.map((field) => ({ ...field, when: ({ retained }) => retained })),
     ],
     confirm: "Create topic",
@@ -62,12 +95,16 @@ function create() {
 }
 
 export function Topics() {
-  const button = maySome("manage", "topic") && html`<${Button} kind="primary" icon="plus" onClick=${create}>Create topic<//>`;
+  const button =
+    maySome("manage", "topic") && html`<${Button} kind="primary" icon="plus" onClick=${create}>Create topic<//>`;
   return html`
     <${PageHeader} title="Topics">${button}<//>
     <${Listing} kind="topics" columns=${COLUMNS} filters=${FILTERS} defaultSort="lag"
       summary=${(totals) => `${plural(totals.depth, "message")} retained · ${rate(totals.received_per_minute)} published`}
-      empty=${html`<${Empty} icon="radio-tower" title="No topics">A topic copies each message to all its subscribers, and can retain it for replay.<//>`} />`;
+      empty=${html`
+        <${Empty} icon="radio-tower" title="No topics">
+          A topic copies each message to all its subscribers, and can retain it for replay.
+        <//>`} />`;
 }
 
 /** Asks where to move a cursor, and then for a confirmation with the number of offsets that it skips or repeats. */
@@ -75,23 +112,34 @@ function moveCursor(topic, cursor) {
   const url = path`topics/${topic}/cursors/${cursor}`;
   async function confirm({ place, offset, time }) {
     const [{ log }, { committed }] = await Promise.all([request("GET", path`topics/${topic}`), request("GET", url)]);
-    const atTime = async () => (await request("GET", withQuery(path`topics/${topic}/messages`, { time, limit: 1 }))).messages[0]?.offset ?? log.end + 1;
+    const atTime = async () =>
+      (await request("GET", withQuery(path`topics/${topic}/messages`, { time, limit: 1 }))).messages[0]?.offset ??
+      log.end + 1;
     const target = place === "time" ? await atTime() : { earliest: log.first, latest: log.end + 1, offset }[place];
-    if (target < log.first || target > log.end + 1) throw new Error(`the offset must be between ${log.first} and ${log.end + 1}`);
+    if (target < log.first || target > log.end + 1)
+      throw new Error(`the offset must be between ${log.first} and ${log.end + 1}`);
     const distance = target - Math.max(committed + 1, log.first);
-    const effect = `${distance < 0 ? "replay" : "skip"} ${log.retention.last_per_key ? "up to " : ""}${plural(Math.abs(distance), "message")}`;
+    // Messages that a later one with the same key replaced leave gaps in the offsets.
+    const bound = log.retention.last_per_key ? "up to " : "";
+    const effect = `${distance < 0 ? "replay" : "skip"} ${bound}${plural(Math.abs(distance), "message")}`;
     ask({
       title: `Move ${cursor} to offset ${target}?`,
       body: html`<p>Its consumer will <strong>${effect}</strong>, and must open the cursor again.</p>`,
       confirm: `Move and ${effect}`,
       danger: true,
       async action() {
-        await change("PUT", url, { offset: target });
+        // Retention may have removed the oldest offset by now.
+        await change("PUT", url, place === "earliest" ? { start: place } : { offset: target });
         return `Moved ${cursor} to offset ${target}.`;
       },
     });
   }
-  const places = { earliest: "The oldest message", latest: "After the newest message", offset: "An offset", time: "A time" };
+  const places = {
+    earliest: "The oldest message",
+    latest: "After the newest message",
+    offset: "An offset",
+    time: "A time",
+  };
   ask({
     title: `Move ${cursor}`,
     fields: [{ name: "place", label: "Continue at", type: "select", options: places }, ...PLACE_FIELDS],
@@ -104,7 +152,9 @@ function moveCursor(topic, cursor) {
 function deleteCursor(topic, { name, lag }) {
   ask({
     title: `Delete the cursor ${name}?`,
-    body: html`<p>Its position is lost, with <strong>${plural(lag, "message")}</strong> still unread. The topic keeps its messages.</p>`,
+    body: html`
+      <p>Its position is lost, with <strong>${plural(lag, "message")}</strong> still unread.</p>
+      <p>The topic keeps its messages.</p>`,
     confirm: "Delete cursor",
     danger: true,
     async action() {
@@ -119,7 +169,12 @@ function Cursors({ topic, mayChange }) {
     <${Button} kind="small" label="Move ${cursor.name}" onClick=${() => moveCursor(topic, cursor.name)}>Move<//>
     <${Button} kind="small quiet" icon="trash" label="Delete ${cursor.name}" onClick=${() => deleteCursor(topic, cursor)} />`;
   const cursorColumns = [
-    { title: "Cursor", kind: "name", cell: ({ name, missed }) => html`${name} ${missed > 0 && html`<${Badge} tone="bad">Missed ${number(missed)}<//>`}` },
+    {
+      title: "Cursor",
+      kind: "name",
+      cell: ({ name, missed }) =>
+        html`${name} ${missed > 0 && html`<${Badge} tone="bad">Missed ${number(missed)}<//>`}`,
+    },
     { title: "Lag", kind: "number", cell: ({ lag, stats }) => html`<${Depth} count=${lag} tone=${ageTone(stats)} />` },
     { ...columns.oldest, title: "Oldest unread", kind: "number wide" },
     columns.acked,
@@ -129,7 +184,8 @@ function Cursors({ topic, mayChange }) {
   ];
   return html`
     <${Card} title="Cursors">
-      <${PagedTable} label="Cursors" url=${path`topics/${topic}/cursors`} field="cursors" columns=${cursorColumns.filter(Boolean)} rowKey=${({ name }) => name}
+      <${PagedTable} label="Cursors" url=${path`topics/${topic}/cursors`} field="cursors"
+        columns=${cursorColumns.filter(Boolean)} rowKey=${({ name }) => name}
         empty=${html`<${Empty} title="No cursors">A cursor stores how far a consumer has read this topic.<//>`} />
     <//>`;
 }
@@ -144,17 +200,32 @@ function Messages({ name, log }) {
       await request("GET", withQuery(url, { ...values, limit: 1 }));
       setStart({ place, ...values });
     }
-    return ask({ title: `Show messages from ${place === "time" ? "a time" : "an offset"}`, fields, initial: { time: Date.now(), ...start }, confirm: "Show", action });
+    return ask({
+      title: `Show messages from ${place === "time" ? "a time" : "an offset"}`,
+      fields,
+      initial: { time: Date.now(), ...start },
+      confirm: "Show",
+      action,
+    });
   }
 
-  // The newest messages are paged backwards by offset. `before` is the first offset of the previous page.
+  // The API reads forwards, so the newest messages are paged in windows of offsets. A position is a window's last offset.
+  const windowStart = (last) => Math.max(log.first, last - MESSAGES_PER_PAGE + 1);
   const backwards = {
-    url: (before) => {
-      const offset = before && Math.max(log.first, before - MESSAGES_PER_PAGE);
-      return withQuery(url, before ? { offset, limit: Math.max(1, before - offset) } : { last: MESSAGES_PER_PAGE, limit: MESSAGES_PER_PAGE });
-    },
-    next: ({ messages }) => messages[0]?.offset > log.first && messages[0].offset,
-    messages: ({ messages }) => messages.toReversed(),
+    url: (last) =>
+      withQuery(url, {
+        ...(last ? { offset: windowStart(last) } : { last: MESSAGES_PER_PAGE }),
+        limit: MESSAGES_PER_PAGE,
+      }),
+    next: ({ end }, last = end) => windowStart(last) > log.first && windowStart(last) - 1,
+    messages: ({ messages, end }, last = end) => messages.filter(({ offset }) => offset <= last).reverse(),
+    note: ({ up_to, end }, last = end) =>
+      up_to < last &&
+      html`
+      <p class="padded muted">
+        The messages after #${up_to} do not fit on this page.${" "}
+        <${Button} kind="small" onClick=${() => setStart({ place: "offset", offset: up_to + 1 })}>Show them<//>
+      </p>`,
   };
   const forwards = {
     url: (bookmark) => withQuery(url, { ...(bookmark ? { bookmark } : start), limit: MESSAGES_PER_PAGE }),
@@ -170,32 +241,40 @@ function Messages({ name, log }) {
 
 function Retention({ name, log, mayManage }) {
   const url = path`topics/${name}/retention`;
-  const start = () => ask({
-    title: `Retain ${name}`,
-    fields: RETENTION_FIELDS,
-    confirm: "Start retaining",
-    async action(retention) {
-      await ensure("PUT", url, retention);
-      return `${name} is retained from now on.`;
-    },
-  });
+  const start = () =>
+    ask({
+      title: `Retain ${name}`,
+      fields: RETENTION_FIELDS,
+      confirm: "Start retaining",
+      async action(retention) {
+        await ensure("PUT", url, retention);
+        return `${name} is retained from now on.`;
+      },
+    });
   if (!log) {
     const button = mayManage && html`<${Button} onClick=${start}>Retain messages<//>`;
-    return html`<${Card} title="Retention"><${Empty} title="This topic is not retained" action=${button}>Its messages go to the current subscribers only, and cannot be browsed or replayed.<//><//>`;
+    return html`
+      <${Card} title="Retention">
+        <${Empty} title="This topic is not retained" action=${button}>
+          Its messages go to the current subscribers only, and cannot be browsed or replayed.
+        <//>
+      <//>`;
   }
   const messages = plural(log.stats.ready, "message");
-  const stop = () => ask({
-    title: `Stop retaining ${name}?`,
-    body: html`<p>This deletes its <strong>${messages}</strong> and its cursors. It cannot be undone.</p>`,
-    confirm: `Stop and delete ${messages}`,
-    danger: true,
-    async action() {
-      await ensure("DELETE", url);
-      return `${name} is no longer retained.`;
-    },
-  });
+  const stop = () =>
+    ask({
+      title: `Stop retaining ${name}?`,
+      body: html`<p>This deletes its <strong>${messages}</strong> and its cursors. It cannot be undone.</p>`,
+      confirm: `Stop and delete ${messages}`,
+      danger: true,
+      async action() {
+        await ensure("DELETE", url);
+        return `${name} is no longer retained.`;
+      },
+    });
   return html`
-    <${Settings} title="Retention" description="Lowering a limit deletes the messages beyond it at once." fields=${RETENTION_FIELDS} values=${log.retention}
+    <${Settings} title="Retention" description="Lowering a limit deletes the messages beyond it at once."
+      fields=${RETENTION_FIELDS} values=${log.retention}
       save=${mayManage && ((changes) => ensure("PUT", url, { ...log.retention, ...changes }))}
       actions=${mayManage && html`<${Button} kind="small danger" onClick=${stop}>Stop retaining<//>`} />`;
 }
@@ -204,7 +283,9 @@ function remove({ name, log }) {
   const messages = plural(log?.stats.ready ?? 0, "retained message");
   ask({
     title: `Delete ${name}?`,
-    body: html`<p>This deletes the topic with its <strong>${messages}</strong> and its cursors. It cannot be undone. Copies in queues and inboxes stay.</p>`,
+    body: html`
+      <p>This deletes the topic with its <strong>${messages}</strong> and its cursors.</p>
+      <p>It cannot be undone. Copies in queues and inboxes stay.</p>`,
     confirm: log ? `Delete topic and ${messages}` : "Delete topic",
     danger: true,
     async action() {
@@ -219,18 +300,35 @@ export function Topic({ name, tab }) {
   const url = path`topics/${name}`;
   const resource = useResource(url);
   const row = useRow("topics", name);
-  const [mayPublish, mayRead, mayManage] = [useMay("publish", "topic", name), useMay("subscribe", "topic", name), useMay("manage", "topic", name)];
+  const [mayPublish, mayRead, mayManage] = [
+    useMay("publish", "topic", name),
+    useMay("subscribe", "topic", name),
+    useMay("manage", "topic", name),
+  ];
 
   function content(topic) {
     const { log } = topic;
     const slowest = row?.slowest_cursor;
     const count = log?.stats.ready;
     const figures = [
-      { label: "Published", value: rate(row?.stats.received_per_minute), note: log && `${number(log.stats.counters.received)} in total` },
+      {
+        label: "Published",
+        value: rate(row?.stats.received_per_minute),
+        note: log && `${number(log.stats.counters.received)} in total`,
+      },
       { label: "Subscriptions", value: number(row?.subscriptions), note: "including filters" },
-      log && { label: "Retained", value: number(count), note: count > 0 ? `offsets ${log.first} to ${log.end}` : "empty" },
+      log && {
+        label: "Retained",
+        value: number(count),
+        note: count > 0 ? `offsets ${log.first} to ${log.end}` : "empty",
+      },
       log && { label: "Oldest message", value: age(log.stats.oldest_age_ms), note: `${size(log.stats.bytes)} stored` },
-      log && { label: "Cursor lag", value: number(slowest?.lag), tone: slowest && ageTone(slowest.stats), note: slowest ? `${slowest.name} is slowest` : "no cursors" },
+      log && {
+        label: "Cursor lag",
+        value: number(slowest?.lag),
+        tone: slowest && ageTone(slowest.stats),
+        note: slowest ? `${slowest.name} is slowest` : "no cursors",
+      },
     ];
     const cursors = log && html`<${Cursors} topic=${name} mayChange=${mayManage || mayRead} />`;
     return {
@@ -239,14 +337,36 @@ export function Topic({ name, tab }) {
         ${mayManage && html`
           ${log && html`<${Button} disabled=${count === 0} onClick=${() => purge({ name, url: `${url}/messages`, count })}>Purge<//>`}
           <${Button} icon="trash" label="Delete topic" onClick=${() => remove(topic)} />`}
-        ${mayPublish && html`<${Button} kind="primary" icon="send" onClick=${() => compose({ to: { topic: name } })}>Publish message<//>`}`,
-      summary: html`<${Figures} figures=${figures.filter(Boolean)} />`,
+        ${mayPublish && html`
+          <${Button} kind="primary" icon="send" onClick=${() => compose({ to: { topic: name } })}>Publish message<//>`}`,
+      summary: html`<${Figures} figures=${figures} />`,
       tabs: [
         { id: "activity", title: "Activity", content: html`${cursors}<${History} scope=${{ topic: name }} />` },
-        mayRead && { id: "messages", title: "Messages", count, content: log ? html`<${Messages} name=${name} log=${log} />` : html`<${Retention} name=${name} mayManage=${mayManage} />` },
-        mayRead && { id: "scheduled", title: "Scheduled", content: html`<${Scheduled} query=${{ topic: name }} mayCancel=${mayManage} />` },
-        { id: "subscriptions", title: "Subscriptions", count: row?.subscriptions, content: html`<${Subscriptions} kind="topic" name=${name} mayChange=${mayRead && (maySome("manage", "queue") || maySome("manage", "client"))} />` },
-        { id: "settings", title: "Settings", content: html`<${Retention} name=${name} log=${log} mayManage=${mayManage} />` },
+        mayRead && {
+          id: "messages",
+          title: "Messages",
+          count,
+          content: log
+            ? html`<${Messages} name=${name} log=${log} />`
+            : html`<${Retention} name=${name} mayManage=${mayManage} />`,
+        },
+        mayRead && {
+          id: "scheduled",
+          title: "Scheduled",
+          content: html`<${Scheduled} query=${{ topic: name }} mayCancel=${mayManage} />`,
+        },
+        {
+          id: "subscriptions",
+          title: "Subscriptions",
+          count: row?.subscriptions,
+          content: html`<${Subscriptions} kind="topic" name=${name}
+            mayChange=${mayRead && (maySome("manage", "queue") || maySome("manage", "client"))} />`,
+        },
+        {
+          id: "settings",
+          title: "Settings",
+          content: html`<${Retention} name=${name} log=${log} mayManage=${mayManage} />`,
+        },
       ],
     };
   }

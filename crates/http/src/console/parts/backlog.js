@@ -21,22 +21,38 @@ export function diagnose({ depth, stats, paused, dead_letter, fullness, stalled_
   const waiting = `${plural(depth, "message")} waiting, the oldest for ${age(stats.oldest_age_ms)}`;
   if (fullness >= NEARLY_FULL) {
     const label = fullness >= 1 ? "Full" : `${Math.floor(fullness * 100)}% full`;
-    return finding("bad", label, `is ${label.toLowerCase()}`, "Add consumers or raise its limits. A full queue rejects or drops messages.");
+    return finding(
+      "bad",
+      label,
+      `is ${label.toLowerCase()}`,
+      "Add consumers or raise its limits. A full queue rejects or drops messages.",
+    );
   }
   if (stalled_ms >= STUCK_MS && stalled_consumer) {
     const { id, server, in_flight } = stalled_consumer;
-    const action = `Consumer ${id}${server ? `, connected to ${server},` : ""} holds ${plural(in_flight, "message")}. Restart it if its work should not take this long.`;
+    const holder = `Consumer ${id}${server ? `, connected to ${server},` : ""} holds ${plural(in_flight, "message")}.`;
+    const action = `${holder} Restart it if its work should not take this long.`;
     return finding("bad", "Stuck consumer", `has a consumer that has acked nothing for ${age(stalled_ms)}`, action);
   }
-  if (paused) return finding("info", "Paused", "is paused", "It accepts messages, but delivers none until it is resumed.");
+  if (paused)
+    return finding("info", "Paused", "is paused", "It accepts messages, but delivers none until it is resumed.");
   if (dead_letter && depth > 0) {
-    return finding("warning", "Dead letters", `holds ${plural(depth, "failed message")}`, "Read why they failed, fix the cause, and redrive them.");
+    return finding(
+      "warning",
+      "Dead letters",
+      `holds ${plural(depth, "failed message")}`,
+      "Read why they failed, fix the cause, and redrive them.",
+    );
   }
   if (!ageTone(stats)) return undefined;
   // A consumer over HTTP is attached only while it holds leases.
-  if (stats.consumers === 0 && stats.acked_per_minute === 0) return finding("warning", "No consumers", `has no consumers and ${waiting}`, "Start a consumer.");
+  if (stats.consumers === 0 && stats.acked_per_minute === 0)
+    return finding("warning", "No consumers", `has no consumers and ${waiting}`, "Start a consumer.");
   const surplus = stats.acked_per_minute - stats.received_per_minute;
-  const action = surplus > 0 ? `At the current rates it is empty in ${age((depth / surplus) * 60_000)}.` : "Its backlog is not shrinking. Add consumers.";
+  const action =
+    surplus > 0
+      ? `At the current rates it is empty in ${age((depth / surplus) * 60_000)}.`
+      : "Its backlog is not shrinking. Add consumers.";
   return finding("warning", "Behind", `has ${waiting}`, action);
 }
 
@@ -58,20 +74,46 @@ export function Depth({ count, tone = "" }) {
 
 /** The columns that queues and inboxes share. */
 export const columns = {
-  depth: { title: "Backlog", kind: "number", sort: "depth", cell: ({ depth, stats }) => html`<${Depth} count=${depth} tone=${ageTone(stats)} />` },
-  oldest: { title: "Oldest", kind: "number", sort: "age", cell: ({ stats }) => html`<${Value} of=${stats.oldest_age_ms} format=${age} tone=${ageTone(stats)} />` },
-  received: { title: "In", kind: "number wide", sort: "rate", cell: ({ stats }) => html`<${Value} of=${stats.received_per_minute} format=${rate} />` },
-  acked: { title: "Acked", kind: "number wide", cell: ({ stats }) => html`<${Value} of=${stats.acked_per_minute} format=${rate} />` },
+  depth: {
+    title: "Backlog",
+    kind: "number",
+    sort: "depth",
+    cell: ({ depth, stats }) => html`<${Depth} count=${depth} tone=${ageTone(stats)} />`,
+  },
+  oldest: {
+    title: "Oldest",
+    kind: "number",
+    sort: "age",
+    cell: ({ stats }) => html`<${Value} of=${stats.oldest_age_ms} format=${age} tone=${ageTone(stats)} />`,
+  },
+  received: {
+    title: "In",
+    kind: "number wide",
+    sort: "rate",
+    cell: ({ stats }) => html`<${Value} of=${stats.received_per_minute} format=${rate} />`,
+  },
+  acked: {
+    title: "Acked",
+    kind: "number wide",
+    cell: ({ stats }) => html`<${Value} of=${stats.acked_per_minute} format=${rate} />`,
+  },
 };
 
 /** The key figures of a queue or an inbox, followed by `more`. */
 export function BacklogFigures({ stats, more }) {
   const parts = { ready: stats.ready, "in flight": stats.in_flight, blocked: stats.blocked, retrying: stats.retrying };
-  const breakdown = Object.entries(parts).filter(([, count]) => count > 0).map(([state, count]) => `${number(count)} ${state}`.replaceAll(" ", "\u00a0"));
+  const breakdown = Object.entries(parts)
+    .filter(([, count]) => count > 0)
+    .map(([state, count]) => `${number(count)} ${state}`.replaceAll(" ", "\u00a0"));
   return html`
     <${Figures} figures=${[
       { label: "Backlog", value: number(depthOf(stats)), note: breakdown.join(", ") || "empty" },
-      { label: "Oldest message", value: age(stats.oldest_age_ms), tone: ageTone(stats), note: `${size(stats.bytes)} stored` },
+      {
+        label: "Oldest message",
+        value: age(stats.oldest_age_ms),
+        tone: ageTone(stats),
+        note: `${size(stats.bytes)} stored`,
+      },
       { label: "In", value: rate(stats.received_per_minute), note: `${number(stats.counters.received)} in total` },
       { label: "Acked", value: rate(stats.acked_per_minute), note: `${number(stats.counters.acked)} in total` },
       ...more,

@@ -5,7 +5,14 @@ import { Badge, Empty, Icon, Prose, TONE_ICONS, Time } from "../ui/basics.js";
 
 const HEALTH_TONES = { healthy: "good", degraded: "warning", unavailable: "bad" };
 const SEVERITY_TONES = { critical: "bad", warning: "warning", info: "info" };
-const STATE_TONES = { serving: "good", up: "good", drained: "info", starting: "info", not_started: "info", catching_up: "warning" };
+const STATE_TONES = {
+  serving: "good",
+  up: "good",
+  drained: "info",
+  starting: "info",
+  not_started: "info",
+  catching_up: "warning",
+};
 
 /** The health in a resource as `{ word, tone, icon }`. Outdated data says nothing about the cluster's health now. */
 export function healthOf({ data, error }) {
@@ -26,8 +33,11 @@ export function Verdict({ cluster, findings = [] }) {
   const { data, error } = cluster;
   const { word, tone, icon } = healthOf(cluster);
   const current = error ? undefined : data;
-  const problems = (current?.problems ?? []).map(({ severity, message, action }) => (
-    { tone: SEVERITY_TONES[severity], message: html`<${Message} text=${message} servers=${data.servers} />`, action: html`<${Prose} text=${action} />` }));
+  const problems = (current?.problems ?? []).map(({ severity, message, action }) => ({
+    tone: SEVERITY_TONES[severity],
+    message: html`<${Message} text=${message} servers=${data.servers} />`,
+    action: html`<${Prose} text=${action} />`,
+  }));
   const all = [...problems, ...(current ? findings : [])];
   return html`
     <section class="card verdict ${tone}" aria-label="Health">
@@ -35,7 +45,11 @@ export function Verdict({ cluster, findings = [] }) {
         <${Icon} name=${icon} />
         <div role="status">
           <h2>${current ? `Cluster ${data.health}` : word}</h2>
-          <p>${error ? `The cluster's health is unknown: ${error.message}.` : html`<${Message} text=${data?.headline ?? "asking the servers"} servers=${data?.servers ?? []} />`}</p>
+          <p>
+            ${error
+              ? `The cluster's health is unknown: ${error.message}.`
+              : html`<${Message} text=${data?.headline ?? "asking the servers"} servers=${data?.servers ?? []} />`}
+          </p>
         </div>
         ${current && html`
           <dl>
@@ -47,12 +61,16 @@ export function Verdict({ cluster, findings = [] }) {
       ${all.length > 0 && html`
         <ul aria-label=${plural(all.length, "problem")}>
           ${all.map(({ tone, message, action }) => html`
-            <li class=${tone}><${Icon} name=${TONE_ICONS[tone]} /><p><strong>${message}</strong><span class="muted">${action}</span></p></li>`)}
+            <li class=${tone}>
+              <${Icon} name=${TONE_ICONS[tone]} />
+              <p><strong>${message}</strong><span class="muted">${action}</span></p>
+            </li>`)}
         </ul>`}
     </section>`;
 }
 
-export const ServerState = ({ server }) => html`<${Badge} tone=${STATE_TONES[server.state] ?? "bad"}>${label(server.state)}<//>`;
+export const ServerState = ({ server }) =>
+  html`<${Badge} tone=${STATE_TONES[server.state] ?? "bad"}>${label(server.state)}<//>`;
 
 export function Events({ events, servers }) {
   if (events.length === 0) return html`<${Empty} title="No events">Elections, failures and drains appear here.<//>`;

@@ -23,7 +23,9 @@ export function Destination({ to }) {
  */
 export function DetailPage({ kind, name, tab, resource, content }) {
   const { badges, actions, summary, tabs } = resource.data ? content(resource.data) : {};
-  const links = tabs?.filter(Boolean).map((tab) => ({ ...tab, href: href(kind, name, tab.id), count: tab.count > 0 && number(tab.count) }));
+  const links = tabs
+    ?.filter(Boolean)
+    .map((tab) => ({ ...tab, href: href(kind, name, tab.id), count: tab.count > 0 && number(tab.count) }));
   const current = links?.find(({ id }) => id === tab) ?? links?.[0];
   return html`
     <${PageHeader} title=${name} parent=${{ title: label(kind), href: href(kind) }} badges=${badges}>${actions}<//>
@@ -39,8 +41,11 @@ export function Settings({ title, description, fields, values, save, actions }) 
     await save(changes);
     return "Saved.";
   }
-  const edit = () => ask({ title: `Edit ${title.toLowerCase()}`, fields, initial: values, confirm: "Save", action });
-  const buttons = html`${actions}${save && html`<${Button} kind="small" icon="pencil" label="Edit ${title.toLowerCase()}" onClick=${edit}>Edit<//>`}`;
+  const edit = () =>
+    ask({ title: `Edit ${title.toLowerCase()}`, body: description, fields, initial: values, confirm: "Save", action });
+  const buttons = html`
+    ${actions}
+    ${save && html`<${Button} kind="small" icon="pencil" label="Edit ${title.toLowerCase()}" onClick=${edit}>Edit<//>`}`;
   return html`
     <${Card} title=${title} description=${description} actions=${buttons}>
       <${Facts} facts=${fields.map((field) => [field.label, describe(field, values[field.name])])} />
@@ -49,23 +54,44 @@ export function Settings({ title, description, fields, values, save, actions }) 
 
 /** How the messages of a queue or an inbox have ended. */
 export function Counters({ counters }) {
-  const shown = ["received", "acked", "dead_lettered", "expired", "dropped", "skipped", "purged", "redriven", "cancelled"];
+  const shown = [
+    "received",
+    "acked",
+    "dead_lettered",
+    "expired",
+    "dropped",
+    "skipped",
+    "purged",
+    "redriven",
+    "cancelled",
+  ];
   const title = (name) => (name === "dead_lettered" ? "Dead-lettered" : label(name));
-  return html`<${Card} title="Messages since creation"><${Facts} facts=${shown.map((name) => [title(name), number(counters[name])])} /><//>`;
+  return html`
+    <${Card} title="Messages since creation">
+      <${Facts} facts=${shown.map((name) => [title(name), number(counters[name])])} />
+    <//>`;
 }
 
 /** Asks before removing `count` messages with `DELETE url`. */
 export function purge({ name, url, count, remark }) {
   ask({
     title: `Purge ${name}?`,
-    body: html`<p>This deletes <strong>${plural(count, "message")}</strong>, and any that arrive before you confirm. It cannot be undone. ${remark}</p>`,
+    body: html`
+      <p>This deletes <strong>${plural(count, "message")}</strong>, and any that arrive before you confirm.</p>
+      <p>It cannot be undone. ${remark}</p>`,
     confirm: `Purge ${plural(count, "message")}`,
     danger: true,
     action: async () => `Purged ${plural((await change("DELETE", url)).removed, "message")}.`,
   });
 }
 
-export const OVERFLOW_FIELD = { name: "overflow", label: "When full", type: "select", half: true, options: { reject: "Reject new messages", "drop-oldest": "Drop the oldest" } };
+export const OVERFLOW_FIELD = {
+  name: "overflow",
+  label: "When full",
+  type: "select",
+  half: true,
+  options: { reject: "Reject new messages", "drop-oldest": "Drop the oldest" },
+};
 
 export const RETRY_FIELDS = [
   { name: "max_attempts", label: "Attempts before dead-lettering", type: "number", unset: "No limit", half: true },

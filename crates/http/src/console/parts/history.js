@@ -25,23 +25,33 @@ function Charts({ history, scope }) {
   const line = (label, color, name) => ({ label, color, values: values(name) });
   const rates = scope.topic
     ? [line("Published", "blue", "received_per_second")]
-    : [line("In", "blue", "received_per_second"), line("Acked", "teal", "acked_per_second"), line("Dead-lettered", "rose", "dead_lettered_per_second")];
+    : [
+        line("In", "blue", "received_per_second"),
+        line("Acked", "teal", "acked_per_second"),
+        line("Dead-lettered", "rose", "dead_lettered_per_second"),
+      ];
   const latencies = [line("p99", "violet", "latency_p99_ms"), line("Median", "grey", "latency_p50_ms")];
   const isWhole = !scope.queue && !scope.topic && !scope.client;
   return html`
     <div class="charts">
       <${Chart} title="Message rate" times=${times} series=${rates} format=${perSecond} formatAxis=${compact} />
-      <${Chart} title=${scope.topic ? "Retained" : "Backlog"} times=${times} series=${[line("Messages", "ochre", "backlog")]} format=${number} formatAxis=${compact} />
+      <${Chart} title=${scope.topic ? "Retained" : "Backlog"} times=${times}
+        series=${[line("Messages", "ochre", "backlog")]} format=${number} formatAxis=${compact} />
       ${isWhole && html`<${Chart} title="Publish ack latency" times=${times} series=${latencies} format=${duration} />`}
     </div>`;
 }
 
 /** `scope` holds the query of `/v1/history`, such as `{ queue: "jobs" }`. */
 export function History({ scope }) {
-  const resource = useResource(withQuery("history", { ...scope, points: points.use() }), { intervalMs: INTERVAL_MS, keep: true });
+  const resource = useResource(withQuery("history", { ...scope, points: points.use() }), {
+    intervalMs: INTERVAL_MS,
+    keep: true,
+  });
   return html`
     <section class="history" aria-label="Traffic">
       <header><h2>Traffic</h2><${Segments} label="Period" options=${PERIODS} value=${points.get()} onChange=${points.set} /></header>
-      ${resource.data ? html`<${Charts} history=${resource.data} scope=${scope} />` : html`<${Card}><${Loaded} resource=${resource} /><//>`}
+      ${resource.data
+        ? html`<${Charts} history=${resource.data} scope=${scope} />`
+        : html`<${Card}><${Loaded} resource=${resource} /><//>`}
     </section>`;
 }

@@ -37,7 +37,8 @@ function Search({ label, value }) {
   return html`
     <div class="search">
       <${Icon} name="search" />
-      <input ref=${input} type="search" aria-label=${label} aria-keyshortcuts="/" placeholder=${label} maxlength="255" spellcheck=${false}
+      <input ref=${input} type="search" aria-label=${label} aria-keyshortcuts="/" placeholder=${label}
+        maxlength="255" spellcheck=${false}
         value=${typed ?? value} onInput=${(event) => setTyped(event.target.value)} />
       <kbd aria-hidden="true">/</kbd>
     </div>`;
@@ -53,21 +54,34 @@ export function Listing({ kind, columns, filters, defaultSort, summary, empty })
   const filter = Object.hasOwn(filters, query.filter) ? query.filter : "all";
   const page = Math.max(1, parseInt(query.page) || 1);
   const offset = (page - 1) * PAGE_SIZE;
-  const url = withQuery(`overview/${kind}`, { search, sort, order, offset, limit: PAGE_SIZE, ...filters[filter].query });
+  const url = withQuery(`overview/${kind}`, {
+    search,
+    sort,
+    order,
+    offset,
+    limit: PAGE_SIZE,
+    ...filters[filter].query,
+  });
   const resource = useResource(url, { keep: true });
 
-  const onSort = (key) => setQuery({ sort: key, order: key === sort ? { asc: "desc", desc: "asc" }[order] : firstOrder(key), page: null });
+  const onSort = (key) =>
+    setQuery({ sort: key, order: key === sort ? { asc: "desc", desc: "asc" }[order] : firstOrder(key), page: null });
   const turn = (pages) => () => setQuery({ page: page + pages });
   const titles = Object.fromEntries(Object.entries(filters).map(([id, { title }]) => [id, title]));
   const showAll = html`<${Button} onClick=${() => setQuery({ search: null, filter: null, page: null })}>Show all ${kind}<//>`;
 
   function rows({ total, totals, items, approximate }) {
-    if (items.length === 0) return search || filter !== "all" || page > 1 ? html`<${Empty} icon="search" title="No ${kind} match" action=${showAll} />` : empty;
+    if (items.length === 0)
+      return search || filter !== "all" || page > 1
+        ? html`<${Empty} icon="search" title="No ${kind} match" action=${showAll} />`
+        : empty;
     const hasMore = offset + PAGE_SIZE < total && offset + PAGE_SIZE <= OFFSET_MAX;
     return html`
-      <${Table} label=${kind} columns=${columns} rows=${items} rowKey=${(row) => row.name} sort=${sort} order=${order} onSort=${onSort} />
+      <${Table} label=${kind} columns=${columns} rows=${items} rowKey=${(row) => row.name}
+        sort=${sort} order=${order} onSort=${onSort} />
       <${Pager} back=${page > 1 ? turn(-1) : null} forward=${hasMore ? turn(1) : null}>
-        ${number(offset + 1)}–${number(offset + items.length)} of ${number(total)} · ${summary(totals)}${approximate && " · the order is still approximate"}
+        ${number(offset + 1)}–${number(offset + items.length)} of ${number(total)} · ${summary(totals)}
+        ${approximate && " · the order is still approximate"}
       <//>`;
   }
   return html`

@@ -30,17 +30,26 @@ function highlight(json) {
 function Payload({ message }) {
   const bytes = bytesOf(message);
   const text = message.payload_base64 == null ? (message.payload ?? "") : null;
-  const views = text === null ? { hex: "Hex", raw: "Base64" } : { ...(isJson(text) && { json: "JSON" }), raw: "Text", hex: "Hex" };
+  const views =
+    text === null ? { hex: "Hex", raw: "Base64" } : { ...(isJson(text) && { json: "JSON" }), raw: "Text", hex: "Hex" };
   const [view, setView] = useState(Object.keys(views)[0]);
   const raw = text ?? message.payload_base64;
-  const content = { json: () => highlight(text), raw: () => raw, hex: () => hexDump(bytes.subarray(0, DUMPED_BYTES_MAX)) }[view]();
+  const content = {
+    json: () => highlight(text),
+    raw: () => raw,
+    hex: () => hexDump(bytes.subarray(0, DUMPED_BYTES_MAX)),
+  }[view]();
   return html`
     <div class="payload">
       <div class="actions">
         <${Segments} label="Payload format" options=${views} value=${view} onChange=${setView} />
-        <span class="muted">${size(bytes.length)}${view === "hex" && bytes.length > DUMPED_BYTES_MAX && `, the first ${size(DUMPED_BYTES_MAX)} shown`}</span>
+        <span class="muted">
+          ${size(bytes.length)}
+          ${view === "hex" && bytes.length > DUMPED_BYTES_MAX && `, the first ${size(DUMPED_BYTES_MAX)} shown`}
+        </span>
         <${CopyButton} text=${raw} />
-        <${Button} kind="small" icon="download" label="Download the payload" onClick=${() => download(bytes, `message-${message.message_id}`)} />
+        <${Button} kind="small" icon="download" label="Download the payload"
+          onClick=${() => download(bytes, `message-${message.message_id}`)} />
       </div>
       <pre class=${view} tabindex="0" role="group" aria-label="Payload">${content}</pre>
     </div>`;
@@ -60,7 +69,11 @@ function Details({ message, actions }) {
     ["Next attempt", message.retry_at != null && dateTime(message.retry_at)],
     ["Due", message.deliver_at != null && dateTime(message.deliver_at)],
     ["Expires in", message.ttl_ms != null && duration(message.ttl_ms)],
-    ["Receipt", receipt != null && `Sequence ${receipt.sequence} of producer ${receipt.producer} was ${receipt.outcome.delivered ? "" : "not "}delivered`],
+    [
+      "Receipt",
+      receipt != null &&
+        `Sequence ${receipt.sequence} of producer ${receipt.producer} was ${receipt.outcome.delivered ? "" : "not "}delivered`,
+    ],
   ];
   return html`
     <div class="details">
@@ -79,24 +92,27 @@ function Details({ message, actions }) {
 
 function preview({ payload, payload_base64, receipt }) {
   if (receipt) return html`<em>Delivery receipt</em>`;
-  if (payload_base64 != null) return html`<em>Binary, ${size(Math.floor((payload_base64.replace(/=+$/, "").length * 3) / 4))}</em>`;
+  if (payload_base64 != null)
+    return html`<em>Binary, ${size(Math.floor((payload_base64.replace(/=+$/, "").length * 3) / 4))}</em>`;
   return payload ? payload.slice(0, PREVIEW_CHARACTERS) : html`<em>Empty</em>`;
 }
 
 function status({ state, dead_letter, deliver_at }) {
   if (deliver_at) return html`<${Badge}>Due ${relative(deliver_at)}<//>`;
-  if (state && state !== "ready") return html`<${Badge} tone=${state === "in_flight" ? "info" : "warning"}>${label(state)}<//>`;
+  if (state && state !== "ready")
+    return html`<${Badge} tone=${state === "in_flight" ? "info" : "warning"}>${label(state)}<//>`;
   return dead_letter && html`<${Badge} tone="warning">${dead_letter.error ?? "Dead letter"}<//>`;
 }
 
 /**
- * Pages through messages. `url(position)` and `next(data)` are those of `usePages`, and `messages(data)` returns a page's
- * messages. `actions(message, data)` and `toolbar(data)` render buttons. The list stands still while a message is open.
+ * Pages through messages. `url` and `next` are those of `usePages`, and `messages(data, position)` returns a page's messages.
+ * `actions(message)` and `toolbar(data)` render buttons, and `note(data, position)` a remark above the list. The list stands
+ * still while a message is open.
  */
-export function MessageBrowser({ title = "Messages", url, next, messages, actions, toolbar, empty }) {
+export function MessageBrowser({ title = "Messages", url, next, messages, actions, toolbar, note, empty }) {
   const [opened, setOpened] = useState(null);
   const pages = usePages(url, next, { paused: opened !== null });
-  const rows = pages.data ? messages(pages.data) : [];
+  const rows = pages.data ? messages(pages.data, pages.position) : [];
   const keyOf = (message) => message.id ?? message.offset;
   if (opened !== null && !rows.some((message) => keyOf(message) === opened)) setOpened(null);
 
@@ -109,20 +125,24 @@ export function MessageBrowser({ title = "Messages", url, next, messages, action
           ${message.offset > 0 && html`<span class="offset">#${message.offset}</span>`}
           <time datetime=${message.timestamp}>${dateTime(message.timestamp)}</time>
           <span class="sender">${message.from}</span>
-          ${message.key != null && html`<span class="sender"><${Icon} name="key-round" /><span class="visually-hidden">key</span> ${message.key}</span>`}
+          ${message.key != null && html`
+            <span class="sender"><${Icon} name="key-round" /><span class="visually-hidden">key</span> ${message.key}</span>`}
           <code>${preview(message)}</code>
           ${status(message)}
         </button>
-        ${key === opened && html`<${Details} message=${message} actions=${actions?.(message, pages.data)} />`}
+        ${key === opened && html`<${Details} message=${message} actions=${actions?.(message)} />`}
       </li>`;
   };
   return html`
     <${Card} title=${title} actions=${pages.data && toolbar?.(pages.data)}>
       <${Loaded} resource=${pages}>
-        ${() => html`
+        ${(data) => html`
+          ${note?.(data, pages.position)}
           ${rows.length > 0 ? html`<ol class="messages">${rows.map(item)}</ol>` : empty}
           ${(rows.length > 0 || pages.back) && html`
-            <${Pager} ...${pages}>Page ${number(pages.number)} · ${opened === null ? "updates live" : "paused while a message is open"}<//>`}`}
+            <${Pager} ...${pages}>
+              Page ${number(pages.number)} · ${opened === null ? "updates live" : "paused while a message is open"}
+            <//>`}`}
       <//>
     <//>`;
 }
@@ -139,13 +159,19 @@ export function Scheduled({ query, count, mayCancel }) {
       action: async () => `Cancelled ${plural((await change("DELETE", withQuery(url, { id }))).removed, "message")}.`,
     });
   }
-  const all = ({ scheduled, next }) => `${count == null && next ? "more than " : ""}${plural(count || scheduled.length, "scheduled message")}`;
+  const all = ({ scheduled, next }) =>
+    `${count == null && next ? "more than " : ""}${plural(count || scheduled.length, "scheduled message")}`;
   return html`
     <${MessageBrowser} title="Scheduled messages"
       url=${(after) => withQuery(url, { after, limit: MESSAGES_PER_PAGE })}
       next=${(data) => data.next}
       messages=${(data) => data.scheduled.map(({ id, deliver_at, message }) => ({ ...message, id, deliver_at }))}
-      actions=${({ id }) => mayCancel && html`<${Button} kind="small danger" icon="x" onClick=${() => cancel("1 scheduled message", id)}>Cancel message<//>`}
-      toolbar=${(data) => mayCancel && data.scheduled.length > 0 && html`<${Button} kind="small danger" onClick=${() => cancel(all(data))}>Cancel all<//>`}
-      empty=${html`<${Empty} title="Nothing is scheduled">A message that is sent with a delay waits here until it is due.<//>`} />`;
+      actions=${({ id }) => mayCancel && html`
+        <${Button} kind="small danger" icon="x" onClick=${() => cancel("1 scheduled message", id)}>Cancel message<//>`}
+      toolbar=${(data) => mayCancel && data.scheduled.length > 0 && html`
+        <${Button} kind="small danger" onClick=${() => cancel(all(data))}>Cancel all<//>`}
+      empty=${html`
+        <${Empty} title="Nothing is scheduled">
+          A message that is sent with a delay waits here until it is due.
+        <//>`} />`;
 }

@@ -6,17 +6,43 @@ import { ask } from "../ui/dialog.js";
 import { splitDestination } from "./detail.js";
 
 const DESTINATION_FIELDS = [
-  { name: "kind", label: "To", type: "select", half: true, options: { client: "A client", queue: "A queue", topic: "A topic", all: "All clients" } },
+  {
+    name: "kind",
+    label: "To",
+    type: "select",
+    half: true,
+    options: { client: "A client", queue: "A queue", topic: "A topic", all: "All clients" },
+  },
   { name: "name", label: "Name", required: true, half: true, when: ({ kind }) => kind !== "all" },
 ];
 
 const MESSAGE_FIELDS = [
   { name: "payload", label: "Payload", type: "code", rows: 7, placeholder: '{"order": 17}' },
-  { name: "format", label: "Format", type: "select", half: true, options: { auto: "JSON if valid, or else text", json: "JSON", text: "Text", base64: "Binary, written in base64" } },
+  {
+    name: "format",
+    label: "Format",
+    type: "select",
+    half: true,
+    options: { auto: "JSON if valid, or else text", json: "JSON", text: "Text", base64: "Binary, written in base64" },
+  },
   { name: "key", label: "Key", unset: "None", half: true },
-  { name: "headers", label: "Headers", type: "lines", placeholder: "name: value", hint: "One per line.", advanced: true },
+  {
+    name: "headers",
+    label: "Headers",
+    type: "lines",
+    placeholder: "name: value",
+    hint: "One per line.",
+    advanced: true,
+  },
   { name: "from", label: "From client", unset: "anonymous", half: true, advanced: true },
-  { name: "priority", label: "Priority", type: "select", half: true, advanced: true, options: { 0: "0 (default)", 1: "1", 2: "2", 3: "3 (highest)" } },
+  {
+    name: "priority",
+    label: "Priority",
+    type: "select",
+    half: true,
+    advanced: true,
+    options: { 0: "0 (default)", 1: "1", 2: "2", 3: "3 (highest)" },
+  },
   { name: "delay_ms", label: "Delay", type: "duration", unset: "None", half: true, advanced: true },
   { name: "ttl_ms", label: "Time to live", type: "duration", unset: "No limit", half: true, advanced: true },
 ];
@@ -35,7 +61,11 @@ function toMessage(to, { payload, format, key, headers, from, priority, delay_ms
   const hasType = Object.keys(named).some((name) => name.toLowerCase() === "content-type");
   const isTypedAsJson = !hasType && ["auto", "json"].includes(format) && isJson(text);
   const message = {
-    to, from, key, delay_ms, ttl_ms,
+    to,
+    from,
+    key,
+    delay_ms,
+    ttl_ms,
     headers: named,
     priority: Number(priority),
     content_type: isTypedAsJson ? "application/json" : null,
@@ -47,7 +77,9 @@ function toMessage(to, { payload, format, key, headers, from, priority, delay_ms
 function describeAck({ offset, inboxes, matched, full, deliver_at }) {
   if (deliver_at) return `Scheduled for ${dateTime(deliver_at)}.`;
   if (matched == null && offset != null) return `Sent, at offset ${offset}.`;
-  return `Published to ${plural(inboxes, "subscriber")}${offset == null ? "" : `, and retained at offset ${offset}`}.${full ? ` ${full} skipped because they are full.` : ""}`;
+  const retained = offset == null ? "" : `, and retained at offset ${offset}`;
+  const skipped = full ? ` ${plural(full, "full subscriber was", "full subscribers were")} skipped.` : "";
+  return `Published to ${plural(inboxes, "subscriber")}${retained}.${skipped}`;
 }
 
 /** Opens the dialog for the destination `to`. Without one, it asks for it. `from` and `name` fill in those fields. */

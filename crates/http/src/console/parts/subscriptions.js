@@ -12,15 +12,29 @@ const WHEN_FULL = { skip: "Skip this subscriber", reject: "Reject the publish" }
 const isPattern = (filter) => /[*>]/.test(filter);
 
 function urlOf(kind, name, filter) {
-  return kind === "client" && !isPattern(filter) ? path`topics/${filter}/subscribers/${name}` : path`${kind}s/${name}/subscriptions/${filter}`;
+  return kind === "client" && !isPattern(filter)
+    ? path`topics/${filter}/subscribers/${name}`
+    : path`${kind}s/${name}/subscriptions/${filter}`;
 }
 
 /** Asks for the parts of a subscription that `known` lacks. */
 function subscribe(known) {
   const fields = [
-    { name: "kind", label: "Subscriber", type: "select", half: true, options: { queue: "A queue", client: "A client" } },
+    {
+      name: "kind",
+      label: "Subscriber",
+      type: "select",
+      half: true,
+      options: { queue: "A queue", client: "A client" },
+    },
     { name: "name", label: "Name", required: true, half: true },
-    { name: "filter", label: "Topic or filter", required: true, placeholder: "orders.>", hint: "* matches one level, and a final > matches one or more." },
+    {
+      name: "filter",
+      label: "Topic or filter",
+      required: true,
+      placeholder: "orders.>",
+      hint: "* matches one level, and a final > matches one or more.",
+    },
     { name: "when_full", label: "When the subscriber is full", type: "select", options: WHEN_FULL },
   ];
   ask({
@@ -51,7 +65,8 @@ function unsubscribe({ subscriber, filter }) {
 }
 
 function ClientTable({ name, empty, ...table }) {
-  const rows = ({ topics, filters, when_full }) => [...topics, ...filters].map((filter) => ({ subscriber: name, filter, when_full: when_full[filter] }));
+  const rows = ({ topics, filters, when_full }) =>
+    [...topics, ...filters].map((filter) => ({ subscriber: name, filter, when_full: when_full[filter] }));
   return html`
     <${Loaded} resource=${useResource(path`clients/${name}/subscriptions`)}>
       ${(data) => (rows(data).length > 0 ? html`<${Table} rows=${rows(data)} ...${table} />` : empty)}
@@ -61,12 +76,21 @@ function ClientTable({ name, empty, ...table }) {
 /** `kind` is `topic`, `queue` or `client`. */
 export function Subscriptions({ kind, name, mayChange }) {
   const filterCell = ({ filter, suspended }) => html`
-    ${isPattern(filter) ? html`<code>${filter}</code>` : html`<${Link} kind="topic" name=${filter} />`} ${suspended && html`<${Badge} tone="warning">Suspended<//>`}`;
+    ${isPattern(filter) ? html`<code>${filter}</code>` : html`<${Link} kind="topic" name=${filter} />`}
+    ${suspended && html`<${Badge} tone="warning">Suspended<//>`}`;
   const columns = [
-    kind === "topic" && { title: "Subscriber", kind: "name", cell: ({ subscriber }) => html`<${Destination} to=${subscriber} />` },
+    kind === "topic" && {
+      title: "Subscriber",
+      kind: "name",
+      cell: ({ subscriber }) => html`<${Destination} to=${subscriber} />`,
+    },
     { title: "Topic or filter", kind: "name", cell: filterCell },
     { title: "When full", kind: "wide", cell: ({ when_full }) => WHEN_FULL[when_full] },
-    mayChange && { kind: "buttons", cell: (row) => html`<${Button} kind="small quiet" icon="trash" label="Unsubscribe" onClick=${() => unsubscribe(row)} />` },
+    mayChange && {
+      kind: "buttons",
+      cell: (row) =>
+        html`<${Button} kind="small quiet" icon="trash" label="Unsubscribe" onClick=${() => unsubscribe(row)} />`,
+    },
   ];
   const table = {
     label: "Subscriptions",
@@ -76,7 +100,8 @@ export function Subscriptions({ kind, name, mayChange }) {
   };
   const add = () => subscribe(kind === "topic" ? { filter: name } : { kind, name });
   return html`
-    <${Card} title="Subscriptions" actions=${mayChange && html`<${Button} kind="small" icon="plus" onClick=${add}>Add subscription<//>`}>
+    <${Card} title="Subscriptions"
+      actions=${mayChange && html`<${Button} kind="small" icon="plus" onClick=${add}>Add subscription<//>`}>
       ${kind === "client"
         ? html`<${ClientTable} name=${name} ...${table} />`
         : html`<${PagedTable} url=${path`${kind}s/${name}/subscriptions`} field="subscriptions" ...${table} />`}

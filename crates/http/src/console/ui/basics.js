@@ -4,10 +4,18 @@ import { h, html, useEffect, useId, useState } from "../lib/preact.js";
 import icons from "../vendor/icons.js";
 
 /** The icon of each tone. A state is never shown by colour alone. */
-export const TONE_ICONS = { good: "circle-check", warning: "triangle-exclamation-point", bad: "circle-x", info: "info" };
+export const TONE_ICONS = {
+  good: "circle-check",
+  warning: "triangle-exclamation-point",
+  bad: "circle-x",
+  info: "info",
+};
 
 export function Icon({ name }) {
-  return html`<svg class="icon" viewBox="0 0 24 24" aria-hidden="true">${icons[name].map(([tag, attributes]) => h(tag, attributes))}</svg>`;
+  return html`
+    <svg class="icon" viewBox="0 0 24 24" aria-hidden="true">
+      ${icons[name].map(([tag, attributes]) => h(tag, attributes))}
+    </svg>`;
 }
 
 /** `kind` is any of `primary`, `danger`, `quiet` and `small`. A button without text needs a `label`. */
@@ -54,11 +62,11 @@ export function Card({ title, description, actions, children }) {
     </section>`;
 }
 
-/** A row of key figures, each `{ label, value, note, tone }`. */
+/** A row of key figures, each `{ label, value, note, tone }`, or false to omit it. */
 export function Figures({ figures }) {
   return html`
     <dl class="figures">
-      ${figures.map(({ label, value, note, tone = "" }) => html`
+      ${figures.filter(Boolean).map(({ label, value, note, tone = "" }) => html`
         <div><dt>${label}</dt><dd class="figure ${tone}">${value}</dd>${note && html`<dd class="muted">${note}</dd>`}</div>`)}
     </dl>`;
 }
@@ -93,8 +101,13 @@ export function Loaded({ resource: { data, error }, children }) {
   if (data) return children(data);
   if (!error) return html`<div class="loading" role="progressbar" aria-label="Loading"><span /><span /><span /></div>`;
   if (error.permission) return html`<${Forbidden} permission=${error.permission} />`;
-  const title = error.isTransient ? "Waiting for the cluster" : error.status === 404 ? "Not found" : "This cannot be shown";
-  return html`<${Empty} icon=${error.isTransient ? "wifi-off" : "circle-exclamation-point"} title=${title}>${sentence(error.message)}<//>`;
+  const title = error.isTransient
+    ? "Waiting for the cluster"
+    : error.status === 404
+      ? "Not found"
+      : "This cannot be shown";
+  const icon = error.isTransient ? "wifi-off" : "circle-exclamation-point";
+  return html`<${Empty} icon=${icon} title=${title}>${sentence(error.message)}<//>`;
 }
 
 export function Forbidden({ permission }) {
@@ -106,7 +119,9 @@ export function Tabs({ tabs, current }) {
   return html`
     <nav class="tabs" aria-label="Sections">
       ${tabs.map(({ id, title, href, count }) => html`
-        <a href=${href} aria-current=${id === current ? "page" : undefined}>${title}${count && html`<span class="count">${count}</span>`}</a>`)}
+        <a href=${href} aria-current=${id === current ? "page" : undefined}>
+          ${title}${count && html`<span class="count">${count}</span>`}
+        </a>`)}
     </nav>`;
 }
 
@@ -122,10 +137,18 @@ export function Segments({ label, options, value, onChange }) {
 /** Browsers offer the clipboard only over HTTPS and on the loopback. Elsewhere there is no button. */
 export function CopyButton({ text }) {
   const [copied, setCopied] = useState();
-  const copy = () => navigator.clipboard.writeText(text).then(() => setCopied(text), () => setCopied(undefined));
+  const copy = () =>
+    navigator.clipboard.writeText(text).then(
+      () => setCopied(text),
+      () => setCopied(undefined),
+    );
   const isCopied = copied === text;
-  return navigator.clipboard && html`<${Button} kind="small" icon=${isCopied ? "check" : "copy"} onClick=${copy}>${isCopied ? "Copied" : "Copy"}<//>`;
+  return (
+    navigator.clipboard &&
+    html`<${Button} kind="small" icon=${isCopied ? "check" : "copy"} onClick=${copy}>${isCopied ? "Copied" : "Copy"}<//>`
+  );
 }
 
 /** Renders the text between backticks as code, as the API's messages use them. */
-export const Prose = ({ text }) => text.split("`").map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
+export const Prose = ({ text }) =>
+  text.split("`").map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));

@@ -25,21 +25,42 @@ function options({ series, formatAxis }, width, onHover) {
     cursor: { y: false, drag: { x: false }, sync: { key: "page" }, points: { size: 7 } },
     scales: { y: { range: (_, min, max) => [0, Math.max(max * 1.1, 1)] } },
     axes: [
-      { ...axis, size: 26, space: 70, grid: { show: false }, values: (_, times, axis, space, step) => times.map((ms) => timeLabel(ms, step)) },
-      { ...axis, size: 50, space: 24, grid: { stroke: color("line"), width: 1 }, values: (_, values) => values.map(formatAxis) },
+      {
+        ...axis,
+        size: 26,
+        space: 70,
+        grid: { show: false },
+        values: (_, times, axis, space, step) => times.map((ms) => timeLabel(ms, step)),
+      },
+      {
+        ...axis,
+        size: 50,
+        space: 24,
+        grid: { stroke: color("line"), width: 1 },
+        values: (_, values) => values.map(formatAxis),
+      },
     ],
-    series: [{}, ...series.map((line, index) => ({
-      stroke: color(line.color),
-      fill: index === 0 ? `${color(line.color)}1a` : undefined,
-      width: 1.5,
-      // A value between two gaps has no line, so it gets a point.
-      points: { show: false, size: 4, fill: color(line.color), filter: (plot, number) => isolated(plot.data[number]) },
-    }))],
+    series: [
+      {},
+      ...series.map((line, index) => ({
+        stroke: color(line.color),
+        fill: index === 0 ? `${color(line.color)}1a` : undefined,
+        width: 1.5,
+        // A value between two gaps has no line, so it gets a point.
+        points: {
+          show: false,
+          size: 4,
+          fill: color(line.color),
+          filter: (plot, number) => isolated(plot.data[number]),
+        },
+      })),
+    ],
     hooks: { setCursor: [(plot) => onHover(plot.cursor.idx)] },
   };
 }
 
-const isolated = (values) => [...values.keys()].filter((index) => values[index] != null && values[index - 1] == null && values[index + 1] == null);
+const isolated = (values) =>
+  [...values.keys()].filter((index) => values[index] != null && values[index - 1] == null && values[index + 1] == null);
 
 /** `times` are Unix milliseconds. A series is `{ label, color, values }`, with null for a gap. */
 export function Chart({ title, times, series, format, formatAxis = format }) {
@@ -65,12 +86,16 @@ export function Chart({ title, times, series, format, formatAxis = format }) {
 
   const index = hovered != null && hovered < times.length ? hovered : null;
   const known = series[0].values.filter((value) => value != null);
-  const summary = known.length > 0 ? `${series[0].label} was between ${format(Math.min(...known))} and ${format(Math.max(...known))}` : "no data";
+  const summary =
+    known.length > 0
+      ? `${series[0].label} was between ${format(Math.min(...known))} and ${format(Math.max(...known))}`
+      : "no data";
   return html`
     <figure class="card chart">
       <figcaption><h3>${title}</h3><span class="muted">${index === null ? "" : clock(times[index])}</span></figcaption>
       <dl class="legend">
-        ${series.map((line) => html`<div class=${line.color}><dt>${line.label}</dt><dd>${format(line.values.at(index ?? -1))}</dd></div>`)}
+        ${series.map((line) => html`
+          <div class=${line.color}><dt>${line.label}</dt><dd>${format(line.values.at(index ?? -1))}</dd></div>`)}
       </dl>
       <div class="plot" role="img" aria-label="${title}: ${summary}">
         <div ref=${element} />

@@ -13,7 +13,10 @@ let lastId = 0;
 function toast(text, tone = "good") {
   const id = ++lastId;
   toasts.set([...toasts.get().slice(-2), { id, text, tone }]);
-  setTimeout(() => toasts.set(toasts.get().filter((other) => other.id !== id)), tone === "good" ? TOAST_MS : 3 * TOAST_MS);
+  setTimeout(
+    () => toasts.set(toasts.get().filter((other) => other.id !== id)),
+    tone === "good" ? TOAST_MS : 3 * TOAST_MS,
+  );
 }
 
 /** Runs an action that needs no confirmation, and reports the text that it returns, or its error. */
@@ -69,7 +72,9 @@ function Dialog({ id, title, body, fields = [], initial, confirm, danger, action
   return html`
     <dialog ref=${element} aria-labelledby=${titleId} onClose=${close}>
       <h2 id=${titleId}>${title}</h2>
-      <${Form} fields=${fields} initial=${initial} onSubmit=${submit} buttons=${buttons}>${body && html`<div class="body">${body}</div>`}<//>
+      <${Form} fields=${fields} initial=${initial} onSubmit=${submit} buttons=${buttons}>
+        ${body && html`<div class="body">${body}</div>`}
+      <//>
     </dialog>`;
 }
 
@@ -78,6 +83,7 @@ export function Overlays() {
   return html`
     ${current && html`<${Dialog} key=${current.id} ...${current} />`}
     <div class="toasts" role="status">
-      ${toasts.use().map(({ id, text, tone }) => html`<div key=${id} class="toast ${tone}"><${Icon} name=${TONE_ICONS[tone]} />${text}</div>`)}
+      ${toasts.use().map(({ id, text, tone }) => html`
+        <div key=${id} class="toast ${tone}"><${Icon} name=${TONE_ICONS[tone]} />${text}</div>`)}
     </div>`;
 }

@@ -7,7 +7,11 @@ import { html, useId, useState } from "../lib/preact.js";
 import { Notice, Prose } from "./basics.js";
 
 const same = (value) => value;
-const lines = (text) => text.split("\n").map((line) => line.trim()).filter(Boolean);
+const lines = (text) =>
+  text
+    .split("\n")
+    .map((line) => line.trim())
+    .filter(Boolean);
 
 /** How each type of field turns a value into the state of its control, and back. `parse` returns NaN for bad input. */
 const TYPES = {
@@ -18,10 +22,26 @@ const TYPES = {
   lines: { write: (values) => values.join("\n"), parse: lines },
   checkbox: { write: same, parse: same, blank: false },
   checkboxes: { write: same, parse: same, blank: [] },
-  number: { write: String, parse: (text) => (/^\d[\d,]*$/.test(text.trim()) ? Number(text.replaceAll(",", "")) : NaN), expected: "a whole number" },
-  duration: { write: durations.write, parse: (text) => durations.parse(text.trim()), expected: "a duration such as 500ms, 30s, 5m, 2h or 7d" },
-  size: { write: sizes.write, parse: (text) => sizes.parse(text.trim()), expected: "a size such as 512 KiB, 64 MiB or 2 GiB" },
-  instant: { write: (instant) => dateTime(instant).replace(" ", "T"), parse: (text) => new Date(text).toJSON() ?? NaN, expected: "a date and a time" },
+  number: {
+    write: String,
+    parse: (text) => (/^\d[\d,]*$/.test(text.trim()) ? Number(text.replaceAll(",", "")) : NaN),
+    expected: "a whole number",
+  },
+  duration: {
+    write: durations.write,
+    parse: (text) => durations.parse(text.trim()),
+    expected: "a duration such as 500ms, 30s, 5m, 2h or 7d",
+  },
+  size: {
+    write: sizes.write,
+    parse: (text) => sizes.parse(text.trim()),
+    expected: "a size such as 512 KiB, 64 MiB or 2 GiB",
+  },
+  instant: {
+    write: (instant) => dateTime(instant).replace(" ", "T"),
+    parse: (text) => new Date(text).toJSON() ?? NaN,
+    expected: "a date and a time",
+  },
 };
 
 const typeOf = (field) => TYPES[field.type ?? "text"];
@@ -48,27 +68,42 @@ function Field({ field, text, onChange }) {
   if (type === "checkbox") {
     return html`
       <div class="field">
-        <label class="check"><input type="checkbox" ...${common} checked=${text} onChange=${(event) => onChange(event.target.checked)} />${label}</label>
+        <label class="check">
+          <input type="checkbox" ...${common} checked=${text} onChange=${(event) => onChange(event.target.checked)} />
+          ${label}
+        </label>
         ${help}
       </div>`;
   }
   if (type === "checkboxes") {
-    const toggle = (option) => onChange(text.includes(option) ? text.filter((other) => other !== option) : [...text, option]);
+    const toggle = (option) =>
+      onChange(text.includes(option) ? text.filter((other) => other !== option) : [...text, option]);
     return html`
       <fieldset class="field">
         <legend>${label}</legend>
         <div class="checks">
           ${options.map((option) => html`
-            <label class="check"><input type="checkbox" checked=${text.includes(option)} onChange=${() => toggle(option)} />${option}</label>`)}
+            <label class="check">
+              <input type="checkbox" checked=${text.includes(option)} onChange=${() => toggle(option)} />${option}
+            </label>`)}
         </div>
         ${help}
       </fieldset>`;
   }
   const edited = { ...common, value: text, onInput: (event) => onChange(event.target.value) };
-  const typed = { ...edited, placeholder: field.placeholder ?? field.unset, spellcheck: false, autocapitalize: "off", autocomplete: field.autocomplete ?? "off" };
+  const typed = {
+    ...edited,
+    placeholder: field.placeholder ?? field.unset,
+    spellcheck: false,
+    autocapitalize: "off",
+    autocomplete: field.autocomplete ?? "off",
+  };
   let control;
   if (type === "select") {
-    control = html`<select ...${edited}>${Object.entries(options).map(([value, text]) => html`<option value=${value}>${text}</option>`)}</select>`;
+    control = html`
+      <select ...${edited}>
+        ${Object.entries(options).map(([value, text]) => html`<option value=${value}>${text}</option>`)}
+      </select>`;
   } else if (type === "code" || type === "lines") {
     control = html`<textarea rows=${field.rows ?? 3} ...${typed} />`;
   } else if (type === "instant") {
@@ -84,7 +119,8 @@ function Field({ field, text, onChange }) {
  * `buttons(isBusy)` renders the buttons, and the children come before the fields. Fields marked `advanced` are folded away.
  */
 export function Form({ fields, initial = {}, onSubmit, buttons, children }) {
-  const initialText = (field) => (initial[field.name] == null ? (typeOf(field).blank ?? "") : typeOf(field).write(initial[field.name]));
+  const initialText = (field) =>
+    initial[field.name] == null ? (typeOf(field).blank ?? "") : typeOf(field).write(initial[field.name]);
   const [edits, setEdits] = useState({});
   const [{ isBusy, error }, setStatus] = useState({});
   const texts = Object.fromEntries(fields.map((field) => [field.name, edits[field.name] ?? initialText(field)]));
@@ -103,10 +139,13 @@ export function Form({ fields, initial = {}, onSubmit, buttons, children }) {
     }
   }
 
-  const render = (some) => some.length > 0 && html`
+  const render = (some) =>
+    some.length > 0 &&
+    html`
     <div class="fields">
       ${some.map((field) => html`
-        <${Field} key=${field.name} field=${field} text=${texts[field.name]} onChange=${(text) => setEdits((edits) => ({ ...edits, [field.name]: text }))} />`)}
+        <${Field} key=${field.name} field=${field} text=${texts[field.name]}
+          onChange=${(text) => setEdits((edits) => ({ ...edits, [field.name]: text }))} />`)}
     </div>`;
   const advanced = shown.filter((field) => field.advanced);
   return html`

@@ -35,7 +35,10 @@ export function Table({ label, columns, rows, rowKey, rowTone, sort, order, onSo
     return html`
       <th scope="col" class=${column.kind} aria-sort=${isSorted ? `${order}ending` : undefined}>
         ${column.sort && onSort
-          ? html`<button type="button" onClick=${() => onSort(column.sort)}>${title}<${Icon} name=${isSorted && order === "asc" ? "arrow-up" : "arrow-down"} /></button>`
+          ? html`
+            <button type="button" onClick=${() => onSort(column.sort)}>
+              ${title}<${Icon} name=${isSorted && order === "asc" ? "arrow-up" : "arrow-down"} />
+            </button>`
           : title}
       </th>`;
   };
@@ -45,7 +48,9 @@ export function Table({ label, columns, rows, rowKey, rowTone, sort, order, onSo
         <thead><tr>${columns.map(heading)}</tr></thead>
         <tbody ...${handlers}>
           ${steadyRows.map((row) => html`
-            <tr key=${rowKey(row)} class=${rowTone?.(row)}>${columns.map(({ cell, kind }) => html`<td class=${kind}>${cell(row)}</td>`)}</tr>`)}
+            <tr key=${rowKey(row)} class=${rowTone?.(row)}>
+              ${columns.map(({ cell, kind }) => html`<td class=${kind}>${cell(row)}</td>`)}
+            </tr>`)}
         </tbody>
       </table>
     </div>`;
