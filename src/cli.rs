@@ -11,8 +11,8 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use crate::commands::serve::reload::{Configuration, Reloader, Values};
 use crate::commands::{
     auth, backup, bench, cert, chat, clients, cluster, config, consume, context, cursor, demo, deregister, generate,
-    health, idempotency, inbox, init, login, namespace, queue, register, request, restore, role, scheduled, send,
-    serve, server, status, token, top, topic, user, work,
+    health, inbox, init, login, namespace, queue, quota, register, request, restore, role, scheduled, send, serve,
+    server, status, token, top, topic, user, work,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging, output};
@@ -53,7 +53,7 @@ Flags marked [env: …] can also be set in a config file; see `restante config -
 Exit codes:
   0    success
   1    other failure
-  2    invalid arguments
+  2    invalid arguments, or --yes is required
   3    rejected by the cluster
   4    cluster unreachable, or timeout
   5    address in use
@@ -85,7 +85,6 @@ pub enum Command {
     Topic(topic::Topic),
     Cursor(cursor::Cursor),
     Scheduled(scheduled::Scheduled),
-    Idempotency(idempotency::Idempotency),
     Inbox(inbox::Inbox),
     Replay(inbox::Replay),
     Chat(chat::Chat),
@@ -96,6 +95,7 @@ pub enum Command {
     Backup(backup::Backup),
     Restore(restore::Restore),
     Server(server::Server),
+    Quota(quota::Quota),
     Context(context::Context),
     Login(login::Login),
     Logout(login::Logout),
@@ -233,7 +233,7 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Topic(topic) => topic.run(&connection()?).await,
         Command::Cursor(cursor) => cursor.run(&connection()?).await,
         Command::Scheduled(scheduled) => scheduled.run(&connection()?).await,
-        Command::Idempotency(idempotency) => idempotency.run(&connection()?).await,
+        Command::Quota(quota) => quota.run(&connection()?).await,
         Command::Inbox(inbox) => inbox.run(&connection()?).await,
         Command::Replay(replay) => replay.run(&connection()?).await,
         Command::Chat(chat) => chat.run(&connection()?).await,

@@ -10,6 +10,8 @@ use restante_proto::retention::Start;
 use serde::Serialize;
 use serde_json::json;
 
+use crate::commands::topic::offset_before;
+use crate::common::confirm::{Confirm, Loss};
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::output::{Output, counted, grouped, human_duration};
@@ -52,9 +54,16 @@ enum Command {
         /// The next message to read: earliest, latest, an offset, or a timestamp in RFC 3339
         #[arg(value_name = "START", value_parser = values::start)]
         to: Start,
+        #[command(flatten)]
+        confirm: Confirm,
     },
     /// Delete a cursor. The topic's messages stay
-    Delete(Target),
+    Delete {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -103,17 +112,32 @@ impl Command {
             Self::Show(target) => {
                 target.output.print(&target.view(client).await?, |cursor| show(&target.topic, cursor))
             }
-            Self::Move { target: target @ Target { topic, name, output }, to } => {
+            Self::Move { target: target @ Target { topic, name, output }, to, confirm } => {
                 let before = client.topic(topic).cursor_info(name).await;
                 let created = matches!(before, Err(Error::Rejected(ErrorCode::NoSuchCursor)));
                 let (action, preposition) = if created { ("created", "at") } else { ("moved", "to") };
+                let effect = async {
+                    let cursor = match before {
+                        Err(Error::Rejected(ErrorCode::NoSuchCursor)) => return Ok(None),
+                        before => before.context(target.cannot("move"))?,
+                    };
+                    Ok(skipped(client, topic, &cursor, *to)
+                        .await
+                        .map(|skipped| format!("skip {skipped} that it has not read")))
+                };
+                confirm.ask(format!("moving cursor {name} of {topic}"), effect).await?;
                 client.topic(topic).move_cursor(name, *to).await.context(target.cannot("move"))?;
                 output.print(&target.view(client).await?, |cursor| {
                     let (offset, lag) = (grouped(cursor.next_offset), counted(cursor.lag, "message"));
                     format!("{action} cursor {name} {preposition} offset {offset} of {topic}; {lag} to read")
                 })
             }
-            Self::Delete(target @ Target { topic, name, output }) => {
+            Self::Delete { target: target @ Target { topic, name, output }, confirm } => {
+                let effect = async {
+                    let lag = client.topic(topic).cursor_info(name).await.context(target.cannot("delete"))?.stats.ready;
+                    Ok((lag > 0).then(|| format!("lose track of {} that it has not read", counted(lag, "message"))))
+                };
+                confirm.ask(format!("deleting cursor {name} of {topic}"), effect).await?;
                 client.topic(topic).delete_cursor(name).await.context(target.cannot("delete"))?;
                 let done = json!({ "action": "deleted", "topic": topic, "cursor": name });
                 output.print(&done, |_| format!("deleted cursor {name} of {topic}"))
@@ -130,6 +154,20 @@ impl Target {
     async fn view(&self, client: &Client) -> Result<CursorView, Failure> {
         Ok(client.topic(&self.topic).cursor_info(&self.name).await.context(self.cannot("read"))?.into())
     }
+}
+
+/// The unread messages that `cursor` passes over if it moves to `to`, if there are any.
+async fn skipped(client: &Client, topic: &Name, cursor: &CursorInfo, to: Start) -> Option<Loss> {
+    let (passed, lag) = (cursor.bookmark.after.0.saturating_add(cursor.missed), cursor.stats.ready);
+    let after = match to {
+        Start::Earliest => Some(0),
+        Start::Latest => Some(u64::MAX),
+        Start::Offset(offset) => Some(offset.0.saturating_sub(1)),
+        Start::Bookmark(bookmark) => Some(bookmark.after.0),
+        Start::Time(_) => offset_before(client, topic, to).await,
+    };
+    let count = after.map_or(lag, |after| after.saturating_sub(passed).min(lag));
+    (count > 0).then(|| if after.is_some() { Loss::exactly(count) } else { Loss::up_to(count) })
 }
 
 fn show(topic: &Name, cursor: &CursorView) -> String {

@@ -1,9 +1,11 @@
 //! `restante deregister`.
 
 use clap::Args;
+use restante_client::Client;
 use restante_proto::Name;
 use serde::Serialize;
 
+use crate::common::confirm::{Confirm, Loss};
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::output::Output;
@@ -19,6 +21,8 @@ pub struct Deregister {
     /// Client name
     name: Name,
     #[command(flatten)]
+    confirm: Confirm,
+    #[command(flatten)]
     output: Output,
 }
 
@@ -30,9 +34,17 @@ struct Deregistered<'a> {
 
 impl Deregister {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
-        let client = connection.connect(None).await?;
-        client.deregister(&self.name).await.context(format_args!("cannot deregister {}", self.name))?;
-        client.close().await;
+        let (name, cannot) = (&self.name, format!("cannot deregister {}", self.name));
+        let deregister = async |client: &Client| {
+            let loss = async {
+                let stats = client.inbox_info(name).await.context(&cannot)?.stats;
+                let (_, retained) = client.inbox_settings(name).await.context(&cannot)?;
+                Ok(Loss::exactly(stats.held() + stats.delayed + retained))
+            };
+            self.confirm.dropping(format!("deregistering {name}"), loss).await?;
+            client.deregister(name).await.context(&cannot)
+        };
+        connection.with_client(deregister).await?;
         let done = Deregistered { name: &self.name, deregistered: true };
         self.output.print(&done, |d| format!("deregistered {}", d.name))
     }

@@ -4,18 +4,19 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use restante_client::{Client, Delivery, InboxSettings};
+use restante_client::{Client, Delivery, InboxSettings, Overflow};
 use restante_proto::query::Stats;
 use restante_proto::{Name, limits};
 use serde::Serialize;
 
 use crate::commands::{consume, topic};
+use crate::common::confirm::{self, Confirm, Loss};
 use crate::common::connection::Connection;
-use crate::common::failure::{Context as _, Exit, Failure};
-use crate::common::output::{self, Output, counted, grouped, human_duration, human_size};
+use crate::common::failure::{Context as _, Failure};
+use crate::common::output::{self, Output, grouped, human_duration, human_size};
 use crate::common::settings::{self, Optional, OverflowPolicy, RetryArgs, RetryView};
 use crate::common::stats;
-use crate::common::values::{self, Size};
+use crate::common::values;
 
 /// Retained messages fetched per request.
 const PAGE_SIZE: u32 = 1000;
@@ -36,8 +37,7 @@ Examples:
   restante inbox set bob --retain 0
   restante inbox set archive --max-bytes 50GiB
   restante inbox set service --max-attempts 3 --backoff 10s
-  restante inbox purge bob
-  restante inbox quota --max-bytes 10GiB")]
+  restante inbox purge bob")]
 pub struct Inbox {
     #[command(subcommand)]
     command: Command,
@@ -72,6 +72,8 @@ enum Command {
         #[command(flatten)]
         retry: RetryArgs,
         #[command(flatten)]
+        confirm: Confirm,
+        #[command(flatten)]
         output: Output,
     },
     /// Remove an inbox's pending messages. Delayed ones stay; see `restante scheduled cancel`
@@ -79,25 +81,14 @@ enum Command {
         /// Client name
         name: Name,
         #[command(flatten)]
+        confirm: Confirm,
+        #[command(flatten)]
         output: Output,
     },
     /// List an inbox's subscriptions
     Subscriptions {
         /// Client name
         name: Name,
-        #[command(flatten)]
-        output: Output,
-    },
-    /// Show or change the cluster's limits for inboxes. Omitted limits keep their values
-    ///
-    /// Each message counts 256 bytes more than its content. Lowering a limit removes no pending message by itself.
-    Quota {
-        /// Maximum size of the pending messages of an inbox that has no limit of its own
-        #[arg(long, value_name = "SIZE")]
-        max_bytes: Option<Size>,
-        /// Maximum number of pending messages per inbox, or `none`
-        #[arg(long, value_name = "N", value_parser = settings::number_or_none::<u64>)]
-        max_messages: Option<Optional<u64>>,
         #[command(flatten)]
         output: Output,
     },
@@ -141,9 +132,14 @@ impl Command {
     async fn execute(&self, client: &Client) -> Result<(), Failure> {
         let (name, output) = match self {
             Self::Show { name, output } | Self::Set { name, output, .. } => (name, output),
-            Self::Purge { name, output } => {
-                let purged =
-                    client.purge_inbox(name).await.context(format_args!("cannot purge the inbox of {name}"))?;
+            Self::Purge { name, confirm, output } => {
+                let cannot = format!("cannot purge the inbox of {name}");
+                let loss = async {
+                    let stats = client.inbox_info(name).await.context(&cannot)?.stats;
+                    Ok(Loss::exactly(stats.ready + stats.in_flight))
+                };
+                confirm.dropping(format!("purging {name}'s inbox"), loss).await?;
+                let purged = client.purge_inbox(name).await.context(&cannot)?;
                 return output::print_removed(*output, purged, |messages| {
                     format!("purged {messages} from {name}'s inbox")
                 });
@@ -153,28 +149,27 @@ impl Command {
                 let rows = rows.context(format_args!("cannot list the subscriptions of {name}"))?;
                 return topic::print_subscriptions(&rows, *output);
             }
-            Self::Quota { max_bytes, max_messages, output } => {
-                return quota(client, *max_bytes, *max_messages, *output).await;
-            }
         };
         let fetch = async || {
             let result = client.inbox_settings(name).await;
             result.context(format_args!("cannot read the inbox settings of {name}"))
         };
         let (mut settings, mut retained) = fetch().await?;
-        if let Self::Set { overflow, retain, retain_for, max_bytes, retry, .. } = self {
-            // The retry settings go first, because the cluster is more likely to reject them.
-            let changes = retry.changes();
-            if !changes.is_empty() {
-                let set = client.set_inbox_retry(name, changes).await;
-                set.context(format_args!("cannot change the retry settings of {name}"))?;
-            }
+        if let Self::Set { overflow, retain, retain_for, max_bytes, retry, confirm, .. } = self {
+            let old = (settings, retained);
             settings.overflow = overflow.map_or(settings.overflow, Into::into);
             settings.retain_messages = retain.unwrap_or(settings.retain_messages);
             if let Some(time) = retain_for {
                 settings.retain_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
             }
             settings.max_bytes = max_bytes.map_or(settings.max_bytes, |limit| limit.0);
+            confirm.dropping(format!("changing {name}'s inbox"), loss(client, name, old, settings)).await?;
+            // The retry settings go first, because the cluster is more likely to reject them.
+            let changes = retry.changes();
+            if !changes.is_empty() {
+                let set = client.set_inbox_retry(name, changes).await;
+                set.context(format_args!("cannot change the retry settings of {name}"))?;
+            }
             let set = client.set_inbox(name, settings).await;
             set.context(format_args!("cannot change the inbox settings of {name}"))?;
             (settings, retained) = fetch().await?;
@@ -194,25 +189,23 @@ impl Command {
     }
 }
 
-async fn quota(
+/// What the inbox of `name` loses when its settings change from `old`, under which it retains `retained` messages.
+async fn loss(
     client: &Client,
-    bytes: Option<Size>,
-    messages: Option<Optional<u64>>,
-    output: Output,
-) -> Result<(), Failure> {
-    let status = client.admin().status().await.context(format_args!("cannot read the inbox quota"))?;
-    let mut quota = status
-        .inbox_quota
-        .ok_or_else(|| Failure::new(Exit::Failed, format!("server {} has not joined a cluster yet", status.server)))?;
-    if bytes.is_some() || messages.is_some() {
-        quota.max_bytes = bytes.map_or(quota.max_bytes, |bytes| bytes.0);
-        quota.max_messages = messages.map_or(quota.max_messages, |limit| limit.0);
-        client.admin().set_inbox_quota(quota).await.context(format_args!("cannot change the inbox quota"))?;
+    name: &Name,
+    (old, retained): (InboxSettings, u64),
+    new: InboxSettings,
+) -> Result<Loss, Failure> {
+    let mut acked = Loss::exactly(retained.saturating_sub(new.retain_messages.into()));
+    let keeps_shorter = new.retain_ms > 0 && (old.retain_ms == 0 || new.retain_ms < old.retain_ms);
+    if keeps_shorter || new.max_bytes.unwrap_or(u64::MAX) < old.max_bytes.unwrap_or(u64::MAX) {
+        acked = acked.max(Loss::up_to(retained));
     }
-    output.print(&quota, |quota| {
-        let messages = quota.max_messages.map_or("any number of messages".to_owned(), |max| counted(max, "message"));
-        format!("an inbox holds {messages}, and {} unless it has a limit of its own", human_size(quota.max_bytes))
-    })
+    if new.overflow != Overflow::DropOldest || (new.overflow, new.max_bytes) == (old.overflow, old.max_bytes) {
+        return Ok(acked);
+    }
+    let info = client.inbox_info(name).await.context(format_args!("cannot read the inbox of {name}"))?;
+    Ok(acked.and(Loss::beyond(&info.stats, confirm::limit(client, None, new.max_bytes).await)))
 }
 
 fn text(settings: &Settings<'_>) -> String {

@@ -5,9 +5,10 @@ use restante_client::{Access, NamespaceInfo, NamespaceQuota};
 use restante_proto::Name;
 use serde_json::json;
 
+use crate::common::confirm::Confirm;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
-use crate::common::output::{Output, grouped, human_size};
+use crate::common::output::{Output, counted, grouped, human_size};
 use crate::common::settings::{self, Optional};
 use crate::common::stats;
 use crate::common::table::{Align, render};
@@ -49,6 +50,8 @@ enum Command {
     Delete {
         /// Namespace name
         name: Name,
+        #[command(flatten)]
+        confirm: Confirm,
     },
 }
 
@@ -91,7 +94,15 @@ impl Namespace {
                 let namespaces = access.namespaces().await.context("cannot list the namespaces")?;
                 return output.print(&json!({ "namespaces": namespaces }), |_| list(&namespaces));
             }
-            Command::Delete { name } => {
+            Command::Delete { name, confirm } => {
+                let effect = async {
+                    let found = access.namespace(name).await.context(cannot("delete", name))?;
+                    // The cluster refuses to delete a namespace that could hold messages.
+                    let is_empty = found.clients + found.queues + found.topics == 0 && name.as_str() != "default";
+                    Ok((is_empty && found.users > 0)
+                        .then(|| format!("delete {} with their tokens", counted(found.users, "user"))))
+                };
+                confirm.ask(format!("deleting namespace {name}"), effect).await?;
                 access.delete_namespace(name).await.context(cannot("delete", name))?;
                 let done = json!({ "action": "deleted", "namespace": name });
                 return output.print(&done, |_| format!("deleted namespace {name}"));

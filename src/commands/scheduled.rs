@@ -7,6 +7,7 @@ use restante_proto::{Id, Name, Timestamp};
 use serde::Serialize;
 
 use crate::commands::consume::{self, AddressView, MessageView};
+use crate::common::confirm::{Confirm, Loss};
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::output::{self, Output};
@@ -49,6 +50,8 @@ enum Command {
         /// Cancel all of the destination's scheduled messages
         #[arg(long, conflicts_with = "id")]
         all: bool,
+        #[command(flatten)]
+        confirm: Confirm,
         #[command(flatten)]
         output: Output,
     },
@@ -101,8 +104,13 @@ impl Command {
     async fn execute(&self, client: &Client) -> Result<(), Failure> {
         match self {
             Self::List { destination, count, output } => list(client, destination.address(), *count, *output).await,
-            Self::Cancel { destination, id, output, .. } => {
+            Self::Cancel { destination, id, all, confirm, output } => {
                 let Some(to) = destination.address() else { unreachable!("clap requires a destination") };
+                if *all {
+                    let cannot = format!("cannot cancel messages for {to}");
+                    let loss = async { count(client, &to).await.map(Loss::exactly).context(&cannot) };
+                    confirm.dropping(format!("cancelling all that is scheduled for {to}"), loss).await?;
+                }
                 let cancelled = client.cancel_scheduled(to.clone(), id.map(Id)).await.map_err(|error| match error {
                     Error::Rejected(ErrorCode::NoSuchMessage) => Failure::from(error)
                         .hint("The id may belong to another destination; see `restante scheduled list`."),
@@ -111,6 +119,17 @@ impl Command {
                 let cancelled = cancelled.context(format_args!("cannot cancel messages for {to}"))?;
                 output::print_removed(*output, cancelled, |messages| format!("cancelled {messages} for {to}"))
             }
+        }
+    }
+}
+
+/// The number of messages that are scheduled for `to`.
+pub async fn count(client: &Client, to: &Address) -> Result<u64, Error> {
+    match to {
+        Address::Inbox(name) => Ok(client.inbox_info(name).await?.stats.delayed),
+        Address::Queue(name) => Ok(client.queue(name).info().await?.stats.delayed),
+        Address::Topic(_) | Address::Broadcast => {
+            client.scheduled(Some(to.clone())).try_fold(0, |count, _| std::future::ready(Ok(count + 1))).await
         }
     }
 }

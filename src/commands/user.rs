@@ -6,9 +6,10 @@ use restante_proto::{Name, limits};
 use serde::Serialize;
 use serde_json::json;
 
+use crate::common::confirm::Confirm;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
-use crate::common::output::{Output, joined};
+use crate::common::output::{Output, counted, joined};
 use crate::common::table::{Align, render};
 use crate::common::values::strs;
 use crate::common::{secrets, stats};
@@ -74,7 +75,12 @@ enum Command {
     /// Let a disabled user back in
     Enable(Target),
     /// Delete a user with its tokens
-    Delete(Target),
+    Delete {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -200,7 +206,16 @@ impl User {
                 access.set_disabled(name, false).await.context(cannot("enable", name))?;
                 self.report("enabled", name, format!("enabled user {name}"))
             }
-            Command::Delete(Target { name }) => {
+            Command::Delete { target: Target { name }, confirm } => {
+                let effect = async {
+                    let user = access.user(name).await.context(cannot("delete", name))?;
+                    let tokens = access.tokens(Some(name)).await.context(cannot("delete", name))?.len() as u64;
+                    let password = user.has_password.then(|| "its password".to_owned());
+                    let lost: Vec<_> =
+                        password.into_iter().chain((tokens > 0).then(|| counted(tokens, "token"))).collect();
+                    Ok((!lost.is_empty()).then(|| format!("revoke {}", lost.join(" and "))))
+                };
+                confirm.ask(format!("deleting user {name}"), effect).await?;
                 access.delete_user(name).await.context(cannot("delete", name))?;
                 self.report("deleted", name, format!("deleted user {name}"))
             }

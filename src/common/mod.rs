@@ -2,6 +2,7 @@
 
 pub mod certificates;
 pub mod cluster_directory;
+pub mod confirm;
 pub mod connection;
 pub mod contexts;
 pub mod failure;

@@ -1,9 +1,10 @@
-# The Rust tests that are ignored because they need Chromium or a C compiler.
+# The Rust tests that are ignored because they need Chromium, a C compiler or a terminal.
 source "$(dirname "${BASH_SOURCE[0]}")/lib.bash"
 need_chromium
 need_program cc gcc libc6-dev
+need_program script bsdutils
 
 # `--workspace` reuses the build of `cargo test --workspace`. The skipped tests are ignored for other reasons: the damage
-# matrix is slow, and those in the determinism suites only run as child processes.
+# matrix is slow, those in the determinism suites only run as child processes, and `tests/upgrade/run` needs an old build.
 cargo test --workspace --test processes --test simulations --no-fail-fast -- \
-    --ignored --skip damage_matrix --skip determinism
+    --ignored --skip damage_matrix --skip determinism --skip rolling_upgrade

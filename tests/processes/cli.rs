@@ -21,7 +21,7 @@ const COMMANDS: [&str; 24] = [
     "topic",
     "cursor",
     "scheduled",
-    "idempotency",
+    "quota",
     "request",
     "reply",
     "chat",

@@ -170,8 +170,14 @@ fn commands_need_only_their_own_permissions() {
 fn operating_commands_work_with_tls_and_a_token_or_a_certificate() {
     let cluster = SecureCluster::start(3, "");
     assert!(cluster.run("top --once --interval 100ms").ok().contains("leader"));
-    for line in ["server list", "backup backup.bin", "server drain c", "server undrain c", "idempotency", "inbox quota"]
-    {
+    for line in [
+        "server list",
+        "backup backup.bin",
+        "server drain c",
+        "server undrain c",
+        "quota show",
+        "quota set --clients 1000",
+    ] {
         cluster.run(line).ok();
     }
     let token = add_user(&cluster, "bench", &restante_bench::PERMISSIONS);

@@ -69,7 +69,7 @@ fn rejections_give_a_reason(cluster: &Cluster) {
     cluster.run(&["register", "alice"]).fails(3, "already registered");
     let both = cluster.run(&["register", "alice", "dave", "--if-not-exists"]).ok();
     assert!(both.starts_with("alice is already registered\nregistered dave at server "), "{both}");
-    cluster.run(&["deregister", "dave"]).ok();
+    cluster.run(&["deregister", "dave", "--yes"]).ok();
     cluster.run(&["send", "--from", "alice", "--to", "unknown", "hello"]).fails(3, "no client of that name");
     cluster.run(&["send", "--from", "unknown", "--to", "alice", "hello"]).fails(3, "cannot send as unknown");
     cluster.run(&["consume", "unknown"]).fails(3, "cannot consume as unknown");

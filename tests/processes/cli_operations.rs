@@ -41,8 +41,8 @@ fn add(cluster: &mut Cluster, index: usize) {
 /// Removes a server and waits for its process to exit.
 fn remove(cluster: &mut Cluster, index: usize) {
     let name = cluster.name(index);
-    assert!(cluster.run(&["server", "remove", &name]).ok().contains("was removed from the cluster"));
-    cluster.run(&["server", "remove", &name]).ok();
+    assert!(cluster.run(&["server", "remove", &name, "--yes"]).ok().contains("was removed from the cluster"));
+    cluster.run(&["server", "remove", &name, "--yes"]).ok();
     assert!(!cluster.wait_for_exit(index).success());
 }
 
@@ -73,7 +73,7 @@ async fn cluster_grows_and_shrinks_under_traffic() {
     (2..4).for_each(|index| remove(&mut cluster, index));
     assert_eq!(names(&listed(&cluster)), ["e"]);
     traffic.wait_for_progress(100);
-    cluster.run(&["server", "remove", "e"]).fails(3, "the last server");
+    cluster.run(&["server", "remove", "e", "--yes"]).fails(3, "the last server");
     traffic.moved_to(cluster.addresses());
     traffic.finish().await;
 }
@@ -215,7 +215,7 @@ fn rolling_restart_follows_current_membership() {
     let mut all = ClusterProcess::start();
     let d = format!("127.0.0.1:{}", free_ports(1)[0]);
     let operate = |arguments: &[&str]| run(restante().args(["--servers", &all.addresses.join(",")]).args(arguments));
-    operate(&["server", "remove", "c"]).ok();
+    operate(&["server", "remove", "c", "--yes"]).ok();
     let mut serve = restante();
     serve.args(["serve", "--name", "d", "--die-with-parent", &std::process::id().to_string(), "--data"]);
     serve.arg(all.directory.path().join("d"));
@@ -246,7 +246,7 @@ fn drained_server_serves_only_as_last_resort() {
     assert_eq!(cluster.wait_for_leader(), last, "only the undrained server may lead");
     let only = cluster.name(last);
     cluster.run(&["server", "drain", &only]).fails(3, "no other server could take over");
-    cluster.run(&["server", "remove", &only]).fails(3, "no other server could take over");
+    cluster.run(&["server", "remove", &only, "--yes"]).fails(3, "no other server could take over");
     cluster.run(&["server", "transfer", &cluster.name(first)]).fails(3, "is drained");
     cluster.run(&send).ok();
     // Only drained servers remain, but they form a quorum, so they keep serving.
@@ -287,7 +287,8 @@ fn removal_that_loses_quorum_requires_confirmation_phrase() {
     // Wait until the leader has noticed the failure. Before that, it would allow the removal.
     let missed = format!("{} reports: {}: ", cluster.name(leader), cluster.name(down));
     cluster.wait_until("the leader to notice the failure", |status| problems(status).contains(&missed));
-    let rejected = cluster.run(&["server", "remove", &up]).fails(3, "only 1 of the 2 remaining servers are reachable");
+    let rejected =
+        cluster.run(&["server", "remove", &up, "--yes"]).fails(3, "only 1 of the 2 remaining servers are reachable");
     let phrase = rejected.stderr.split('"').nth(1).expect("a quoted phrase").to_owned();
     assert!(phrase.starts_with(&format!("I accept that without {up} ")), "{rejected:#?}");
     cluster.run(&["server", "remove", &up, "--force", &phrase[1..]]).fails(3, &phrase);

@@ -101,9 +101,9 @@ fn queues_are_created_changed_inspected_and_deleted() {
     cli(&cluster, "queue pause jobs").ok();
     assert!(cli(&cluster, "queue list").ok().contains("jobs (paused)"));
     cli(&cluster, "queue resume jobs").ok();
-    assert_eq!(cli(&cluster, "queue purge jobs").ok(), "purged 2 messages from queue jobs\n");
+    assert_eq!(cli(&cluster, "queue purge jobs --yes").ok(), "purged 2 messages from queue jobs\n");
     assert!(cli(&cluster, "queue show jobs").ok().contains("3 received, 3 purged"));
-    cli(&cluster, "queue delete jobs").ok();
+    cli(&cluster, "queue delete jobs --yes").ok();
     assert_eq!(cli(&cluster, "scheduled list").ok(), "no scheduled messages\n");
     cli(&cluster, "queue create jobs").ok();
     cli(&cluster, &format!("queue remove jobs 1 --queue-id {id}")).fails(3, "was deleted");
@@ -226,7 +226,7 @@ fn failing_request_does_not_block_an_inbox() {
     cli(&cluster, "register alice service").ok();
     cli(&cluster, "inbox set service --max-attempts 1").ok();
     send_lines(&cluster, "send --to service", "a\nb\n").ok();
-    assert_eq!(cli(&cluster, "inbox purge service").ok(), "purged 2 messages from service's inbox\n");
+    assert_eq!(cli(&cluster, "inbox purge service --yes").ok(), "purged 2 messages from service's inbox\n");
     // The responder is `sh`, which runs each request as a script.
     for script in ["exit 3", "echo ok"] {
         cluster.run(&["send", "--to", "service", "--header", "reply-to=alice", script]).ok();
@@ -277,7 +277,7 @@ fn retained_topic_is_read_from_any_start_and_through_cursors() {
         overtaken.stderr.starts_with("missed 1 message") && overtaken.stdout.lines().count() == 3,
         "{overtaken:#?}"
     );
-    let moved = cli(&cluster, "cursor move events billing 5").ok();
+    let moved = cli(&cluster, "cursor move events billing 5 --yes").ok();
     assert_eq!(moved, "moved cursor billing to offset 5 of events; 1 message to read\n");
     assert_eq!(payloads(&cluster, "topic read events --cursor billing"), ["e"]);
 
@@ -288,19 +288,19 @@ fn retained_topic_is_read_from_any_start_and_through_cursors() {
     signal(following.0.id(), "INT");
     assert_eq!(following.exit_code(), Some(0));
     assert_eq!(cli(&cluster, "cursor show events billing --json").json()["next_offset"], 7);
-    cli(&cluster, "cursor delete events billing").ok();
+    cli(&cluster, "cursor delete events billing --yes").ok();
     assert!(cli(&cluster, "cursor move events audit 5").ok().starts_with("created cursor audit at offset 5"));
-    cli(&cluster, "cursor delete events audit").ok();
+    cli(&cluster, "cursor delete events audit --yes").ok();
 
-    let changed = cli(&cluster, "topic retain events --last-per-key --json").json();
+    let changed = cli(&cluster, "topic retain events --last-per-key --yes --json").json();
     assert_eq!(
         (&changed["retention"]["max_messages"], &changed["retention"]["last_per_key"]),
         (&json!(3), &json!(true))
     );
-    assert_eq!(cli(&cluster, "topic purge events").ok(), "purged 3 messages from topic events\n");
+    assert_eq!(cli(&cluster, "topic purge events --yes").ok(), "purged 3 messages from topic events\n");
     send_lines(&cluster, "send --topic events --key k", "old\nnew\n").ok();
     assert_eq!(payloads(&cluster, "topic read events"), ["new"]);
-    assert_eq!(cli(&cluster, "topic retain events --off --json").json()["removed"], 1);
+    assert_eq!(cli(&cluster, "topic retain events --off --yes --json").json()["removed"], 1);
     cli(&cluster, "topic read events").fails(3, "not retained");
 }
 
@@ -316,7 +316,7 @@ fn scheduled_messages_are_listed_and_cancelled() {
     let cancel = format!("scheduled cancel --queue jobs {}", first["id"].as_str().expect("an id"));
     assert_eq!(cli(&cluster, &cancel).ok(), "cancelled 1 message for queue jobs\n");
     cli(&cluster, &cancel).fails(3, "no such message");
-    assert_eq!(cli(&cluster, "scheduled cancel --queue jobs --all --json").json()["removed"], 2);
+    assert_eq!(cli(&cluster, "scheduled cancel --queue jobs --all --yes --json").json()["removed"], 2);
     assert_eq!(payloads(&cluster, "scheduled list"), ["d"]);
 }
 
@@ -331,8 +331,8 @@ fn idempotency_keys_deduplicate_within_a_configurable_window() {
     }
     assert_eq!(payloads(&cluster, "queue peek jobs"), ["a", "b", "c"]);
     cli(&cluster, "queue send jobs --idempotency-key import/1 other").fails(3, "already used for a different message");
-    assert_eq!(cli(&cluster, "idempotency").ok(), "idempotency keys are remembered for 2h; 3 keys stored\n");
-    assert_eq!(cli(&cluster, "idempotency --window 1ms --json").json()["window_ms"], 1);
+    assert_eq!(cli(&cluster, "quota show --json").json()["idempotency_window_ms"], 7_200_000);
+    assert_eq!(cli(&cluster, "quota set --idempotency-window 1ms --json").json()["idempotency_window_ms"], 1);
     wait_for("the key to expire", || {
         (cli(&cluster, "queue send jobs --idempotency-key import/1 other").code == 0).then_some(())
     });

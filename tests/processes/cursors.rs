@@ -142,10 +142,10 @@ async fn cursors_and_ids_from_before_a_rollback_are_rejected() {
 
     // Registering a name again restarts its offsets too. The presence log continues, so its cursor stays valid.
     let held = earlier.pop().expect("the last cluster");
-    cluster.run(&["deregister", "bob"]).ok();
+    cluster.run(&["deregister", "bob", "--yes"]).ok();
     let existing = cluster.run(&["register", "alice", "bob"]).fails(3, "cannot register alice:");
     assert!(existing.stdout.contains("registered bob"), "{existing:?}");
-    cluster.run(&["deregister", "alice"]).ok();
+    cluster.run(&["deregister", "alice", "--yes"]).ok();
     cluster.run(&["register", "alice"]).ok();
     use_cluster(&address, 9);
     assert_eq!(get(&address, &format!("/presence?since={}", held.presence))["events"][0]["change"], "deregistered");

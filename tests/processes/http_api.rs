@@ -268,9 +268,9 @@ fn idempotency_key_is_used_by_an_accepted_send_and_lasts_for_the_window() {
     let keys = || expect_status(&call(&address, "GET", "/totals", None), 200)["idempotency_keys"].clone();
     assert_eq!(keys(), 2);
 
-    let set_window = |ms: u64| call(&address, "PUT", "/quotas/idempotency", Some(json!({ "window_ms": ms })));
-    assert_eq!(expect_status(&set_window(0), 400)["code"], "invalid_setting");
-    expect_status(&set_window(1), 204);
+    let set_window = |ms: u64| call(&address, "PATCH", "/quotas", Some(json!({ "idempotency_window_ms": ms })));
+    expect_status(&set_window(0), 400);
+    assert_eq!(expect_status(&set_window(1), 200)["idempotency_window_ms"], 1);
     wait_for("the keys to be forgotten", || (keys() == 0).then_some(()));
     assert_eq!(expect_status(&anonymous(), 201)["offset"], 3);
 }

@@ -278,7 +278,7 @@ fn peek_returns_an_ack_token_without_a_consumer() {
     share(&cluster.address(0), "alice", "bob", "5").expect_status(200);
     assert_eq!(texts(&inbox(&cluster.address(1), "bob")), ["3", "5"]);
     // A token from an earlier registration of the name is rejected.
-    cluster.run(&["deregister", "bob"]).ok();
+    cluster.run(&["deregister", "bob", "--yes"]).ok();
     registered(&cluster, &["bob"]);
     share(&cluster.address(0), "alice", "bob", "fresh").expect_status(200);
     let stale = post(&cluster.address(0), "/inbox/bob/ack", &seen["ack"]).expect_status(409);

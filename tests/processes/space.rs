@@ -93,12 +93,13 @@ async fn limits_of_inboxes_can_be_changed_on_a_running_cluster() {
     };
     let bytes_for = |messages: u64| messages * (limits::MESSAGE_OVERHEAD_BYTES + 10);
     assert_eq!(count_accepted(3).await, 2);
-    let quota = cluster.run(&["inbox", "quota", "--max-messages", "none", "--json"]).json();
-    assert!(quota["max_messages"].is_null() && quota["max_bytes"].as_u64() > Some(0), "{quota}");
+    let quota = cluster.run(&["quota", "set", "--inbox-messages", "none", "--json"]).json();
+    assert!(quota["inbox_messages"].is_null() && quota["inbox_bytes"].as_u64() > Some(0), "{quota}");
     assert_eq!(count_accepted(3).await, 3);
 
     let quota = json!({ "max_bytes": bytes_for(7), "max_messages": null });
-    assert_eq!(ask(&cluster.address(0), "PUT", "/v1/quotas/inbox", Some(&quota.to_string())).status, 204);
+    let change = json!({ "inbox_bytes": bytes_for(7) }).to_string();
+    assert_eq!(ask(&cluster.address(0), "PATCH", "/v1/quotas", Some(&change)).status, 200);
     assert_eq!(count_accepted(3).await, 2, "tiny messages count their overhead");
     let settings = InboxSettings { max_bytes: Some(bytes_for(8)), ..InboxSettings::default() };
     client.set_inbox("bob", settings).await.unwrap();
@@ -109,7 +110,9 @@ async fn limits_of_inboxes_can_be_changed_on_a_running_cluster() {
 
     // A flag does not change the quota of an existing cluster, and the server says so.
     cluster.kill(0);
+    let before = cluster.log(0).matches("run `restante quota set --inbox-messages 2`").count();
     cluster.start_server(0);
     cluster.wait_until("the quota to be kept", |status| status["inbox_quota"] == quota);
-    wait_for("a hint in the log", || cluster.log(0).contains("restante inbox quota").then_some(()));
+    let warnings = || cluster.log(0).matches("run `restante quota set --inbox-messages 2`").count();
+    wait_for("a warning in the log", || (warnings() > before).then_some(()));
 }

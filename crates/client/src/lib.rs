@@ -51,13 +51,14 @@ pub use restante_proto::query::{
 pub use restante_proto::queue::{
     DeadLetter, History, LeaseStatus, Nack, QueueSetting, QueueSettings, RetryPolicy, RetrySetting,
 };
+pub use restante_proto::quota::ClusterQuota;
 pub use restante_proto::retention::{Bookmark, Retention, Start};
 pub use restante_proto::sharing::{
     Address, Delivered, DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Recipients, WhenFull,
 };
 pub use restante_proto::{
-    ConsumerId, ErrorCode, Id, InboxQuota, Name, Offset, RegistrationId, SendRejection, Sequence, ServerAddress, Tag,
-    Timestamp,
+    ConsumerId, ErrorCode, Id, InboxQuota, Name, Offset, Quotas, RegistrationId, SendRejection, Sequence,
+    ServerAddress, Tag, Timestamp,
 };
 pub use restante_proto::{history, overview};
 pub use restante_runtime::WatchReceiver;

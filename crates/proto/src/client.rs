@@ -13,6 +13,7 @@ use super::frame;
 use super::operation::Outcome;
 use super::query::{Answer, Query};
 use super::queue::{History, LeaseStatus, Tags};
+use super::quota::ClusterQuota;
 use super::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings};
 pub use super::status::{DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, ServerInfo, Status, StatusDetail};
 use super::time::Timestamp;
@@ -213,6 +214,13 @@ pub enum Request {
         /// When it stops being accepted.
         expires_at: Option<Timestamp>,
     },
+    /// Changes some of the cluster's quotas: all of those given, or none. Answered with [`Reply::Done`].
+    UpdateQuotas {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The new values.
+        changes: Vec<ClusterQuota>,
+    },
 }
 
 impl Request {
@@ -242,6 +250,7 @@ impl Request {
             | Self::SetInboxQuota { .. }
             | Self::SetPassword { .. }
             | Self::CreateToken { .. } => 5,
+            Self::UpdateQuotas { .. } => 6,
         }
     }
 }

@@ -15,6 +15,7 @@ use super::auth::Actor;
 use super::frame;
 use super::operation::Operation;
 use super::queue::{Settlement, Tags};
+use super::quota::ClusterQuota;
 use super::sharing::{ClientUpdate, SendOptions, Target};
 use super::types::{
     ConsumerId, Epoch, InboxQuota, Offset, ProducerId, Quotas, RegistrationId, RequestId, Sequence, Tag, Time,
@@ -421,6 +422,13 @@ pub enum Command<'a> {
         /// Number of sends: 1 to [`crate::limits::RUN_MESSAGES_MAX`].
         count: u32,
     },
+    /// Changes some of the cluster's quotas, once per request id. Proposed by a server for an administrator.
+    UpdateQuotas {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The new values.
+        changes: Vec<ClusterQuota>,
+    },
 }
 
 impl<'a> Command<'a> {
@@ -478,6 +486,7 @@ impl<'a> Command<'a> {
             | Command::ActAs(_)
             | Command::DenySends { .. }
             | Command::RaiseFeatureLevel { .. } => FeatureLevel::INITIAL,
+            Command::UpdateQuotas { .. } => FeatureLevel::QUOTA_UPDATES,
         }
     }
 
@@ -511,6 +520,7 @@ impl<'a> Command<'a> {
             | Command::AckSessionless { request_id, .. }
             | Command::SetDrained { request_id, .. }
             | Command::SetInboxQuota { request_id, .. }
+            | Command::UpdateQuotas { request_id, .. }
             | Command::ReadClock { request_id }
             | Command::Operate { request_id, .. }
             | Command::Consume { request_id, .. }

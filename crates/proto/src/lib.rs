@@ -35,6 +35,7 @@ pub mod peer;
 pub mod permission;
 pub mod query;
 pub mod queue;
+pub mod quota;
 pub mod records;
 pub mod retention;
 pub mod sharing;

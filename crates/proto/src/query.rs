@@ -12,7 +12,7 @@ use crate::queue::{QueueSettings, RetryPolicy};
 use crate::retention::{Bookmark, OpenCursor, Retention, Start};
 use crate::sharing::{Address, WhenFull};
 use crate::time::Timestamp;
-use crate::types::{ConsumerId, Id, Name, Offset};
+use crate::types::{ConsumerId, Id, Name, Offset, Quotas};
 
 /// A question about the state. Each is answered by the [`Answer`] of the same name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,6 +106,8 @@ pub enum Query {
         /// Number of intervals, raised to at least 1 and capped at [`crate::history::POINTS_MAX`].
         points: u32,
     },
+    /// Reads the cluster's quotas.
+    Quotas,
 }
 
 impl Query {
@@ -125,7 +127,7 @@ impl Query {
             | Self::Scheduled { .. }
             | Self::Totals
             | Self::Access(_) => 5,
-            Self::Overview(_) | Self::History { .. } => 6,
+            Self::Overview(_) | Self::History { .. } | Self::Quotas => 6,
         }
     }
 }
@@ -188,6 +190,8 @@ pub enum Answer {
     Overview(Overview),
     /// The most recent intervals.
     History(History),
+    /// The cluster's quotas.
+    Quotas(Quotas),
 }
 
 /// Part of a listing.

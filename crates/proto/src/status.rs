@@ -60,7 +60,7 @@ pub struct Status {
     pub disk: Option<DiskStatus>,
     /// The cluster's feature level; `None` before the server has loaded its state.
     pub feature_level: Option<FeatureLevel>,
-    /// The highest feature level that this server supports.
+    /// The highest feature level that this server supports, or its `--max-feature-level`.
     pub supported_feature_level: FeatureLevel,
     /// The cluster's limits for inboxes; `None` before the server has loaded its state.
     pub inbox_quota: Option<InboxQuota>,

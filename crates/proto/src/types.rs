@@ -369,7 +369,7 @@ pub struct Quotas {
     pub idempotency_window_ms: u64,
 }
 
-/// The part of the [`Quotas`] that can be changed while the cluster runs.
+/// The part of the [`Quotas`] that limits an inbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InboxQuota {
     /// See [`Quotas::inbox_bytes`]. At least 1.

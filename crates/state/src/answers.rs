@@ -177,6 +177,7 @@ impl StateMachine {
             Query::Overview(_) | Query::History { .. } => {
                 return Err(ErrorCode::Malformed("the state alone cannot answer this query".to_owned()).into());
             }
+            Query::Quotas => Answer::Quotas(self.quotas),
             Query::Totals => Answer::Totals {
                 counters: self.messages.counts.counters,
                 idempotency_keys: self.messages.idempotency_keys.len(),

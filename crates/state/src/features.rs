@@ -98,7 +98,8 @@ mod tests {
     use bytes::BytesMut;
     use restante_proto::batch::{Batch, BatchHeader, encode_entry};
     use restante_proto::command::{self, Command};
-    use restante_proto::{Name, Origin, Time, frame};
+    use restante_proto::quota::ClusterQuota;
+    use restante_proto::{Name, Origin, Quotas, Time, frame};
 
     use super::*;
     use crate::load::{LoadError, Loader};
@@ -164,6 +165,39 @@ mod tests {
         assert_eq!(loader.state.common_level(), NEXT, "declarations are stored");
         // This build does not support the level that its peers have reached.
         assert_eq!(apply(&mut state, 1, &RAISE), Some(Unsupported::FeatureLevel(NEXT)));
+    }
+
+    #[test]
+    fn quota_update_needs_its_level_and_is_applied_once() {
+        let update =
+            |request_id, changes: &[ClusterQuota]| Command::UpdateQuotas { request_id, changes: changes.into() };
+        let first = update(1, &[ClusterQuota::Clients(5), ClusterQuota::InboxMessages(Some(7))]);
+        let (mut state, mut frames) = (cluster(), BytesMut::new());
+        first.put(&mut frames, b"");
+        let header = BatchHeader {
+            scope: Scope::DEFAULT,
+            origin: Origin { replica_id: 1, boot: 1 },
+            sequence: 1,
+            bytes: frames.len() as u32,
+            commands: 1,
+        };
+        let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
+        let too_early = cluster().apply_entry(1, &entry, &mut |_| {});
+        assert!(matches!(too_early, Err(ApplyError::Unsupported(Unsupported::Command { index: 1 }))));
+
+        let level = FeatureLevel::QUOTA_UPDATES;
+        for (replica_id, command) in [
+            (1, Command::DeclareFeatureLevel { supported: level }),
+            (2, Command::DeclareFeatureLevel { supported: level }),
+            (1, Command::RaiseFeatureLevel { level }),
+            (1, first.clone()),
+            (1, update(2, &[ClusterQuota::Clients(6)])),
+            (2, first),
+            (1, update(3, &[ClusterQuota::InboxMessages(None), ClusterQuota::Clients(0)])),
+        ] {
+            assert_eq!(apply(&mut state, replica_id, &command), None);
+        }
+        assert_eq!(*state.quotas(), Quotas { clients: 6, inbox_messages: 7, ..Quotas::default() });
     }
 
     #[test]

@@ -99,6 +99,14 @@ impl StateMachine {
                 })?;
                 Response::Done
             }
+            Command::UpdateQuotas { request_id, changes } => {
+                self.once(principal.scope(request_id), |state| {
+                    changes.iter().try_for_each(|change| change.check())?;
+                    state.quotas = state.quotas.with(&changes);
+                    Ok(Outcome::Done)
+                })?;
+                Response::Done
+            }
             Command::Operate { request_id, operation } => {
                 Response::Operated(self.operate(context, principal.scope(request_id), operation, emit)?)
             }

@@ -450,6 +450,7 @@ impl Run {
             Command::Join { .. }
             | Command::SetQuotas(_)
             | Command::SetInboxQuota { .. }
+            | Command::UpdateQuotas { .. }
             | Command::DeclareFeatureLevel { .. }
             | Command::RaiseFeatureLevel { .. }
             | Command::Tick
@@ -478,6 +479,7 @@ impl Run {
             | Request::TransferLeadership { request_id, .. }
             | Request::SetDrained { request_id, .. }
             | Request::SetInboxQuota { request_id, .. }
+            | Request::UpdateQuotas { request_id, .. }
             | Request::Backup { request_id }
             | Request::ListTopics { request_id, .. }
             | Request::ListSubscribers { request_id, .. }

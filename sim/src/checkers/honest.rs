@@ -90,7 +90,7 @@ pub(super) fn check(history: &History, mix: &Mix) -> Vec<String> {
     violations.extend(responses::client_lists(history, &names));
     // Journals do not track backlog bytes. With a byte quota, the model checker verifies "inbox full" instead.
     if mix.inbox_bytes == Mix::default().inbox_bytes {
-        violations.extend(responses::inbox_full(history, &names, mix.inbox_messages));
+        violations.extend(responses::inbox_full(history, &names, mix.lowest_inbox_quota()));
     }
     violations.extend(responses::status(history));
     violations

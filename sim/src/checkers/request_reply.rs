@@ -180,7 +180,7 @@ impl<'a> Check<'a> {
             }
             RejectReason::InboxFull => {
                 let sent = self.replies.values().filter(|reply| reply.request.sender == *requester).count() as u64;
-                let quota = self.plan.mix.inbox_messages;
+                let quota = self.plan.mix.lowest_inbox_quota();
                 let few = sent <= quota && self.plan.mix.inbox_bytes == Mix::default().inbox_bytes;
                 few.then(|| format!("inbox full, but {requester} was sent {sent} replies and the quota is {quota}"))
             }

@@ -143,6 +143,8 @@ pub struct Mix {
     pub mismatched_quotas: u64,
     /// If 1, the client library knows only a load balancer, and the servers' own addresses never answer it.
     pub balancer: u64,
+    /// If 1, the first client changes the quotas during the faults. `inbox_messages` is then the highest of its values.
+    pub quota_changes: u64,
 }
 
 impl Default for Mix {
@@ -211,12 +213,13 @@ impl Default for Mix {
             port_change: 0,
             mismatched_quotas: 0,
             balancer: 0,
+            quota_changes: 0,
         }
     }
 }
 
 /// The keyword, field accessor and valid range of each numeric setting.
-type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 61];
+type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 62];
 
 const NUMERIC_SETTINGS: NumericSettings = [
     ("producers", |mix| &mut mix.producers, 1..=8),
@@ -281,6 +284,7 @@ const NUMERIC_SETTINGS: NumericSettings = [
     ("port-change", |mix| &mut mix.port_change, 0..=100),
     ("mismatched-quotas", |mix| &mut mix.mismatched_quotas, 0..=1),
     ("balancer", |mix| &mut mix.balancer, 0..=1),
+    ("quota-changes", |mix| &mut mix.quota_changes, 0..=1),
 ];
 
 /// Percentage settings that are drawn independently, with the probability that a plan enables each.
@@ -370,6 +374,20 @@ impl Mix {
     /// Whether idempotency keys are forgotten during the run, so that a repeated send may be stored again.
     pub fn keys_expire(&self) -> bool {
         self.idempotency_window_ms < limits::IDEMPOTENCY_WINDOW_MS_DEFAULT
+    }
+
+    /// The lowest value that the quota for an inbox's messages has during the run.
+    pub fn lowest_inbox_quota(&self) -> u64 {
+        // Without a planned limit, workloads rely on inboxes never being full.
+        let is_lowered = self.quota_changes > 0 && self.inbox_messages < limits::INBOX_MESSAGES_DEFAULT;
+        if is_lowered { 1 } else { self.inbox_messages }
+    }
+
+    /// Sometimes changes the quotas of a plan that limits its inboxes and has only workloads for inboxes.
+    pub(super) fn draw_quota_changes(&mut self, rng: &mut SeededRng) {
+        let others =
+            self.jobs + self.retained + self.tenants + self.api_tour + self.read_your_writes + self.slow_clients;
+        self.quota_changes = (others == 0 && (2..=100).contains(&self.inbox_messages) && rng.random_bool(0.6)).into();
     }
 
     /// Whether requesters send back to back and responders reply immediately.

@@ -180,6 +180,7 @@ impl FrameInterpreter {
                 self.record_requester(request_id, name);
                 format!("{change:?} for {name}, after {expected} changes")
             }
+            Command::UpdateQuotas { changes, .. } => format!("Set {changes:?}"),
             Command::SetInboxQuota { quota, .. } => format!("Set {quota:?}"),
             Command::Operate { operation, .. } => format!("{operation:?}"),
             Command::Consume { queue, server, connection, resumes, prefetch, .. } => {
@@ -244,6 +245,7 @@ impl FrameInterpreter {
                 let what = if drained { "Drain" } else { "Undrain" };
                 FrameSummary::new(Traffic::Client, format!("{what} server {server}"))
             }
+            Request::UpdateQuotas { changes, .. } => FrameSummary::new(Traffic::Client, format!("Set {changes:?}")),
             Request::SetInboxQuota { quota, .. } => FrameSummary::new(Traffic::Client, format!("Set {quota:?}")),
             Request::TransferLeadership { server, .. } => {
                 FrameSummary::new(Traffic::Client, format!("Transfer leadership to {server}"))

@@ -26,6 +26,7 @@ mod presence;
 mod process;
 mod producer;
 mod queries;
+mod quota_changes;
 mod raw_connection;
 mod raw_protocol;
 mod read_your_writes;

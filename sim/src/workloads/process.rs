@@ -11,7 +11,8 @@ use super::client::{IdleTracker, Profile, connect, connect_as, fork_context};
 use super::login::{self, Login};
 use super::{
     backups, consumer, failover, fanout, fuzz, health, http, http_consumer, inbox_viewer, jobs, keyed_sends, presence,
-    producer, queries, raw_protocol, read_your_writes, request_reply, reregister, retained, slow_clients,
+    producer, queries, quota_changes, raw_protocol, read_your_writes, request_reply, reregister, retained,
+    slow_clients,
 };
 use crate::scenario::ClientContext;
 
@@ -27,7 +28,8 @@ async fn run(mut ctx: ClientContext) -> Result<(), String> {
     login::set_up(&ctx).await?;
     let client = connect(&mut ctx).await?;
     profile.register(&client).await?;
-    let admin = match mix.auth > 0 && (profile.runs_queries || profile.takes_backups) {
+    let changes_quotas = profile.checks_health && mix.quota_changes > 0;
+    let admin = match mix.auth > 0 && (profile.runs_queries || profile.takes_backups || changes_quotas) {
         true => Some(connect_as(&mut ctx, Login::admin(&plan)).await?),
         false => None,
     };
@@ -35,6 +37,7 @@ async fn run(mut ctx: ClientContext) -> Result<(), String> {
     let has_slow_clients = profile.checks_health && mix.slow_clients > 0;
     let others = [
         has_slow_clients,
+        changes_quotas,
         profile.sends_raw,
         profile.sends_keyed,
         profile.uses_http,
@@ -90,6 +93,10 @@ async fn run(mut ctx: ClientContext) -> Result<(), String> {
     if profile.runs_queries {
         let admin = admin.as_ref().unwrap_or(&client).clone();
         tasks.push(boxed(queries::run(fork_context(&mut ctx), client.clone(), admin, idle.clone())));
+    }
+    if changes_quotas {
+        let admin = admin.as_ref().unwrap_or(&client).clone();
+        tasks.push(boxed(quota_changes::run(fork_context(&mut ctx), admin, idle.clone())));
     }
     if profile.views_inbox {
         tasks.push(boxed(inbox_viewer::run(fork_context(&mut ctx), profile.clone(), idle.clone())));

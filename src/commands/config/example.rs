@@ -48,6 +48,12 @@ const SAMPLES: &[(&str, &str)] = &[
     ("memory-limit", "\"1GiB\""),
     ("inbox-messages", "1000000"),
     ("inbox-bytes", "\"10GiB\""),
+    ("clients", "10000000"),
+    ("producers-per-client", "1024"),
+    ("producer-max-in-flight", "4096"),
+    ("producer-idle-timeout", "\"1h\""),
+    ("idempotency-window", "\"24h\""),
+    ("max-feature-level", "1"),
     ("threads", "2"),
     ("log", "\"info,restante_broker::raft=debug\""),
 ];

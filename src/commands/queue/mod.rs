@@ -3,7 +3,7 @@
 mod view;
 
 use clap::{Args, Subcommand};
-use restante_client::{Client, Error, ErrorCode, Recipients};
+use restante_client::{Client, Error, ErrorCode, Overflow, Recipients};
 use restante_proto::queue::QueueSetting;
 use restante_proto::retention::Bookmark;
 use restante_proto::{Id, Name, Offset};
@@ -11,6 +11,7 @@ use serde_json::json;
 
 use crate::commands::send::{MessageArgs, Sender};
 use crate::commands::topic;
+use crate::common::confirm::{self, Confirm, Loss};
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::output::{self, Output, counted};
@@ -74,11 +75,23 @@ enum Command {
         target: Target,
         #[command(flatten)]
         settings: SettingArgs,
+        #[command(flatten)]
+        confirm: Confirm,
     },
     /// Delete a queue with its messages and subscriptions. Its dead-letter queue stays
-    Delete(Target),
+    Delete {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
     /// Remove a queue's messages, except for leased and delayed ones
-    Purge(Target),
+    Purge {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
     /// Stop leasing a queue's messages. Sends and running jobs continue
     Pause(Target),
     /// Continue leasing a paused queue's messages
@@ -188,6 +201,22 @@ impl SettingArgs {
         ];
         own.into_iter().flatten().chain(self.retry.changes().into_iter().map(QueueSetting::Retry)).collect()
     }
+
+    /// What the queue loses to a shorter TTL, or to a lower limit if it drops its oldest messages.
+    async fn loss(&self, client: &Client, target: &Target) -> Result<Loss, Failure> {
+        let info = target.of(client).info().await.context(target.cannot("change"))?;
+        let (old, stats, mut loss) = (info.settings, info.stats, Loss::default());
+        if self.ttl.and_then(|ttl| ttl.0).is_some_and(|ttl| stats.oldest_age_ms >= Some(ttl)) {
+            loss = Loss::up_to(stats.held() - stats.in_flight);
+        }
+        let changes_limit = self.overflow.is_some() || self.max_messages.is_some() || self.max_bytes.is_some();
+        if changes_limit && self.overflow.map_or(old.overflow, Into::into) == Overflow::DropOldest {
+            let max_messages = self.max_messages.map_or(old.max_messages, |new| new.0);
+            let limit = confirm::limit(client, max_messages, self.max_bytes.map_or(old.max_bytes, |new| new.0));
+            loss = loss.max(Loss::beyond(&stats, limit.await));
+        }
+        Ok(loss)
+    }
 }
 
 impl Queue {
@@ -223,15 +252,26 @@ impl Command {
                 }
             }
             Self::Show(target) => target.output.print(&target.view(client).await?, QueueView::text),
-            Self::Set { target, settings } => {
+            Self::Set { target, settings, confirm } => {
+                confirm.dropping(format!("changing queue {}", target.queue), settings.loss(client, target)).await?;
                 target.of(client).update(settings.changes()).await.context(target.cannot("change"))?;
                 target.output.print(&target.view(client).await?, QueueView::settings_text)
             }
-            Self::Delete(target @ Target { queue, output }) => {
+            Self::Delete { target: target @ Target { queue, output }, confirm } => {
+                let loss = async {
+                    let stats = target.of(client).info().await.context(target.cannot("delete"))?.stats;
+                    Ok(Loss::exactly(stats.held() + stats.delayed))
+                };
+                confirm.dropping(format!("deleting queue {queue}"), loss).await?;
                 let removed = target.of(client).delete().await.context(target.cannot("delete"))?;
                 output::print_removed(*output, removed, |messages| format!("deleted queue {queue} with {messages}"))
             }
-            Self::Purge(target @ Target { queue, output }) => {
+            Self::Purge { target: target @ Target { queue, output }, confirm } => {
+                let loss = async {
+                    let stats = target.of(client).info().await.context(target.cannot("purge"))?.stats;
+                    Ok(Loss::exactly(stats.held() - stats.in_flight))
+                };
+                confirm.dropping(format!("purging queue {queue}"), loss).await?;
                 let removed = target.of(client).purge().await.context(target.cannot("purge"))?;
                 output::print_removed(*output, removed, |messages| format!("purged {messages} from queue {queue}"))
             }

@@ -4,6 +4,7 @@ mod authentication;
 pub mod location;
 mod members;
 mod proxy;
+mod quotas;
 pub mod reload;
 mod systemd;
 mod transport;
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use clap::Args;
 use restante_broker::{ServerError, Settings};
-use restante_proto::{Quotas, limits};
+use restante_proto::{FeatureLevel, Quotas, limits};
 use restante_runtime::{Disk as _, Host, RealDisk, RealNetwork};
 use restante_server::Server;
 use restante_storage::OpenError;
@@ -29,8 +30,8 @@ use self::reload::Reloader;
 use self::transport::TransportArgs;
 use crate::common::failure::{Exit, Failure, with_causes};
 use crate::common::interrupt::{Hangup, Interrupt};
+use crate::common::memory;
 use crate::common::values::{self, Size};
-use crate::common::{memory, settings};
 use crate::local::parent;
 
 /// Run a server, alone or as one of a cluster.
@@ -118,35 +119,14 @@ pub struct Serve {
           help_heading = "Server limits")]
     backups: usize,
 
-    /// Maximum number of pending messages per inbox; `restante inbox quota` changes it later [default: no limit]
-    #[arg(long, value_name = "N", env = "RESTANTE_INBOX_MESSAGES", help_heading = "Cluster quotas (set at bootstrap)")]
-    inbox_messages: Option<u64>,
-    /// Maximum size of the pending messages of an inbox that has no limit of its own; `restante inbox quota` changes it
-    /// later [default: a quarter of the free disk space]
-    #[arg(long, value_name = "SIZE", env = "RESTANTE_INBOX_BYTES", help_heading = "Cluster quotas (set at bootstrap)")]
-    inbox_bytes: Option<Size>,
-    /// Maximum number of open producers per client
-    #[arg(long, value_name = "N", env = "RESTANTE_PRODUCERS_PER_CLIENT",
-          default_value_t = limits::PRODUCERS_PER_CLIENT_DEFAULT,
-          help_heading = "Cluster quotas (set at bootstrap)")]
-    producers_per_client: u32,
-    /// Maximum number of sends awaiting a publish ack, per producer
-    #[arg(long, value_name = "N", env = "RESTANTE_PRODUCER_MAX_IN_FLIGHT", default_value_t = limits::PRODUCER_IN_FLIGHT_DEFAULT,
-          value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::PRODUCER_IN_FLIGHT_MAX)),
-          help_heading = "Cluster quotas (set at bootstrap)")]
-    producer_max_in_flight: u32,
-    /// Maximum number of registered clients
-    #[arg(long, value_name = "N", env = "RESTANTE_CLIENTS", default_value_t = limits::CLIENTS_DEFAULT,
-          help_heading = "Cluster quotas (set at bootstrap)")]
-    clients: u64,
-    /// Close a producer after it has been idle for this long
-    #[arg(long, value_name = "DURATION", env = "RESTANTE_PRODUCER_IDLE_TIMEOUT", default_value = "1h",
-          value_parser = values::duration, help_heading = "Cluster quotas (set at bootstrap)")]
-    producer_idle_timeout: Duration,
-    /// How long an idempotency key is remembered; `restante idempotency --window` changes it later
-    #[arg(long, value_name = "DURATION", env = "RESTANTE_IDEMPOTENCY_WINDOW", default_value = "24h",
-          value_parser = settings::millis, help_heading = "Cluster quotas (set at bootstrap)")]
-    idempotency_window: u64,
+    /// Keep the cluster from rising above this feature level, so that servers can still be rolled back after the last
+    /// one is upgraded [default: the highest that this version supports]
+    #[arg(long, value_name = "LEVEL", env = "RESTANTE_MAX_FEATURE_LEVEL", help_heading = "Server limits",
+          value_parser = clap::value_parser!(u16).range(1..=i64::from(FeatureLevel::SUPPORTED.0)))]
+    max_feature_level: Option<u16>,
+
+    #[command(flatten)]
+    quotas: quotas::QuotaArgs,
 
     /// Exit when the parent process PID dies
     #[arg(long, value_name = "PID", hide = true)]
@@ -209,7 +189,7 @@ impl Serve {
             tracing::warn!("without --peer-ca, anyone who can reach the port for other servers needs no credentials");
         }
         let disk = Arc::new(RealDisk::new(&self.location.data).map_err(failed)?);
-        if self.inbox_bytes.is_none()
+        if self.quotas.inbox_bytes.is_none()
             && let Ok(free) = disk.free_bytes()
         {
             settings.quotas.inbox_bytes = (free / limits::INBOX_DISK_DIVISOR).max(1);
@@ -268,15 +248,10 @@ impl Serve {
         settings.disk_stall_timeout = self.disk_stall_timeout;
         settings.scrub_period = self.scrub_period;
         settings.backups = self.backups;
-        settings.quotas = Quotas {
-            inbox_messages: self.inbox_messages.unwrap_or(limits::INBOX_MESSAGES_DEFAULT),
-            inbox_bytes: self.inbox_bytes.map_or(limits::INBOX_BYTES_DEFAULT, |bytes| bytes.0),
-            producers_per_client: self.producers_per_client,
-            producer_max_in_flight: self.producer_max_in_flight,
-            clients: self.clients,
-            producer_idle_ms: self.producer_idle_timeout.as_millis().try_into().unwrap_or(u64::MAX),
-            idempotency_window_ms: self.idempotency_window,
-        };
+        settings.quota_flags = self.quotas.given();
+        settings.quota_flags.iter().try_for_each(|flag| flag.check()).map_err(|error| usage(format!("--{error}")))?;
+        settings.quotas = Quotas::default().with(&settings.quota_flags);
+        settings.max_feature_level = self.max_feature_level.map_or(FeatureLevel::SUPPORTED, FeatureLevel);
         settings.check().and_then(|()| settings.check_log()).map_err(|error| usage(error.to_string()))?;
         Ok(settings)
     }

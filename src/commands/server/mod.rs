@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use self::progress::Progress;
 use crate::commands::status::{self, Server as Row, View, role, serving};
+use crate::common::confirm::Confirm;
 use crate::common::connection::Connection;
 use crate::common::failure::Failure;
 use crate::common::interrupt::Interrupt;
@@ -79,6 +80,8 @@ Example:
         #[arg(long, value_name = "PHRASE")]
         force: Option<String>,
         #[command(flatten)]
+        confirm: Confirm,
+        #[command(flatten)]
         output: Output,
     },
     /// Transfer leadership to a server
@@ -142,6 +145,11 @@ struct ListRow<'a> {
 
 impl Server {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
+        // The phrase of `--force` is a confirmation already.
+        if let Command::Remove { server, force: None, confirm, .. } = &self.command {
+            let effect = "leave one copy fewer of every message; it can return only with an empty data directory";
+            confirm.ask(format!("removing server {server}"), async { Ok(Some(effect.to_owned())) }).await?;
+        }
         let mut interrupt = Interrupt::new()?;
         tokio::select! {
             biased;
@@ -162,7 +170,9 @@ impl Server {
         match &self.command {
             Command::List { output } => list(connection, *output).await,
             Command::Add { server, no_wait, output } => add(connection, server, !no_wait, *output).await,
-            Command::Remove { server, force, output } => remove(connection, server, force.as_deref(), *output).await,
+            Command::Remove { server, force, output, .. } => {
+                remove(connection, server, force.as_deref(), *output).await
+            }
             Command::Transfer { server, output } => {
                 let done =
                     with_client(connection, async |client: &Client| client.admin().transfer_leadership(server).await)

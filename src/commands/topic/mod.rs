@@ -2,16 +2,21 @@
 
 mod read;
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
-use restante_client::{Client, Error, ErrorCode};
-use restante_proto::Name;
-use restante_proto::query::{Stats, Subscription, TopicDetails};
-use restante_proto::retention::Retention;
+use restante_client::{Address, Client, Error, ErrorCode};
+use restante_proto::query::{Answer, Query, Stats, Subscription, TopicDetails};
+use restante_proto::retention::{Retention, Start};
+use restante_proto::{Name, Timestamp};
+use restante_runtime as runtime;
 use serde::Serialize;
 use serde_json::json;
 
 use crate::commands::consume::AddressView;
 use crate::commands::queue::suggest_if_queue;
+use crate::commands::scheduled;
+use crate::common::confirm::{self, Confirm, Loss};
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::output::{self, Output, counted, exact_duration, grouped, human_size};
@@ -48,7 +53,12 @@ enum Command {
     /// Create a topic. Subscribing and retaining also do that
     Create(Target),
     /// Delete a topic with its retained messages, cursors and subscriptions. Messages in inboxes and queues stay
-    Delete(Target),
+    Delete {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
     /// Subscribe a client's inbox to a topic or a filter. For a queue, see `restante queue subscribe`
     Subscribe {
         #[command(flatten)]
@@ -72,7 +82,12 @@ enum Command {
     Show(Target),
     Read(read::Read),
     /// Remove a topic's retained messages. Readers are told how many they missed
-    Purge(Target),
+    Purge {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        confirm: Confirm,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -114,6 +129,8 @@ struct Retain {
     /// Stop retaining, and delete the retained messages and the cursors
     #[arg(long, conflicts_with_all = ["max_age", "max_messages", "max_bytes", "last_per_key"])]
     off: bool,
+    #[command(flatten)]
+    confirm: Confirm,
 }
 
 /// A topic, as printed by `--json`.
@@ -154,7 +171,17 @@ impl Command {
                 client.topic(topic).create().await.context(target.cannot("create"))?;
                 output.print(&json!({ "action": "created", "topic": topic }), |_| format!("created topic {topic}"))
             }
-            Self::Delete(target @ Target { topic, output }) => {
+            Self::Delete { target: target @ Target { topic, output }, confirm } => {
+                let loss = async {
+                    let retained = target.retained_messages(client).await?.unwrap_or(0);
+                    let scheduled = match scheduled::count(client, &Address::Topic(topic.clone())).await {
+                        // The deletion reports a missing topic, and does not need the permission to list.
+                        Err(Error::Rejected(_)) => 0,
+                        count => count.context(target.cannot("delete"))?,
+                    };
+                    Ok(Loss::exactly(retained + scheduled))
+                };
+                confirm.dropping(format!("deleting topic {topic}"), loss).await?;
                 let retained = target.retained_messages(client).await?;
                 client.topic(topic).delete().await.context(target.cannot("delete"))?;
                 let done = json!({ "action": "deleted", "topic": topic, "removed": retained.unwrap_or(0) });
@@ -189,7 +216,8 @@ impl Command {
             Self::Retain(retain) => retain.execute(client).await,
             Self::Show(target) => target.output.print(&target.view(client).await?, TopicView::text),
             Self::Read(read) => read.execute(client).await,
-            Self::Purge(target @ Target { topic, output }) => {
+            Self::Purge { target: target @ Target { topic, output }, confirm } => {
+                confirm.dropping(format!("purging topic {topic}"), target.all_retained(client)).await?;
                 let removed = client.topic(topic).purge().await.context(target.cannot("purge"))?;
                 output::print_removed(*output, removed, |messages| format!("purged {messages} from topic {topic}"))
             }
@@ -217,26 +245,75 @@ impl Target {
     async fn retained_messages(&self, client: &Client) -> Result<Option<u64>, Failure> {
         Ok(self.log(client).await?.map(|log| log.stats.ready))
     }
+
+    async fn all_retained(&self, client: &Client) -> Result<Loss, Failure> {
+        Ok(Loss::exactly(self.retained_messages(client).await?.unwrap_or(0)))
+    }
 }
 
 impl Retain {
     async fn execute(&self, client: &Client) -> Result<(), Failure> {
         let target @ Target { topic, output } = &self.target;
         if self.off {
+            self.confirm
+                .dropping(format!("ending the retention of topic {topic}"), target.all_retained(client))
+                .await?;
             let removed = target.retained_messages(client).await?.unwrap_or(0);
             client.topic(topic).stop_retaining().await.context(target.cannot("stop retaining"))?;
             let text = |messages| format!("topic {topic} is no longer retained; deleted {messages}");
             return output::print_removed(*output, removed, text);
         }
-        let old = target.log(client).await?.map(|log| log.retention).unwrap_or_default();
+        let log = target.log(client).await?;
+        let old = log.as_ref().map(|log| log.retention).unwrap_or_default();
         let retention = Retention {
             max_age_ms: self.max_age.map_or(old.max_age_ms, |new| new.0),
             max_messages: self.max_messages.map_or(old.max_messages, |new| new.0),
             max_bytes: self.max_bytes.map_or(old.max_bytes, |new| new.0),
             last_per_key: self.last_per_key.unwrap_or(old.last_per_key),
         };
+        if let Some(log) = &log {
+            let loss = async { Ok(log.loss(client, topic, retention).await) };
+            self.confirm.dropping(format!("changing the retention of topic {topic}"), loss).await?;
+        }
         client.topic(topic).retain(retention).await.context(target.cannot("retain"))?;
         output.print(&target.view(client).await?, TopicView::title)
+    }
+}
+
+impl LogView {
+    /// What this log of `topic` loses when its retention changes to `new`.
+    async fn loss(&self, client: &Client, topic: &Name, new: Retention) -> Loss {
+        let (old, stats, mut loss) = (self.retention, &self.stats, Loss::default());
+        if (new.max_messages, new.max_bytes) != (old.max_messages, old.max_bytes) {
+            loss = Loss::beyond(stats, confirm::limit(client, new.max_messages, new.max_bytes).await);
+        }
+        if let Some(age) =
+            new.max_age_ms.filter(|age| new.max_age_ms != old.max_age_ms && stats.oldest_age_ms >= Some(*age))
+        {
+            let cutoff = Timestamp(runtime::unix_millis().saturating_sub(age));
+            let before = offset_before(client, topic, Start::Time(cutoff)).await;
+            let expired = before.map(|last| (last + 1).saturating_sub(self.first_offset));
+            loss = loss.max(match expired {
+                // Replaced messages leave gaps in the offsets.
+                Some(expired) if !old.last_per_key => Loss::exactly(expired.min(stats.ready)),
+                _ => Loss::up_to(expired.unwrap_or(u64::MAX).min(stats.ready)),
+            });
+        }
+        if new.last_per_key && !old.last_per_key {
+            loss = loss.max(Loss::up_to(stats.ready.saturating_sub(1)));
+        }
+        loss
+    }
+}
+
+/// The offset after which a read of `topic` from `start` begins, or `None` if that read fails.
+pub async fn offset_before(client: &Client, topic: &Name, start: Start) -> Option<u64> {
+    let query = Query::Read { topic: topic.clone(), start, cursor: None, limit: 1 };
+    match client.query_messages(query, Duration::ZERO).await.ok()? {
+        (Answer::Read { end, .. }, messages) => {
+            Some(messages.first().map_or(end.0, |first| first.offset.0.saturating_sub(1)))
+        }
+        _ => None,
     }
 }
 

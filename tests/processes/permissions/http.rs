@@ -145,6 +145,7 @@ fn administration() -> Vec<Case> {
     vec![
         ("GET /v1/status", NONE, monitor()),
         ("GET /v1/totals", NONE, monitor()),
+        ("GET /v1/quotas", NONE, monitor()),
         ("GET /metrics", NONE, monitor()),
         ("GET /v1/history?scope=cluster", NONE, monitor()),
         ("POST /v1/servers", json!({ "name": "{server}", "address": "not an address" }), cluster_admin().may_fail()),
@@ -152,8 +153,7 @@ fn administration() -> Vec<Case> {
         ("PUT /v1/servers/{server}/drain", NONE, cluster_admin().may_fail()),
         ("DELETE /v1/servers/{server}/drain", NONE, cluster_admin().may_fail()),
         ("PUT /v1/leader", json!({ "server": "{server}" }), cluster_admin().may_fail()),
-        ("PUT /v1/quotas/inbox", json!({ "max_bytes": 1 << 30 }), cluster_admin()),
-        ("PUT /v1/quotas/idempotency", json!({ "window_ms": 60_000 }), cluster_admin()),
+        ("PATCH /v1/quotas", json!({ "inbox_bytes": 1 << 30 }), cluster_admin()),
         ("POST /v1/backups", NONE, cluster_admin()),
         ("GET /v1/auth/identity", NONE, needs("")),
         ("GET /v1/auth/check?permission=admin", NONE, needs("")),

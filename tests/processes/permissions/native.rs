@@ -138,6 +138,7 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
     let servers_only = [
         Command::Join { server, address: "a:1", disk: request_id },
         Command::SetQuotas(Quotas::default()),
+        Command::UpdateQuotas { request_id, changes: Vec::new() },
         Command::Tick,
         Command::ConsumerLost { registration, epoch, server },
         Command::AddServer { request_id, server, address: "a:1" },
@@ -235,6 +236,7 @@ fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (Request::RemoveServer { request_id, server: server(), force: false }, cluster_admin().may_fail()),
         (Request::SetDrained { request_id, server: server(), drained: true }, cluster_admin().may_fail()),
         (Request::TransferLeadership { request_id, server: server() }, cluster_admin().may_fail()),
+        (Request::UpdateQuotas { request_id, changes: Vec::new() }, cluster_admin()),
         (Request::SetInboxQuota { request_id, quota: InboxQuota { max_bytes: 1 << 30, max_messages: None } }, cluster_admin()),
         (Request::Backup { request_id }, cluster_admin()),
         // Only the connection that has started a backup can read it.
@@ -261,6 +263,7 @@ fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (Query::Scheduled { to: None, after: None, limit }, needs("consume queue:{queue}").lists("{queue}")),
         (Query::Scheduled { to: Some(Address::Queue(queue())), after: None, limit }, needs("consume queue:{queue}")),
         (Query::Totals, monitor()),
+        (Query::Quotas, monitor()),
     ];
     let access = [
         (AccessQuery::Users { after: None, limit }, admin()),

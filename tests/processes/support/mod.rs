@@ -33,7 +33,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A `restante` command that inherits no `RESTANTE_*` variables, and does not see the user's contexts.
 pub fn restante() -> Command {
-    let mut command = Command::new(RESTANTE);
+    restante_at(Path::new(RESTANTE))
+}
+
+/// Like [`restante`], for another build.
+pub fn restante_at(program: &Path) -> Command {
+    let mut command = Command::new(program);
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("RESTANTE_")) {
         command.env_remove(name);
     }
@@ -180,6 +185,8 @@ pub struct Cluster {
     ports: Vec<u16>,
     arguments: Vec<String>,
     environment: Vec<(String, String)>,
+    /// The executable of each server.
+    programs: Vec<PathBuf>,
     children: Vec<Option<Child>>,
     /// The number of servers, at the end of the list, that are not part of the initial cluster.
     spares: usize,
@@ -208,6 +215,7 @@ impl Cluster {
             ports: free_ports(servers),
             arguments: Vec::new(),
             environment: Vec::new(),
+            programs: vec![RESTANTE.into(); servers],
             children,
             spares: 0,
         }
@@ -235,6 +243,11 @@ impl Cluster {
     /// Sets an environment variable for servers started from now on.
     pub fn set_environment(&mut self, name: &str, value: &str) {
         self.environment.push((name.to_owned(), value.to_owned()));
+    }
+
+    /// Chooses the executable for the next start of server `index`.
+    pub fn set_program(&mut self, index: usize, program: &Path) {
+        self.programs[index] = program.to_owned();
     }
 
     /// The number of servers, running or not.
@@ -285,7 +298,7 @@ impl Cluster {
 
     /// The command that runs server `index`, without output redirection.
     pub fn serve(&self, index: usize) -> Command {
-        let mut command = restante();
+        let mut command = restante_at(&self.programs[index]);
         command.args(["serve", "--name", &self.name(index), "--listen", &self.address(index)]);
         command.args(["--cluster", &self.list(index), "--die-with-parent", &std::process::id().to_string()]);
         command.arg("--data").arg(self.data(index)).args(&self.arguments);

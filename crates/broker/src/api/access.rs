@@ -113,6 +113,7 @@ pub(crate) fn check_request(checker: &mut Checker<'_>, request: Request<'_>) -> 
             | AdminRequest::RemoveServer { .. }
             | AdminRequest::SetDrained { .. }
             | AdminRequest::SetInboxQuota { .. }
+            | AdminRequest::UpdateQuotas { .. }
             | AdminRequest::TransferLeadership { .. },
         )
         | Request::Backup => checker.require(Need::ClusterAdmin),
@@ -188,6 +189,7 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
         | Command::Join { .. }
         | Command::SetQuotas(_)
         | Command::SetInboxQuota { .. }
+        | Command::UpdateQuotas { .. }
         | Command::Tick
         | Command::ConsumerLost { .. }
         | Command::QueueConsumerLost { .. }
@@ -333,7 +335,7 @@ fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode
         }
         Query::Subscriptions { of, .. } => on_address(of, Action::Monitor, Action::Monitor),
         Query::Scheduled { to: Some(to), .. } => on_address(to, Action::Consume, Action::Subscribe),
-        Query::Totals => Need::MonitorCluster,
+        Query::Totals | Query::Quotas => Need::MonitorCluster,
         Query::History { subject, .. } => match subject {
             Subject::Cluster => Need::MonitorCluster,
             Subject::Namespace => {

@@ -1,16 +1,22 @@
 //! Cluster administration and backups, and how the audit log describes administration.
 
+use std::time::Duration;
+
 use restante_proto::command::Command;
 use restante_proto::operation::Operation;
-use restante_proto::{ErrorCode, RequestId};
+use restante_proto::{ErrorCode, FeatureLevel, RequestId};
 
 use crate::api::access::Request;
 use crate::api::error::RequestError;
 use crate::api::session::Session;
+use crate::api::validate::validate_settings;
 use crate::auth::audit;
 use crate::backup::export::BackupReader;
-use crate::cluster::admin::{AdminRequest, execute_admin};
+use crate::cluster::admin::{AdminRequest, execute_admin, wait_until};
 use crate::metrics::limits::Limit;
+
+/// How long a request waits for its feature level before it is rejected.
+const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Session {
     /// Executes an administrative request and waits until it has taken effect. A retry with the same `request_id` is
@@ -21,6 +27,11 @@ impl Session {
     /// confirmed it in time.
     pub async fn administer(&self, request_id: RequestId, request: AdminRequest) -> Result<(), RequestError> {
         self.authorize(Request::Admin(&request)).await?;
+        if let AdminRequest::UpdateQuotas { changes } = &request {
+            validate_settings(changes.len()).map_err(RequestError::Rejected)?;
+            changes.iter().try_for_each(|change| change.check()).map_err(RequestError::Rejected)?;
+            self.require_feature_level(FeatureLevel::QUOTA_UPDATES).await?;
+        }
         let record = self.caller.begin_administration(describe_admin(&request));
         let result = execute_admin(&self.node.replica, &self.node.registry, request_id, request).await.map_err(
             |code| match code {
@@ -30,6 +41,16 @@ impl Session {
         );
         record.finish_with(&result);
         result
+    }
+
+    /// Waits briefly for the cluster to reach `level`. A new or just upgraded cluster needs a few log entries for that.
+    async fn require_feature_level(&self, level: FeatureLevel) -> Result<(), RequestError> {
+        let check = || self.node.replica.check_feature_level(level);
+        if wait_until(FEATURE_LEVEL_TIMEOUT, || check().is_ok()).await.is_err() {
+            // Only a current state can show that the level is too low.
+            self.catch_up().await?;
+        }
+        check().map_err(RequestError::Rejected)
     }
 
     /// Starts a backup that contains every operation acked before now. The reader may outlive the session; drop it if
@@ -63,6 +84,10 @@ fn describe_admin(request: &AdminRequest) -> String {
             quota.max_bytes,
             audit::describe_limit("max_messages", quota.max_messages)
         ),
+        AdminRequest::UpdateQuotas { changes } => {
+            let values = changes.iter().map(|change| format!(" {}={}", change.flag(), change.flag_value()));
+            format!("set the quotas:{}", values.collect::<String>())
+        }
     }
 }
 

@@ -59,6 +59,7 @@ fn validate_encoded<'a>(encoded: &'a [u8], this_server: &str) -> Result<(Command
         Command::AssignServer { .. }
         | Command::AttachSessionless { .. }
         | Command::AckSessionless { .. }
+        | Command::UpdateQuotas { .. }
         | Command::Receive { .. } => Err(not_for_clients()),
         Command::OpenProducer { request_id, .. } if is_internal_request_id(request_id) => Err(not_for_clients()),
         command => Ok((command, content)),

@@ -107,7 +107,7 @@ pub(crate) fn validate_access_change(change: &AccessChange) -> Result<(), ErrorC
     }
 }
 
-fn validate_settings(count: usize) -> Result<(), ErrorCode> {
+pub(super) fn validate_settings(count: usize) -> Result<(), ErrorCode> {
     match count {
         0..=SETTINGS_MAX => Ok(()),
         _ => Err(ErrorCode::Malformed(format!("the operation has {count} settings, but the limit is {SETTINGS_MAX}"))),

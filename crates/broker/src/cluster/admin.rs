@@ -8,6 +8,7 @@ use std::time::Duration;
 use openraft_rt::watch::WatchReceiver as _;
 use restante_proto::command::Command;
 use restante_proto::peer::LeaderRequest;
+use restante_proto::quota::ClusterQuota;
 use restante_proto::{ErrorCode, InboxQuota, Name, NameKind, ReplicaId, RequestId, ServerAddress, limits};
 use restante_runtime as runtime;
 use restante_state::Response;
@@ -56,6 +57,11 @@ pub enum AdminRequest {
         /// The new limits.
         quota: InboxQuota,
     },
+    /// Changes some of the cluster's quotas. Needs feature level 2.
+    UpdateQuotas {
+        /// The new values.
+        changes: Vec<ClusterQuota>,
+    },
 }
 
 /// Executes an administrative request. [`ErrorCode::NoLeader`] means that the outcome is unknown.
@@ -99,6 +105,11 @@ pub(crate) async fn execute_admin(
             }
             propose(registry, request_id, &Command::SetInboxQuota { request_id, quota }).await
         }
+        AdminRequest::UpdateQuotas { changes } => {
+            let command = Command::UpdateQuotas { request_id, changes };
+            replica.check_feature_level(command.feature_level())?;
+            propose(registry, request_id, &command).await
+        }
         AdminRequest::TransferLeadership { server } => {
             ask_leader(replica, LeaderRequest::TransferLeadership { server: server.clone() }).await?;
             wait_until(COMMAND_TIMEOUT, || leader_name(replica).is_some_and(|leader| leader == server)).await
@@ -131,7 +142,7 @@ fn leader_name(replica: &Replica) -> Option<Name> {
     replica.leader().current().and_then(|id| replica.member(id)).map(|member| member.name)
 }
 
-async fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> Result<(), ErrorCode> {
+pub(crate) async fn wait_until(timeout: Duration, condition: impl Fn() -> bool) -> Result<(), ErrorCode> {
     let waiting = async {
         while !condition() {
             runtime::sleep(POLL_INTERVAL).await;

@@ -22,7 +22,7 @@ impl FeatureLevelDriver {
             let metrics = metrics.borrow_watched();
             metrics.membership_config.membership().nodes().map(|(id, _)| *id).collect::<Vec<_>>()
         });
-        let (me, supported) = (replica.me.replica_id, FeatureLevel::SUPPORTED);
+        let (me, supported) = (replica.me.replica_id, replica.settings.max_feature_level);
         let command = next_command(&replica.store.state_machine.lock(), me, supported, raft_members.as_deref());
         if let Some(command) = command {
             registry.propose_unless_pending(&mut self.last_batch, &command);

@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use restante_proto::{BadName, Name, NameKind, Quotas, ServerAddress, limits};
+use restante_proto::quota::ClusterQuota;
+use restante_proto::{BadName, FeatureLevel, Name, NameKind, Quotas, ServerAddress, limits};
 use restante_runtime::tls::ServerTls;
 use restante_storage::CheckpointSettings;
 
@@ -58,6 +59,11 @@ pub struct Settings {
     pub election_timeout: (Duration, Duration),
     /// Quotas for a newly bootstrapped cluster. An existing cluster keeps its own.
     pub quotas: Quotas,
+    /// The quotas that the operator has given explicitly. The server warns of each that differs from the cluster's.
+    pub quota_flags: Vec<ClusterQuota>,
+    /// The feature level that this server declares, and so the highest that the cluster can rise to. At most
+    /// [`FeatureLevel::SUPPORTED`].
+    pub max_feature_level: FeatureLevel,
     /// Maximum client connections.
     pub connections: usize,
     /// The memory budget that [`Settings::set_memory_limit`] last divided, in bytes.
@@ -190,6 +196,8 @@ impl Settings {
             heartbeat: Duration::from_millis(100),
             election_timeout: (Duration::from_secs(1), Duration::from_millis(1500)),
             quotas: Quotas::default(),
+            quota_flags: Vec::new(),
+            max_feature_level: FeatureLevel::SUPPORTED,
             connections: limits::CONNECTIONS_DEFAULT,
             memory_limit: 0,
             max_pending_bytes: 0,

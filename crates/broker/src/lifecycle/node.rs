@@ -133,14 +133,6 @@ impl Node {
             log.release().await;
         }
         let raft = raft.map_err(|fatal| StartError::from(ExitReason::from_storage(&storage_failure, &fatal)))?;
-        let quotas = *state.state_machine.lock().quotas();
-        if state.applied().0.is_some() && quotas != settings.quotas {
-            tracing::info!(
-                ?quotas,
-                "the cluster keeps its quotas, because the flags apply only at bootstrap; change the limits for \
-                 inboxes with `restante inbox quota`"
-            );
-        }
         let replica = Arc::new(Replica {
             settings: settings.clone(),
             host: host.clone(),

@@ -14,6 +14,7 @@ use crate::cluster::features::FeatureLevelDriver;
 use crate::maintenance::checkpoints::{CheckpointSchedule, LogTruncation, excess_unflushed_bytes};
 use crate::maintenance::contact::ContactMonitor;
 use crate::maintenance::events::EventRecorder;
+use crate::maintenance::ignored_flags::IgnoredFlags;
 use crate::maintenance::stale_consumers::StaleConsumerReaper;
 use crate::maintenance::step_down::{Drain, FullDisk, StalledDisk};
 use crate::pool::FairPool;
@@ -38,6 +39,7 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
     let mut members = MembershipWatcher::default();
     let mut announcer = AddressAnnouncer::new();
     let mut feature_level = FeatureLevelDriver::default();
+    let mut ignored_flags = IgnoredFlags::default();
     let mut checkpoints = CheckpointSchedule::new();
     let mut truncation = LogTruncation::default();
     let mut timers = TimerDriver::default();
@@ -54,6 +56,7 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
         members.tick(&replica, &registry);
         announcer.tick(&replica, &registry);
         feature_level.tick(&replica, &registry);
+        ignored_flags.tick(&replica);
         if stalled_disk.step_down_if_stalled(&replica, leads).await {
             // The remaining checks would block on the stalled disk.
             continue;

@@ -290,7 +290,7 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
         ready: readiness(replica, registry).is_ok(),
         disk: None,
         feature_level: Some(feature_level),
-        supported_feature_level: FeatureLevel::SUPPORTED,
+        supported_feature_level: replica.settings.max_feature_level,
         inbox_quota: Some(inbox_quota),
         memory: Some(memory),
     }

@@ -360,6 +360,7 @@ pub(crate) fn is_replay_unsafe(command: &Command<'_>) -> bool {
             | Command::RemoveServer { .. }
             | Command::SetDrained { .. }
             | Command::SetInboxQuota { .. }
+            | Command::UpdateQuotas { .. }
     )
 }
 

@@ -1,9 +1,12 @@
 //! Cluster administration.
 
 use restante_proto::client::{Status, StatusDetail};
-use restante_proto::{InboxQuota, Name, ServerAddress};
+use restante_proto::query::{Answer, Query};
+use restante_proto::quota::ClusterQuota;
+use restante_proto::{InboxQuota, Name, Quotas, ServerAddress};
 
 use super::client::{Client, unexpected};
+use super::manage::mismatch;
 use crate::error::Error;
 use crate::session::{AdminRequest, Response};
 
@@ -114,8 +117,32 @@ impl Admin {
         self.execute(AdminRequest::Drain { server: name, drained: false }).await
     }
 
+    /// Returns the cluster's quotas. Linearizable.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `Version` if the server is too old, or a timeout.
+    pub async fn quotas(&self) -> Result<Quotas, Error> {
+        match self.client.query(Query::Quotas).await? {
+            Answer::Quotas(quotas) => Ok(quotas),
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    /// Changes some of the cluster's quotas: all of those given, or none. They apply at once, on every server.
+    ///
+    /// What exceeds a lowered quota stays, and more is rejected. Only a retained topic, or an inbox or a queue that
+    /// drops its oldest messages, shrinks to the new limit.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `InvalidSetting` if a value is out of range, or with `FeatureLevel` or `Version` until
+    /// all servers are upgraded; or a timeout.
+    pub async fn update_quotas(&self, changes: &[ClusterQuota]) -> Result<(), Error> {
+        self.execute(AdminRequest::UpdateQuotas(changes.to_vec())).await
+    }
+
     /// Changes the cluster's limits for inboxes, which [`Status::inbox_quota`] shows. An inbox with a byte limit of its
     /// own keeps it. Lowering a limit removes no pending message by itself. Idempotent.
+    /// Unlike [`Self::update_quotas`], it works at every feature level.
     ///
     /// # Errors
     /// [`Error::Rejected`] if a limit is 0, or a timeout.

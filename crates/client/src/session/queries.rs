@@ -75,6 +75,7 @@ fn answers(answer: &Answer, query: &Query) -> bool {
         Query::Scheduled { .. } => matches!(answer, Answer::Scheduled { .. }),
         Query::Overview(_) => matches!(answer, Answer::Overview(_)),
         Query::History { .. } => matches!(answer, Answer::History(_)),
+        Query::Quotas => matches!(answer, Answer::Quotas(_)),
         Query::Totals => matches!(answer, Answer::Totals { .. }),
         Query::Access(_) => matches!(answer, Answer::Access(_)),
     }

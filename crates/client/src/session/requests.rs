@@ -11,6 +11,7 @@ use restante_proto::client::{REQUEST_KIND, Request, StatusDetail};
 use restante_proto::command::Command;
 use restante_proto::operation::Operation;
 use restante_proto::queue::Nack;
+use restante_proto::quota::ClusterQuota;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, WhenFull};
 use restante_proto::{
     CLIENT_VERSIONS, ConsumerId, ErrorCode, Id, InboxQuota, Name, Offset, ProducerId, RegistrationId, RequestId,
@@ -97,6 +98,7 @@ pub enum AdminRequest {
     Transfer(Name),
     Drain { server: Name, drained: bool },
     SetInboxQuota(InboxQuota),
+    UpdateQuotas(Vec<ClusterQuota>),
 }
 
 /// A change that carries a secret, of which the cluster stores only a hash.
@@ -187,6 +189,7 @@ impl RequestKind {
             RequestKind::Admin(AdminRequest::Add(_)) => "adding a server",
             RequestKind::Admin(AdminRequest::Remove { .. }) => "removing a server",
             RequestKind::Admin(AdminRequest::SetInboxQuota(_)) => "changing the inbox quota",
+            RequestKind::Admin(AdminRequest::UpdateQuotas(_)) => "changing the quotas",
             RequestKind::Admin(AdminRequest::Transfer(_)) => "transferring leadership",
             RequestKind::Admin(AdminRequest::Drain { drained: true, .. }) => "draining a server",
             RequestKind::Admin(AdminRequest::Drain { drained: false, .. }) => "undraining a server",
@@ -533,6 +536,7 @@ impl Session {
                     AdminRequest::Add(server) => Request::AddServer { request_id, server },
                     AdminRequest::Remove { server, force } => Request::RemoveServer { request_id, server, force },
                     AdminRequest::SetInboxQuota(quota) => Request::SetInboxQuota { request_id, quota },
+                    AdminRequest::UpdateQuotas(changes) => Request::UpdateQuotas { request_id, changes },
                     AdminRequest::Transfer(server) => Request::TransferLeadership { request_id, server },
                     AdminRequest::Drain { server, drained } => Request::SetDrained { request_id, server, drained },
                 };

@@ -9,6 +9,7 @@ use restante_proto::client::{
 use restante_proto::operation::Outcome;
 use restante_proto::query::{Answer, Query};
 use restante_proto::queue::{DeadLetter, History, LeaseStatus, Tags};
+use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::Bookmark;
 use restante_proto::sharing::{Address, DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Unreached};
 use restante_proto::{
@@ -26,6 +27,7 @@ mod requests {
         Hello, Ping, ListClients, Status, Goodbye, AddServer, RemoveServer, TransferLeadership, Backup, ReadBackup, SetDrained,
         Flush,
         ListTopics, ListSubscribers, ListRetained, Inbox, Presence, Peek, SetInboxQuota, Query, SetPassword, CreateToken,
+        UpdateQuotas,
     );
 
     #[test]
@@ -80,6 +82,7 @@ mod requests {
             ("", Request::AddServer { request_id: REQUEST_ID, server: server("d", 8083) }),
             ("", Request::RemoveServer { request_id: REQUEST_ID, server: name("a"), force: false }),
             (".force", Request::RemoveServer { request_id: REQUEST_ID, server: name("a"), force: true }),
+            ("", Request::UpdateQuotas { request_id: REQUEST_ID, changes: vec![ClusterQuota::Clients(300)] }),
             ("", Request::SetInboxQuota { request_id: REQUEST_ID, quota: QUOTA }),
             ("", Request::TransferLeadership { request_id: REQUEST_ID, server: name("b") }),
             ("", Request::Backup { request_id: REQUEST_ID }),

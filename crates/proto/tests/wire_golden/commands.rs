@@ -6,6 +6,7 @@ use bytes::BytesMut;
 use restante_proto::command::{Command, decode_content, encode_content};
 use restante_proto::operation::Operation;
 use restante_proto::queue::{Nack, Settlement, Tags};
+use restante_proto::quota::ClusterQuota;
 use restante_proto::sharing::{
     AckAndSend, Address, ClientUpdate, Delivered, InboxSettings, Overflow, ResultHeader, SendOptions, Target, WhenFull,
 };
@@ -18,7 +19,7 @@ variants!(Command:
         ConsumerLost, AddServer, RemoveServer, AssignServer, ReassignClients, AttachSessionless, AckSessionless, SetDrained,
         SendWithOptions, CollectReceipts, CreateTopic, DeleteTopic, UpdateClient, StreamOpened, ReadClock, SendBatch,
         DeclareFeatureLevel, RaiseFeatureLevel, SetInboxQuota, Operate, Consume, Receive, Settle, CloseConsumer,
-        QueueConsumerLost, ActAs, DenySends,
+        QueueConsumerLost, ActAs, DenySends, UpdateQuotas,
 );
 
 fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
@@ -201,6 +202,7 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("", Command::QueueConsumerLost { consumer: ID, connection: 2, closed_by_client: true }, b""),
         ("", Command::ActAs(access::actor()), b""),
         ("", Command::DenySends { producer: ID, sequence: Sequence(300), confirmed: Sequence(2), count: 3 }, b""),
+        ("", Command::UpdateQuotas { request_id, changes: vec![ClusterQuota::Clients(300)] }, b""),
     ]
 }
 

@@ -11,6 +11,7 @@ use restante_proto::query::{
     Stats, Subscription, TopicDetails, TopicLog,
 };
 use restante_proto::queue::{LeaseStatus, Nack, QueueSetting, QueueSettings, RetryPolicy, RetrySetting};
+use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
 use restante_proto::sharing::{Address, Overflow, WhenFull};
 use restante_proto::{Epoch, Offset, Time, Timestamp};
@@ -125,9 +126,20 @@ goldens!(lease_statuses, "lease-statuses.hex", LeaseStatus:
 goldens!(starts, "starts.hex", Start: Earliest, Latest, Offset, Time, Bookmark;
     [Start::Earliest, Start::Latest, Start::Offset(Offset(300)), Start::Time(INSTANT), Start::Bookmark(BOOKMARK)]);
 
+goldens!(cluster_quotas, "cluster-quotas.hex", ClusterQuota:
+    InboxBytes, InboxMessages, Clients, ProducersPerClient, ProducerMaxInFlight, ProducerIdleMs, IdempotencyWindowMs; [
+    ClusterQuota::InboxBytes(300),
+    ClusterQuota::InboxMessages(Some(300)),
+    ClusterQuota::Clients(300),
+    ClusterQuota::ProducersPerClient(300),
+    ClusterQuota::ProducerMaxInFlight(300),
+    ClusterQuota::ProducerIdleMs(300),
+    ClusterQuota::IdempotencyWindowMs(300),
+]);
+
 goldens!(queries, "queries.hex", Query:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
-    Overview, History; [
+    Overview, History, Quotas; [
     Query::Queues { after: Some(name("jobs")), limit: 300 },
     Query::Queue(name("jobs")),
     Query::Consumers { queue: name("jobs"), after: Some(ID), limit: 300 },
@@ -140,6 +152,7 @@ goldens!(queries, "queries.hex", Query:
     Query::Cursor { topic: name("events"), name: name("audit") },
     Query::Scheduled { to: Some(Address::Queue(name("jobs"))), after: Some((1, 2)), limit: 300 },
     Query::Totals,
+    Query::Quotas,
     Query::Access(AccessQuery::Identity),
     Query::Overview(OverviewQuery {
         listing: Listing::Clients,
@@ -157,7 +170,7 @@ goldens!(queries, "queries.hex", Query:
 
 goldens!(answers, "answers.hex", Answer:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
-    Overview, History;
+    Overview, History, Quotas;
     answer_examples());
 
 fn page<T>(item: T) -> Page<T> {
@@ -268,5 +281,14 @@ fn answer_examples() -> Vec<Answer> {
         Answer::Access(AccessAnswer::Check(true)),
         Answer::Overview(Overview { total: 300, depth: 2, rates, is_approximate: true, items }),
         Answer::History(History { interval_ms: 300, end: INSTANT, points: vec![point] }),
+        Answer::Quotas(restante_proto::Quotas {
+            inbox_messages: 1,
+            inbox_bytes: 2,
+            producers_per_client: 3,
+            producer_max_in_flight: 4,
+            clients: 5,
+            producer_idle_ms: 6,
+            idempotency_window_ms: 7,
+        }),
     ]
 }

@@ -144,6 +144,9 @@ impl<'a> RequestHandler<'a> {
             Request::SetDrained { request_id, server, drained } => {
                 self.administer(request_id, AdminRequest::SetDrained { server, drained }).await
             }
+            Request::UpdateQuotas { request_id, changes } => {
+                self.administer(request_id, AdminRequest::UpdateQuotas { changes }).await
+            }
             Request::SetInboxQuota { request_id, quota } => {
                 self.administer(request_id, AdminRequest::SetInboxQuota { quota }).await
             }

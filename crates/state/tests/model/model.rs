@@ -404,6 +404,8 @@ impl Model {
                 }
             }
             Command::SetQuotas(quotas) => self.quotas = *quotas,
+            // The leader checks the level before it proposes a command, so the model needs none.
+            Command::DeclareFeatureLevel { .. } | Command::RaiseFeatureLevel { .. } => {}
             Command::Tick => {
                 let (now, idle) = (self.time, self.quotas.producer_idle_ms);
                 let over: Vec<_> = self.producers.iter().filter(|s| now - s.used >= idle).map(|s| s.id).collect();

@@ -177,7 +177,16 @@ impl Model {
                 self.settle(&acked, true, effects);
                 Ok(Response::Acked { registration, epoch, up_to })
             }
-            Command::SetInboxQuota { request_id, .. } if self.requests.contains_key(&request_id) => Ok(Response::Done),
+            Command::SetInboxQuota { request_id, .. } | Command::UpdateQuotas { request_id, .. }
+                if self.requests.contains_key(&request_id) =>
+            {
+                Ok(Response::Done)
+            }
+            Command::UpdateQuotas { request_id, ref changes } => {
+                self.requests.insert(request_id, time + limits::REQUEST_WINDOW_MS);
+                self.quotas = self.quotas.with(changes);
+                Ok(Response::Done)
+            }
             Command::SetInboxQuota { request_id, quota } => {
                 self.requests.insert(request_id, time + limits::REQUEST_WINDOW_MS);
                 self.quotas.inbox_bytes = quota.max_bytes;

@@ -120,7 +120,7 @@ const FINAL_SCRIPTS: &[Script] = &[
     ("broadcasts", |episode| Box::pin(sending::broadcasts(episode))),
     ("raw and delayed broadcasts", |episode| Box::pin(sending::raw_and_delayed_broadcasts(episode))),
     ("membership", |episode| Box::pin(operations::membership(episode))),
-    ("inbox quota", |episode| Box::pin(operations::inbox_quota(episode))),
+    ("quotas", |episode| Box::pin(operations::quotas(episode))),
     ("drain and transfer", |episode| Box::pin(operations::drain_and_transfer(episode))),
     // Last, because no message fits an inbox while it runs.
     ("key limits", |episode| Box::pin(operations::key_limits(episode))),

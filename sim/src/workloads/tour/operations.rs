@@ -4,10 +4,11 @@ use bytes::BytesMut;
 use restante_proto::auth::{Credentials, Secret};
 use restante_proto::client::{Reply, Request, StatusDetail};
 use restante_proto::limits::IDEMPOTENCY_KEY_COST_BYTES;
-use restante_proto::{ErrorCode, InboxQuota, ServerAddress};
+use restante_proto::quota::ClusterQuota;
+use restante_proto::{ErrorCode, FeatureLevel, InboxQuota, ServerAddress};
 use serde_json::{Value, json};
 
-use super::episode::{Episode, Step, Stop, contains, delete, get, name, post, put, variant, verify, within};
+use super::episode::{Episode, Step, Stop, contains, delete, get, name, patch, post, put, variant, verify, within};
 use crate::history::{Backup, Observation};
 use crate::options::command_samples;
 
@@ -32,6 +33,7 @@ const INTERNAL_COMMANDS: &[&str] = &[
     "SetQuotas",
     "StreamOpened",
     "Tick",
+    "UpdateQuotas",
 ];
 /// A server that is added and removed, but never started.
 const ABSENT_SERVER: (&str, &str) = ("absent", "client1:1");
@@ -183,36 +185,58 @@ pub(super) async fn drain_and_transfer(episode: &mut Episode) -> Step {
     Ok(())
 }
 
-/// A new inbox quota shows in the status. All episodes set the same one, which the others cannot tell from the plan's.
-pub(super) async fn inbox_quota(episode: &mut Episode) -> Step {
-    let planned = episode.http.ctx.plan.quotas().inbox();
-    let quota = InboxQuota { max_bytes: planned.max_bytes + 1, ..planned };
-    episode.expect(put("/v1/quotas/inbox", json!(quota)), 204, json!({})).await?;
+/// The cluster reaches the latest feature level, and a change of some quotas keeps the others. All episodes set the same
+/// values, which the others cannot tell from the plan's.
+pub(super) async fn quotas(episode: &mut Episode) -> Step {
+    episode.poll(get("/v1/status"), |status| status["feature_level"] == FeatureLevel::SUPPORTED.0).await?;
+    let planned = episode.http.ctx.plan.quotas();
+    let mut all = json!({
+        "inbox_bytes": planned.inbox_bytes,
+        "inbox_messages": planned.inbox().max_messages,
+        "clients": planned.clients,
+        "producers_per_client": planned.producers_per_client,
+        "producer_max_in_flight": planned.producer_max_in_flight,
+        "producer_idle_ms": planned.producer_idle_ms,
+        "idempotency_window_ms": planned.idempotency_window_ms,
+    });
+    episode.expect(patch("/v1/quotas", all.clone()), 200, all.clone()).await?;
+    let quota = InboxQuota { max_bytes: planned.inbox_bytes + 1, ..planned.inbox() };
+    all["inbox_bytes"] = quota.max_bytes.into();
+    episode.expect(patch("/v1/quotas", json!({ "inbox_bytes": quota.max_bytes })), 200, all.clone()).await?;
     episode.poll(get("/v1/status"), |status| status["inbox_quota"] == json!(quota)).await?;
     episode.expect_done(|request_id| Request::SetInboxQuota { request_id, quota }).await?;
-    episode.expect(put("/v1/quotas/inbox", json!({ "max_bytes": 0 })), 400, json!({})).await?;
+
+    episode.expect(patch("/v1/quotas", json!({ "inbox_messages": null, "clients": 0 })), 400, json!({})).await?;
+    let changes = vec![ClusterQuota::InboxMessages(None), ClusterQuota::Clients(0)];
+    episode
+        .expect_native(|request_id| Request::UpdateQuotas { request_id, changes }, json!({ "Rejected": {} }))
+        .await?;
     let quota = InboxQuota { max_bytes: 0, max_messages: None };
-    let request = |request_id| Request::SetInboxQuota { request_id, quota };
-    episode.expect_native(request, json!({ "Rejected": {} })).await.map(drop)
+    episode.expect_native(|request_id| Request::SetInboxQuota { request_id, quota }, json!({ "Rejected": {} })).await?;
+    episode.expect(get("/v1/quotas"), 200, all).await?;
+
+    episode.expect_done(|request_id| Request::UpdateQuotas { request_id, changes: planned.all().into() }).await?;
+    episode.expect(get("/v1/quotas"), 200, json!({ "inbox_bytes": planned.inbox_bytes })).await.map(drop)
 }
 
 /// A sender has as many idempotency keys as fit the inbox quota, and a shorter window frees those that are stored.
 pub(super) async fn key_limits(episode: &mut Episode) -> Step {
     let (planned, (a, _)) = (episode.http.ctx.plan.quotas(), episode.register("a").await?);
-    let window = |window_ms: u64| put("/v1/quotas/idempotency", json!({ "window_ms": window_ms }));
+    let window = |window_ms: u64| patch("/v1/quotas", json!({ "idempotency_window_ms": window_ms }));
+    let bytes = |bytes: u64| patch("/v1/quotas", json!({ "inbox_bytes": bytes }));
     let publish = post(format!("/v1/topics/{a}/messages?from={a}"), json!("news"));
     let publish = |key| publish.clone().header("idempotency-key", key);
-    let quota = InboxQuota { max_bytes: IDEMPOTENCY_KEY_COST_BYTES, ..planned.inbox() };
-    episode.expect(window(planned.idempotency_window_ms), 204, json!({})).await?;
-    episode.expect(put("/v1/quotas/inbox", json!(quota)), 204, json!({})).await?;
+    episode.poll(get("/v1/status"), |status| status["feature_level"] == FeatureLevel::SUPPORTED.0).await?;
+    episode.expect(window(planned.idempotency_window_ms), 200, json!({})).await?;
+    episode.expect(bytes(IDEMPOTENCY_KEY_COST_BYTES), 200, json!({})).await?;
     episode.expect(publish("one"), 201, json!({})).await?;
     episode.expect(publish("two"), 429, json!({ "code": "too_many_keys" })).await?;
     episode.expect(publish("one"), 201, json!({})).await?;
-    episode.expect(window(300), 204, json!({})).await?;
+    episode.expect(window(300), 200, json!({})).await?;
     episode.poll(get("/v1/totals"), |totals| totals["idempotency_keys"] == 0).await?;
     episode.expect(publish("two"), 201, json!({})).await?;
-    episode.expect(window(planned.idempotency_window_ms), 204, json!({})).await?;
-    episode.expect(put("/v1/quotas/inbox", json!(planned.inbox())), 204, json!({})).await.map(drop)
+    episode.expect(window(planned.idempotency_window_ms), 200, json!({})).await?;
+    episode.expect(bytes(planned.inbox_bytes), 200, json!({})).await.map(drop)
 }
 
 impl Episode {

@@ -362,6 +362,7 @@ fn read(frame: &Frame) -> Sent {
                 Command::Join { .. }
                 | Command::SetQuotas(_)
                 | Command::SetInboxQuota { .. }
+                | Command::UpdateQuotas { .. }
                 | Command::DeclareFeatureLevel { .. }
                 | Command::RaiseFeatureLevel { .. }
                 | Command::Tick
@@ -393,6 +394,7 @@ fn read(frame: &Frame) -> Sent {
             Request::TransferLeadership { request_id, .. } => Sent::Other { request_id, what: "TransferLeadership" },
             Request::Backup { request_id } => Sent::Other { request_id, what: "Backup" },
             Request::ReadBackup { request_id, .. } => Sent::Other { request_id, what: "ReadBackup" },
+            Request::UpdateQuotas { request_id, .. } => Sent::Other { request_id, what: "UpdateQuotas" },
             Request::SetInboxQuota { request_id, .. } => Sent::Other { request_id, what: "SetInboxQuota" },
             Request::SetDrained { request_id, .. } => Sent::Other { request_id, what: "SetDrained" },
             Request::Flush => Sent::Flush,

@@ -7,9 +7,8 @@ use restante_proto::sharing::{self, InboxSettings};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{Client, Message, integer, optional_integer, within};
+use super::{Client, Message, optional_integer};
 use crate::v1::problem::Problem;
-use crate::v1::query::INTEGER_MAX;
 
 /// What a full inbox or queue does with a new message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -77,39 +76,13 @@ pub struct InboxSettingsResponse {
 }
 
 /// The cluster's limits for inboxes.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-#[schema(examples(json!({"max_bytes": 1073741824})))]
+#[derive(Debug, Serialize, ToSchema)]
 pub struct InboxQuota {
     /// Maximum size in bytes of the pending messages of an inbox that has no limit of its own. Each message counts 256
     /// bytes more than its content.
-    #[serde(deserialize_with = "integer")]
-    #[schema(minimum = 1)]
     pub max_bytes: u64,
-    /// Maximum number of pending messages per inbox. Null or omitted for no limit.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 1)]
+    /// Maximum number of pending messages per inbox. Null for no limit.
     pub max_messages: Option<u64>,
-}
-
-impl InboxQuota {
-    /// Validates the limits.
-    pub fn quota(&self) -> Result<restante_proto::InboxQuota, Problem> {
-        let Self { max_bytes, max_messages } = *self;
-        within("max_bytes", Some(max_bytes), 1..=INTEGER_MAX)?;
-        within("max_messages", max_messages, 1..=INTEGER_MAX)?;
-        Ok(restante_proto::InboxQuota { max_bytes, max_messages })
-    }
-}
-
-/// How long the cluster remembers idempotency keys.
-#[derive(Debug, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct IdempotencyWindow {
-    /// The window in milliseconds, counted from a key's first use.
-    #[serde(deserialize_with = "integer")]
-    #[schema(minimum = 1, example = 86_400_000)]
-    pub window_ms: u64,
 }
 
 /// A page of retained messages.

@@ -9,14 +9,13 @@ use futures::{StreamExt as _, stream};
 use restante_broker::{AdminRequest, BackupReader, Caller};
 use restante_proto::NameKind;
 use restante_proto::ServerAddress;
-use restante_proto::operation::Operation;
 use restante_proto::query::{self, Answer};
 use restante_runtime as runtime;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
 use crate::v1::extract::{Json, ServerPath};
-use crate::v1::model::{IdempotencyWindow, InboxQuota, Totals, name_of};
+use crate::v1::model::{QuotaChanges, Quotas, Totals, name_of};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
@@ -150,43 +149,45 @@ pub(super) async fn transfer_leadership(
         .await
 }
 
-/// Changes the cluster's limits for inboxes. Lowering a limit removes no pending message by itself.
+/// Returns the cluster's quotas.
 #[utoipa::path(
-    put, path = "/v1/quotas/inbox", tag = "cluster", operation_id = "setInboxQuota",
-    request_body(content = InboxQuota, content_type = "application/json"),
+    get, path = "/v1/quotas", tag = "cluster", operation_id = "getQuotas",
     responses(
-        (status = 204, description = "The limits are in force."),
-        (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
+        (status = 200, description = "The quotas.", body = Quotas),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
-        (status = 504, description = "Outcome unknown. Check `/v1/status` before retrying.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn set_inbox_quota(
-    Extension(caller): Extension<Caller>,
-    Json(body, _permit): Json<InboxQuota>,
-) -> Result<Reply, Problem> {
-    administer(&caller, AdminRequest::SetInboxQuota { quota: body.quota()? }).await
+pub(super) async fn quotas(Extension(caller): Extension<Caller>) -> Result<Reply, Problem> {
+    match caller.connect()?.query(&query::Query::Quotas, Duration::ZERO).await?.answer {
+        Answer::Quotas(quotas) => Ok(Reply::json(StatusCode::OK, &Quotas::from(quotas))),
+        _ => Err(Problem::unexpected_answer()),
+    }
 }
 
-/// Sets how long idempotency keys are remembered. It applies to the stored keys as well.
+/// Changes some of the cluster's quotas, and returns all of them. Idempotent.
+///
+/// What exceeds a lowered quota stays, and more is rejected. Only a retained topic, or an inbox or a queue that drops
+/// its oldest messages, shrinks to the new limit.
 #[utoipa::path(
-    put, path = "/v1/quotas/idempotency", tag = "cluster", operation_id = "setIdempotencyWindow",
-    request_body(content = IdempotencyWindow, content_type = "application/json"),
+    patch, path = "/v1/quotas", tag = "cluster", operation_id = "updateQuotas",
+    request_body(content = QuotaChanges, content_type = "application/json"),
     responses(
-        (status = 204, description = "The window is in force."),
+        (status = 200, description = "The quotas that are now in force.", body = Quotas),
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`feature_level`: not all servers have been upgraded.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
         (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(super) async fn set_idempotency_window(
+pub(super) async fn update_quotas(
     Extension(caller): Extension<Caller>,
-    Json(body, _permit): Json<IdempotencyWindow>,
+    Json(body, _permit): Json<QuotaChanges>,
 ) -> Result<Reply, Problem> {
-    caller.connect()?.operate(Operation::SetIdempotencyWindow { window_ms: body.window_ms }).await?;
-    Ok(Reply::no_content())
+    administer(&caller, AdminRequest::UpdateQuotas { changes: body.changes()? }).await?;
+    // The change is applied, so an error from the read must not say that nothing was done.
+    quotas(Extension(caller)).await.map_err(|_| restante_broker::RequestError::Unknown.into())
 }
 
 /// Returns the message counters of the whole cluster, and the state of its idempotency keys.

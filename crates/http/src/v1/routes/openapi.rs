@@ -114,7 +114,7 @@ use crate::v1::reply::Reply;
         clients::status,
         events::watch,
         admin::add_server, admin::remove_server, admin::drain, admin::undrain, admin::transfer_leadership,
-        admin::set_inbox_quota, admin::set_idempotency_window, admin::totals, admin::backup,
+        admin::quotas, admin::update_quotas, admin::totals, admin::backup,
     ),
     components(schemas(ServerEvent, model::status::TrafficSample, model::Message, frames::ClientFrameSchema)),
     tags(

@@ -1,0 +1,99 @@
+//! The cluster's quotas.
+
+use restante_proto::limits::PRODUCER_IN_FLIGHT_MAX;
+use restante_proto::quota::ClusterQuota;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{nullable_integer, optional_integer, within};
+use crate::v1::problem::Problem;
+use crate::v1::query::INTEGER_MAX;
+
+/// The limits that every server of the cluster enforces.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Quotas {
+    /// Maximum size in bytes of an inbox, a queue or a retained topic that has no limit of its own. Each message counts
+    /// 256 bytes more than its content.
+    inbox_bytes: u64,
+    /// The same as a number of messages, or null for no limit.
+    inbox_messages: Option<u64>,
+    /// Maximum number of registered clients.
+    clients: u64,
+    /// Maximum number of open producers per client.
+    producers_per_client: u32,
+    /// Maximum number of sends awaiting a publish ack, per producer.
+    producer_max_in_flight: u32,
+    /// Time after which an idle producer is closed, in milliseconds.
+    producer_idle_ms: u64,
+    /// How long an idempotency key is remembered after its first use, in milliseconds.
+    idempotency_window_ms: u64,
+}
+
+impl From<restante_proto::Quotas> for Quotas {
+    fn from(quotas: restante_proto::Quotas) -> Self {
+        Self {
+            inbox_bytes: quotas.inbox_bytes,
+            inbox_messages: quotas.inbox().max_messages,
+            clients: quotas.clients,
+            producers_per_client: quotas.producers_per_client,
+            producer_max_in_flight: quotas.producer_max_in_flight,
+            producer_idle_ms: quotas.producer_idle_ms,
+            idempotency_window_ms: quotas.idempotency_window_ms,
+        }
+    }
+}
+
+/// A change to the cluster's quotas. Omitted fields keep their values.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(examples(json!({"inbox_bytes": 1073741824})))]
+pub struct QuotaChanges {
+    /// Maximum size in bytes of an inbox, a queue or a retained topic that has no limit of its own.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 1)]
+    inbox_bytes: Option<u64>,
+    /// The same as a number of messages. Null removes the limit.
+    #[serde(default, deserialize_with = "nullable_integer")]
+    #[schema(value_type = Option<u64>, minimum = 1)]
+    inbox_messages: Option<Option<u64>>,
+    /// Maximum number of registered clients.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 1)]
+    clients: Option<u64>,
+    /// Maximum number of open producers per client.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 1, maximum = 4_294_967_295u64)]
+    producers_per_client: Option<u64>,
+    /// Maximum number of sends awaiting a publish ack, per producer.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 1, maximum = 1_048_576)]
+    producer_max_in_flight: Option<u64>,
+    /// Time after which an idle producer is closed, in milliseconds.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 1)]
+    producer_idle_ms: Option<u64>,
+    /// How long an idempotency key is remembered, in milliseconds. It applies to the stored keys as well.
+    #[serde(default, deserialize_with = "optional_integer")]
+    #[schema(minimum = 1)]
+    idempotency_window_ms: Option<u64>,
+}
+
+impl QuotaChanges {
+    /// Validates the fields, and returns one change for each that was given.
+    pub fn changes(&self) -> Result<Vec<ClusterQuota>, Problem> {
+        let positive = |field, value| within(field, value, 1..=INTEGER_MAX);
+        let count = |field, value, max: u32| Ok::<_, Problem>(within(field, value, 1..=max.into())?.map(|n| n as u32));
+        positive("inbox_messages", self.inbox_messages.flatten())?;
+        let changes = [
+            positive("inbox_bytes", self.inbox_bytes)?.map(ClusterQuota::InboxBytes),
+            self.inbox_messages.map(ClusterQuota::InboxMessages),
+            positive("clients", self.clients)?.map(ClusterQuota::Clients),
+            count("producers_per_client", self.producers_per_client, u32::MAX)?.map(ClusterQuota::ProducersPerClient),
+            count("producer_max_in_flight", self.producer_max_in_flight, PRODUCER_IN_FLIGHT_MAX)?
+                .map(ClusterQuota::ProducerMaxInFlight),
+            positive("producer_idle_ms", self.producer_idle_ms)?.map(ClusterQuota::ProducerIdleMs),
+            positive("idempotency_window_ms", self.idempotency_window_ms)?.map(ClusterQuota::IdempotencyWindowMs),
+        ];
+        Ok(changes.into_iter().flatten().collect())
+    }
+}

@@ -1,0 +1,178 @@
+//! `restante quota`: shows and changes the cluster's quotas.
+
+use clap::{Args, Subcommand};
+use restante_client::{Client, ClusterQuota, Error, ErrorCode, Overflow, Quotas};
+use serde::Serialize;
+
+use crate::common::confirm::{Confirm, Loss, own_or};
+use crate::common::connection::Connection;
+use crate::common::failure::{Context as _, Failure};
+use crate::common::output::{Output, exact_duration, grouped, human_size};
+use crate::common::settings::{self, Optional};
+use crate::common::table::{Align, render};
+use crate::common::values::Size;
+
+/// Show or change the cluster's quotas.
+///
+/// A change applies at once, on every server, and survives restarts. The flags of `restante serve` with the same names
+/// only set the quotas of a new cluster. For the quotas of a namespace, see `restante namespace set`.
+///
+/// What exceeds a lowered quota stays, and more is rejected. Only a retained topic, or an inbox or a queue with
+/// --overflow drop-oldest, shrinks to the new limit.
+#[derive(Debug, Args)]
+#[command(after_long_help = "\
+Examples:
+  restante quota show
+  restante quota set --inbox-bytes 10GiB --inbox-messages none
+  restante quota set --idempotency-window 7d")]
+pub struct Quota {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Show the quotas
+    Show {
+        #[command(flatten)]
+        output: Output,
+    },
+    /// Change the quotas that are given, and show all of them
+    Set {
+        #[command(flatten)]
+        changes: Changes,
+        #[command(flatten)]
+        confirm: Confirm,
+        #[command(flatten)]
+        output: Output,
+    },
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+struct Changes {
+    /// Maximum size of an inbox, a queue or a retained topic that has no limit of its own. Each message counts 256 bytes
+    /// more than its content
+    #[arg(long, value_name = "SIZE")]
+    inbox_bytes: Option<Size>,
+    /// The same as a number of messages, or `none`
+    #[arg(long, value_name = "N", value_parser = settings::number_or_none::<u64>)]
+    inbox_messages: Option<Optional<u64>>,
+    /// Maximum number of registered clients
+    #[arg(long, value_name = "N")]
+    clients: Option<u64>,
+    /// Maximum number of open producers per client
+    #[arg(long, value_name = "N")]
+    producers_per_client: Option<u32>,
+    /// Maximum number of sends awaiting a publish ack, per producer
+    #[arg(long, value_name = "N")]
+    producer_max_in_flight: Option<u32>,
+    /// Close a producer after it has been idle for this long
+    #[arg(long, value_name = "DURATION", value_parser = settings::millis)]
+    producer_idle_timeout: Option<u64>,
+    /// How long an idempotency key is remembered. It applies to the stored keys too
+    #[arg(long, value_name = "DURATION", value_parser = settings::millis)]
+    idempotency_window: Option<u64>,
+}
+
+impl Changes {
+    fn given(&self) -> Vec<ClusterQuota> {
+        let given = [
+            self.inbox_bytes.map(|size| ClusterQuota::InboxBytes(size.0)),
+            self.inbox_messages.map(|count| ClusterQuota::InboxMessages(count.0)),
+            self.clients.map(ClusterQuota::Clients),
+            self.producers_per_client.map(ClusterQuota::ProducersPerClient),
+            self.producer_max_in_flight.map(ClusterQuota::ProducerMaxInFlight),
+            self.producer_idle_timeout.map(ClusterQuota::ProducerIdleMs),
+            self.idempotency_window.map(ClusterQuota::IdempotencyWindowMs),
+        ];
+        given.into_iter().flatten().collect()
+    }
+}
+
+/// The quotas, as printed by `--json`.
+#[derive(Serialize)]
+struct View {
+    inbox_bytes: u64,
+    inbox_messages: Option<u64>,
+    clients: u64,
+    producers_per_client: u32,
+    producer_max_in_flight: u32,
+    producer_idle_ms: u64,
+    idempotency_window_ms: u64,
+}
+
+impl Quota {
+    pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
+        connection.with_client(async |client| self.command.execute(client).await).await
+    }
+}
+
+impl Command {
+    async fn execute(&self, client: &Client) -> Result<(), Failure> {
+        let (Self::Show { output } | Self::Set { output, .. }) = self;
+        if let Self::Set { changes, confirm, .. } = self {
+            let (changes, cannot) = (changes.given(), "cannot change the quotas");
+            changes.iter().try_for_each(|change| change.check()).map_err(Error::Rejected).context(cannot)?;
+            let loss = async { loss(client, &changes).await.map_err(explain).context(cannot) };
+            confirm.dropping("lowering the quota of retained topics and drop-oldest queues", loss).await?;
+            client.admin().update_quotas(&changes).await.map_err(explain).context(cannot)?;
+        }
+        let quotas = client.admin().quotas().await.map_err(explain).context("cannot read the quotas")?;
+        let view = View {
+            inbox_bytes: quotas.inbox_bytes,
+            inbox_messages: quotas.inbox().max_messages,
+            clients: quotas.clients,
+            producers_per_client: quotas.producers_per_client,
+            producer_max_in_flight: quotas.producer_max_in_flight,
+            producer_idle_ms: quotas.producer_idle_ms,
+            idempotency_window_ms: quotas.idempotency_window_ms,
+        };
+        output.print(&view, |_| text(&quotas))
+    }
+}
+
+/// What the retained topics and drop-oldest queues of the current namespace lose under the changed quotas.
+async fn loss(client: &Client, changes: &[ClusterQuota]) -> Result<Loss, Error> {
+    let old = client.admin().quotas().await?;
+    let (new, mut loss) = (old.with(changes), Loss::default());
+    if new.inbox_bytes >= old.inbox_bytes && new.inbox_messages >= old.inbox_messages {
+        return Ok(loss);
+    }
+    for queue in client.queues().await?.iter().filter(|queue| queue.settings.overflow == Overflow::DropOldest) {
+        let limit = own_or(new.inbox(), queue.settings.max_messages, queue.settings.max_bytes);
+        loss = loss.and(Loss::beyond(&queue.stats, limit));
+    }
+    for topic in client.topics().await?.iter().filter(|topic| topic.retained > Some(0)) {
+        if let Some(log) = client.topic(&topic.name).info().await?.log {
+            let limit = own_or(new.inbox(), log.retention.max_messages, log.retention.max_bytes);
+            loss = loss.and(Loss::beyond(&log.stats, limit));
+        }
+    }
+    Ok(loss)
+}
+
+fn explain(error: Error) -> Failure {
+    let is_too_old = matches!(error, Error::Rejected(ErrorCode::FeatureLevel { .. } | ErrorCode::Version { .. }));
+    match Failure::from(error) {
+        failure if is_too_old => failure.hint(
+            "The feature level rises once every server has run this version without --max-feature-level; see \
+             `restante status`.",
+        ),
+        failure => failure,
+    }
+}
+
+fn text(quotas: &Quotas) -> String {
+    let row = |quota: ClusterQuota| {
+        let value = match quota {
+            ClusterQuota::InboxBytes(bytes) => human_size(bytes),
+            ClusterQuota::InboxMessages(count) => count.map_or("none".to_owned(), grouped),
+            ClusterQuota::Clients(count) => grouped(count),
+            ClusterQuota::ProducersPerClient(count) | ClusterQuota::ProducerMaxInFlight(count) => grouped(count.into()),
+            ClusterQuota::ProducerIdleMs(ms) | ClusterQuota::IdempotencyWindowMs(ms) => exact_duration(ms),
+        };
+        [quota.flag().to_owned(), value]
+    };
+    render([("QUOTA", Align::Left), ("VALUE", Align::Right)], &quotas.all().map(row))
+}

@@ -1,0 +1,56 @@
+//! The flags of `restante serve` that set the quotas of a new cluster.
+
+use clap::Args;
+use restante_proto::limits;
+use restante_proto::quota::ClusterQuota;
+
+use crate::common::settings;
+use crate::common::values::Size;
+
+const HEADING: &str = "Quotas of a new cluster (`restante quota set` changes them later)";
+
+// The flags have no default values, so that the server can tell which ones were given.
+#[derive(Debug, Args)]
+pub struct QuotaArgs {
+    /// Maximum number of pending messages per inbox [default: no limit]
+    #[arg(long, value_name = "N", env = "RESTANTE_INBOX_MESSAGES", help_heading = HEADING)]
+    inbox_messages: Option<u64>,
+    /// Maximum size of the pending messages of an inbox that has no limit of its own [default: a quarter of the free
+    /// disk space]
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_INBOX_BYTES", help_heading = HEADING)]
+    pub inbox_bytes: Option<Size>,
+    /// Maximum number of open producers per client [default: 1024]
+    #[arg(long, value_name = "N", env = "RESTANTE_PRODUCERS_PER_CLIENT", help_heading = HEADING)]
+    producers_per_client: Option<u32>,
+    /// Maximum number of sends awaiting a publish ack, per producer [default: 4096]
+    #[arg(long, value_name = "N", env = "RESTANTE_PRODUCER_MAX_IN_FLIGHT", help_heading = HEADING,
+          value_parser = clap::value_parser!(u32).range(1..=i64::from(limits::PRODUCER_IN_FLIGHT_MAX)))]
+    producer_max_in_flight: Option<u32>,
+    /// Maximum number of registered clients [default: 10000000]
+    #[arg(long, value_name = "N", env = "RESTANTE_CLIENTS", help_heading = HEADING)]
+    clients: Option<u64>,
+    /// Close a producer after it has been idle for this long [default: 1h]
+    #[arg(long, value_name = "DURATION", env = "RESTANTE_PRODUCER_IDLE_TIMEOUT", help_heading = HEADING,
+          value_parser = settings::millis)]
+    producer_idle_timeout: Option<u64>,
+    /// How long an idempotency key is remembered [default: 24h]
+    #[arg(long, value_name = "DURATION", env = "RESTANTE_IDEMPOTENCY_WINDOW", help_heading = HEADING,
+          value_parser = settings::millis)]
+    idempotency_window: Option<u64>,
+}
+
+impl QuotaArgs {
+    /// One value for each flag that was given.
+    pub fn given(&self) -> Vec<ClusterQuota> {
+        let given = [
+            self.inbox_bytes.map(|size| ClusterQuota::InboxBytes(size.0)),
+            self.inbox_messages.map(|count| ClusterQuota::InboxMessages(Some(count))),
+            self.clients.map(ClusterQuota::Clients),
+            self.producers_per_client.map(ClusterQuota::ProducersPerClient),
+            self.producer_max_in_flight.map(ClusterQuota::ProducerMaxInFlight),
+            self.producer_idle_timeout.map(ClusterQuota::ProducerIdleMs),
+            self.idempotency_window.map(ClusterQuota::IdempotencyWindowMs),
+        ];
+        given.into_iter().flatten().collect()
+    }
+}
