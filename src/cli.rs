@@ -45,7 +45,7 @@ Quick start, in two terminals:
   restante queue create jobs                    a queue shares its messages among workers
   restante queue send jobs 'hello'
   restante work jobs -- cat                     run a program for each job, until Ctrl-C
-  restante status                               show servers, leader and replication lag
+  restante status                               show health, servers and problems
   restante top                                  show live throughput
 
 Flags marked [env: …] can also be set in a config file; see `restante config --help`.

@@ -1,10 +1,8 @@
-//! Queries each server directly for its own view of the cluster.
+//! Sends one request for a status to one address.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures::future::join_all;
-use restante_client::Client;
+use restante_client::{Admin, Client, Error};
 use restante_proto::client::{Status, StatusDetail};
 use restante_proto::{ErrorCode, Name};
 use restante_runtime as runtime;
@@ -12,55 +10,54 @@ use restante_runtime as runtime;
 use crate::common::connection::{self, Security};
 use crate::common::failure::{Exit, Failure};
 
-/// The result of querying one address.
+/// Why a query failed.
 #[derive(Debug, Clone)]
-pub struct StatusResult {
-    pub address: String,
-    /// The server's status, or the reason why the query failed.
-    pub status: Result<Status, String>,
+pub struct QueryError {
+    pub reason: String,
     /// The failure, if it is due to the client's credentials, permissions or settings and not to the server.
     pub denial: Option<Failure>,
+    /// Whether the server completed the handshake.
+    pub was_connected: bool,
 }
 
-impl StatusResult {
-    pub fn new(address: impl Into<String>, status: Result<Status, String>) -> Self {
-        Self { address: address.into(), status, denial: None }
+/// Connects to `address` and runs `request`. `is_slow` allows the server to be silent while it computes a digest.
+pub async fn query<T, F: Future<Output = Result<T, Error>>>(
+    security: &Security,
+    address: &str,
+    timeout: Duration,
+    is_slow: bool,
+    request: impl FnOnce(Admin) -> F,
+) -> Result<T, QueryError> {
+    let mut settings = security.secure(connection::settings(vec![address.to_owned()], None, timeout));
+    // There is no other server to try, so give the connection attempt more of the timeout.
+    settings.connect_timeout = settings.connect_timeout.max(timeout / 2);
+    if is_slow {
+        settings.heartbeat_timeout = timeout;
     }
-}
-
-/// Requests the status from the server at `address`.
-pub async fn query(security: &Security, address: &str, timeout: Duration, detail: StatusDetail) -> StatusResult {
-    let request = async {
-        let mut settings = security.secure(connection::settings(vec![address.to_owned()], None, timeout));
-        // There is no other server to try, so give the connection attempt more of the timeout.
-        settings.connect_timeout = settings.connect_timeout.max(timeout / 2);
-        if detail.digest {
-            // A server sends nothing while it computes the digest of a large state.
-            settings.heartbeat_timeout = timeout;
-        }
+    let mut was_connected = false;
+    let exchange = async {
         let client = Client::connect_with(settings).await?;
-        let status = client.admin().status_with(detail).await;
+        was_connected = true;
+        let answer = request(client.admin()).await;
         client.close().await;
-        status
+        answer
     };
-    let mut denial = None;
-    let answer = match runtime::timeout(timeout + timeout / 4, request).await {
-        Ok(Ok(status)) => Ok(status),
-        Ok(Err(restante_client::Error::Unreachable { cause, .. })) => {
+    let (reason, denial) = match runtime::timeout(timeout + timeout / 4, exchange).await {
+        Ok(Ok(answer)) => return Ok(answer),
+        Ok(Err(Error::Unreachable { cause, .. })) => {
             // Strip the address from the cause, since only one was tried.
-            Err(cause.strip_prefix(&format!("{address}: ")).unwrap_or(&cause).to_owned())
+            (cause.strip_prefix(&format!("{address}: ")).unwrap_or(&cause).to_owned(), None)
         }
         Ok(Err(error)) => {
             let failure = Failure::from(error.clone());
             let is_denial =
                 matches!(failure.exit, Exit::Unauthenticated | Exit::PermissionDenied | Exit::Tls | Exit::Usage)
-                    || matches!(error, restante_client::Error::Rejected(ErrorCode::NotFound { .. }));
-            denial = is_denial.then_some(failure);
-            Err(error.to_string())
+                    || matches!(error, Error::Rejected(ErrorCode::NotFound { .. }));
+            (error.to_string(), is_denial.then_some(failure))
         }
-        Err(_) => Err(format!("no response within {timeout:?}")),
+        Err(_) => (format!("no response within {timeout:?}"), None),
     };
-    StatusResult { address: address.to_owned(), status: answer, denial }
+    Err(QueryError { reason, denial, was_connected })
 }
 
 /// Returns the status of the server `name`, or `None` if it did not respond itself.
@@ -71,72 +68,10 @@ pub async fn query_own_status(
     timeout: Duration,
     detail: StatusDetail,
 ) -> Option<Status> {
-    let status = query(security, address, timeout, detail).await.status.ok()?;
+    let request = move |admin: Admin| async move { admin.status_with(detail).await };
+    let status = query(security, address, timeout, detail.digest, request).await.ok()?;
     // After a redirect, the status comes from a different server.
     (status.server == *name).then_some(status)
-}
-
-/// Queries `addresses`, and then any other servers that those list as members.
-pub async fn survey(
-    security: &Security,
-    addresses: &[String],
-    timeout: Duration,
-    detail: StatusDetail,
-) -> Vec<StatusResult> {
-    let mut results = join_all(addresses.iter().map(|address| query(security, address, timeout, detail))).await;
-    let known: BTreeSet<String> = addresses.iter().cloned().collect();
-    let mut others = BTreeSet::new();
-    // A server can have several addresses, so track the responders by name.
-    let responded: BTreeSet<_> = statuses(&results).map(|status| status.server.clone()).collect();
-    for status in statuses(&results) {
-        for row in &status.servers {
-            if !known.contains(&row.server.address) && !responded.contains(&row.server.name) {
-                others.insert(row.server.address.clone());
-            }
-        }
-    }
-    results.extend(join_all(others.iter().map(|address| query(security, address, timeout, detail))).await);
-    one_result_per_server(results)
-}
-
-fn statuses(results: &[StatusResult]) -> impl Iterator<Item = &Status> {
-    results.iter().filter_map(|results| results.status.as_ref().ok())
-}
-
-/// Keeps one result per server. A response that came from another server after a redirect is turned into an error for
-/// the queried address.
-fn one_result_per_server(results: Vec<StatusResult>) -> Vec<StatusResult> {
-    let mut address_of = BTreeMap::new();
-    for status in statuses(&results) {
-        for row in &status.servers {
-            address_of.insert(row.server.name.clone(), row.server.address.clone());
-        }
-    }
-    let listed: BTreeSet<&String> = address_of.values().collect();
-    let at_listed_address = |results: &StatusResult| {
-        let status = results.status.as_ref().ok()?;
-        (address_of.get(&status.server) == Some(&results.address)).then(|| status.server.clone())
-    };
-    let mut taken: BTreeSet<_> = results.iter().filter_map(at_listed_address).collect();
-    let mut kept = Vec::new();
-    for one in &results {
-        let own = at_listed_address(one).is_some();
-        match &one.status {
-            Ok(_) if own => kept.push(one.clone()),
-            Ok(status) if !listed.contains(&one.address) => {
-                // The address is an alias for a member's listed address.
-                if taken.insert(status.server.clone()) {
-                    kept.push(one.clone());
-                }
-            }
-            Ok(status) => {
-                let answer = Err(format!("redirects clients to {}", status.server));
-                kept.push(StatusResult::new(&one.address, answer));
-            }
-            Err(_) => kept.push(one.clone()),
-        }
-    }
-    kept
 }
 
 /// Status fixtures for tests.
@@ -152,6 +87,13 @@ pub mod fixtures {
     /// Returns the address of server `a`, `b` or `c`.
     pub fn address(server: &str) -> String {
         format!("127.0.0.1:{}", 8080 + u16::from(server.as_bytes()[0] - b'a'))
+    }
+
+    /// Builds the view of the cluster `a`, `b`, `c`, in which the servers `running` are up and the first of them leads.
+    pub fn view(running: &[&str]) -> restante_proto::cluster::ClusterView {
+        let status = |server: &str, role| status(server, role, Some(running[0]), running);
+        let followers = running[1..].iter().map(|server| status(server, "follower")).collect();
+        restante_broker::Survey::of_statuses(status(running[0], "leader"), followers, Default::default()).assemble()
     }
 
     /// Builds the status of `server` in the cluster `a`, `b`, `c`, where it can reach only `reaches`.
@@ -173,7 +115,7 @@ pub mod fixtures {
             memory: None,
             server: name(server),
             cluster: Some(ClusterId(7)),
-            replica_id: Some(1),
+            replica_id: Some(u64::from(server.as_bytes()[0] - b'a' + 1)),
             role: role.to_owned(),
             leader: leader.map(name),
             term: 3,
@@ -192,32 +134,5 @@ pub mod fixtures {
             ready: true,
             disk: None,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::fixtures::{address, status};
-    use super::*;
-
-    fn answer(at: &str, server: &str) -> StatusResult {
-        StatusResult::new(at, Ok(status(server, "follower", Some("a"), &["a", "b", "c"])))
-    }
-
-    #[test]
-    fn redirected_response_is_not_attributed_to_queried_server() {
-        let kept = one_result_per_server(vec![answer(&address("a"), "a"), answer(&address("b"), "a")]);
-        assert_eq!(kept.len(), 2);
-        assert!(kept[0].status.is_ok());
-        assert_eq!(kept[1].status.as_ref().unwrap_err(), "redirects clients to a");
-    }
-
-    #[test]
-    fn address_aliases_count_as_one_server() {
-        let kept = one_result_per_server(vec![answer("localhost:8080", "a"), answer(&address("a"), "a")]);
-        assert_eq!(kept.len(), 1);
-        assert_eq!(kept[0].address, address("a"));
-        let kept = one_result_per_server(vec![answer("localhost:8080", "a"), answer("me:8080", "a")]);
-        assert_eq!(kept.len(), 1);
     }
 }

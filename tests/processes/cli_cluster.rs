@@ -222,7 +222,7 @@ fn without_a_majority_status_says_why_there_is_no_leader() {
         assert_eq!(row["reachable"], false);
         let text = cluster.run(&["status"]).fails(4, "no leader").stdout;
         assert!(text.contains(&format!("{name} is unreachable")), "{text}");
-        assert!(text.contains(&format!("{left} reports: no leader: a quorum is 2 of 3 servers")), "{text}");
+        assert!(text.contains(&format!("no quorum: {left} reaches 1 of 3 voters, and 2 are needed")), "{text}");
     }
     // The error gives the survivor's answer, not the refused connections of the others. A timeout that falls within a
     // handshake reports neither.

@@ -285,7 +285,7 @@ fn removal_that_loses_quorum_requires_confirmation_phrase() {
     let (down, up) = ((leader + 1) % 3, cluster.name((leader + 2) % 3));
     cluster.kill(down);
     // Wait until the leader has noticed the failure. Before that, it would allow the removal.
-    let missed = format!("{} reports: {}: ", cluster.name(leader), cluster.name(down));
+    let missed = format!("{} is unreachable", cluster.name(down));
     cluster.wait_until("the leader to notice the failure", |status| problems(status).contains(&missed));
     let rejected =
         cluster.run(&["server", "remove", &up, "--yes"]).fails(3, "only 1 of the 2 remaining servers are reachable");
@@ -296,8 +296,7 @@ fn removal_that_loses_quorum_requires_confirmation_phrase() {
     // The membership change completes once a quorum of the remaining servers is back.
     cluster.start_server(down);
     cluster.wait_until("two remaining voters", |status| {
-        // Skip the removed server, which has exited but is still in `--servers`.
-        let rows = status["servers"].as_array().into_iter().flatten().filter(|row| row["reachable"] == true);
+        let rows = status["servers"].as_array().into_iter().flatten();
         let votes: Vec<bool> = rows.map(|row| row["voter"] == true).collect();
         votes == [true, true]
     });

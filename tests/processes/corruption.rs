@@ -385,7 +385,7 @@ impl Matrix {
         assert!(!reason.trim().is_empty(), "{cell}");
         let name = self.cluster.name(victim);
         self.cluster.wait_until("the status to report the damage", |status| {
-            problems(status).contains(&format!("{name} reports: damaged data"))
+            problems(status).contains(&format!("{name} holds quarantined data"))
         });
         "quarantined; rejoins with a new replica id".to_owned()
     }

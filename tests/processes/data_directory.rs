@@ -126,7 +126,8 @@ fn wiped_servers_do_not_bootstrap_a_second_cluster() {
     cluster.start_server(0);
     let status = cluster.wait_until("a server that says what it waits for", |status| {
         let problems = problems(status);
-        problems.contains("a reports: cannot reach b at") && problems.contains("a reports: cannot reach c at")
+        problems.contains("a is waiting to bootstrap or join: cannot reach b at")
+            && problems.contains("a is waiting to bootstrap or join: cannot reach c at")
     });
     assert!(status["cluster"].is_null() && has_none(&cluster, 0), "{status:#?}");
 
@@ -135,8 +136,8 @@ fn wiped_servers_do_not_bootstrap_a_second_cluster() {
     let status = cluster.wait_until("two servers that wait for the third", |status| {
         let problems = problems(status);
         let only_third = |who: &str, other: &str| {
-            problems.contains(&format!("{who} reports: cannot reach c at"))
-                && !problems.contains(&format!("{who} reports: cannot reach {other} at"))
+            problems.contains(&format!("{who} is waiting to bootstrap or join: cannot reach c at"))
+                && !problems.contains(&format!("{who} is waiting to bootstrap or join: cannot reach {other} at"))
         };
         only_third("a", "b") && only_third("b", "a")
     });
@@ -146,8 +147,8 @@ fn wiped_servers_do_not_bootstrap_a_second_cluster() {
     cluster.start_server(2);
     let status = cluster.wait_until("two servers that are not taken in", |status| {
         let problems = problems(status);
-        problems.contains("a reports: c rejected the join request")
-            && problems.contains("b reports: c rejected the join request")
+        problems.contains("a is waiting to bootstrap or join: c rejected the join request")
+            && problems.contains("b is waiting to bootstrap or join: c rejected the join request")
     });
     assert_eq!(status["cluster"], id);
     assert!(status["leader"].is_null() && has_none(&cluster, 0) && has_none(&cluster, 1), "{status:#?}");
@@ -175,18 +176,16 @@ fn server_with_data_of_another_cluster_does_not_disrupt() {
     fs::rename(cluster.data(2), &own).unwrap();
     fs::rename(&kept, cluster.data(2)).unwrap();
     cluster.start_server(2);
-    let status = cluster.wait_until("both to say so", |status| {
-        // Either a or b may lead.
-        let Some(leader) = status["leader"].as_str().filter(|leader| ["a", "b"].contains(leader)) else {
-            return false;
-        };
-        let problems = problems(status);
-        let first = first.as_str().expect("an id");
-        let second = second.as_str().expect("an id");
-        let reports = |who: &str, cluster: &str| {
-            problems.lines().any(|line| line.starts_with(&format!("{who} reports")) && line.contains(cluster))
-        };
-        reports(leader, first) && reports("c", second)
+    let says = |status: &serde_json::Value, server: &str, other: &serde_json::Value| {
+        let (start, id) = (format!("{server} is unreachable"), other.as_str().expect("an id"));
+        problems(status).lines().any(|line| line.starts_with(&start) && line.contains(id))
+    };
+    wait_for("c to name the cluster of the others", || {
+        let seen = cluster.run(&["status", "--json", "--servers", &cluster.address(2)]).stdout;
+        says(&serde_json::from_str(&seen).ok()?, "a", &second).then_some(())
+    });
+    let status = cluster.wait_until("the others to name the cluster of c", |status| {
+        status["leader"].is_string() && says(status, "c", &first)
     });
     assert_eq!(row(&status, "c")["leader"], serde_json::Value::Null, "{status:#?}");
     let two = format!("{},{}", cluster.address(0), cluster.address(1));
@@ -318,7 +317,7 @@ async fn damaged_wal_is_quarantined_and_server_rejoins() {
     assert!(fs::read(damaged).unwrap() == bytes, "nothing is changed or deleted");
     let name = cluster.name(follower);
     let status = cluster.status().unwrap();
-    assert!(problems(&status).contains(&format!("{name} reports: damaged data")), "{status:#?}");
+    assert!(problems(&status).contains(&format!("{name} holds quarantined data")), "{status:#?}");
     assert!(cluster.log(follower).contains("damaged"));
 
     // The rejoined server counts towards the quorum.

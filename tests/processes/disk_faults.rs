@@ -97,7 +97,7 @@ async fn hung_disk_affects_only_its_server() {
     cluster.wait_until("the status to report the stall", |status| problems(status).contains("is stalled"));
     set_fault(&cluster, leader, "");
     wait_until_healthy(&cluster);
-    assert!(cluster.log(leader).contains("disk is responding again"));
+    assert!(cluster.log(leader).contains("event=disk_recovered"));
 
     let follower = (0..3).find(|n| *n != new && *n != leader).expect("a third");
     let leads = cluster.wait_for_leader();
@@ -248,9 +248,7 @@ async fn one_full_disk_of_three_does_not_block_traffic() {
     cluster.start_all();
     let plan = Plan { payload_bytes_max: 60_000, all_long: true, messages_each: 10, ..Plan::default() };
     let traffic = Traffic::start(cluster.addresses(), plan).await;
-    cluster.wait_until("a full disk", |status| {
-        problems(status).contains("c reports: ") && problems(status).contains("full")
-    });
+    cluster.wait_until("a full disk", |status| problems(status).contains("the disk of c is full"));
     // Send more than fits into the full server's WAL.
     traffic.wait_for_progress(1000);
     let status = cluster.wait_until("a leader with free space", |s| s["leader"].is_string() && s["leader"] != "c");

@@ -9,7 +9,7 @@ use restante_proto::{ErrorCode, Offset, Sequence};
 use serde_json::json;
 
 use super::http_api::{call, expect_status, message};
-use crate::support::http::limit_hits;
+use crate::support::http::{ask, limit_hits};
 use crate::support::raw::Raw;
 use crate::support::traffic::{client, name, within};
 use crate::support::{Cluster, problems, wait_for};
@@ -36,13 +36,20 @@ async fn full_disk_rejects_sends_serves_reads_and_loses_nothing() {
     cluster.start_all();
     cluster.wait_for_leader();
     let all_full = |status: &serde_json::Value| {
-        let problems = problems(status);
-        let full = |who: &str| {
-            problems.lines().any(|l| l.starts_with(&format!("{who} reports")) && l.contains("the disk is full"))
-        };
-        full("a") && full("b") && full("c")
+        ["a", "b", "c"].iter().all(|name| problems(status).contains(&format!("the disk of {name} is full")))
     };
     cluster.wait_until("full disks, and a leader", |status| all_full(status) && !status["leader"].is_null());
+    // Load balancers must keep routing, or consumers could not free the space.
+    for address in cluster.addresses() {
+        wait_for("a server that serves", || {
+            (ask(&address, "GET", "/health/serving", None).status == 200).then_some(())
+        });
+        assert_eq!(ask(&address, "GET", "/health/ready", None).status, 503);
+    }
+    cluster.wait_until("the verdict", |status| {
+        status["health"] == "unavailable" && status["headline"].as_str().is_some_and(|text| text.contains("disk space"))
+    });
+    wait_for("the full disk to be logged", || cluster.log(0).contains("event=disk_full").then_some(()));
     let filler = good.open_producer(&name("carol")).await.unwrap();
     let (mut filling, dave) = (Vec::new(), name("dave"));
     for n in 0..20 {

@@ -140,7 +140,7 @@ fn only_health_checks_and_static_pages_are_public() {
         assert_eq!((response.status, response.header("x-content-type-options")), (200, Some("nosniff")), "{path}");
         assert!(!response.header("x-request-id").expect("an id").starts_with(&format!("{}-", cluster.name(0))));
     }
-    for path in ["/metrics", "/v1/status", "/v1/events", "/v1/auth/identity", "/v1/missing"] {
+    for path in ["/metrics", "/v1/cluster", "/v1/status", "/v1/events", "/v1/auth/identity", "/v1/missing"] {
         let response = stranger.send("GET", path, &Value::Null);
         assert_eq!(expect_status(&response, 401)["code"], "unauthenticated", "{path}");
         assert_eq!(response.header("www-authenticate"), Some("Bearer realm=\"restante\""), "{path}");

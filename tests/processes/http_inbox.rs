@@ -93,7 +93,7 @@ fn sse_reports_cluster_and_inbox_events() {
     let left = (leader + 1) % 3;
     let mut watching = Events::open(&cluster.address(left), "/v1/events");
     let event = watching.next("event").expect("a start event");
-    assert_eq!(event["kind"], "start");
+    assert_eq!((&event["code"], &event["reported_by"]), (&json!("started"), &json!(cluster.name(left))));
     let status = watching.next("status").expect("a status");
     assert_eq!((&status["server"], &status["role"]), (&json!(cluster.name(left)), &json!("follower")));
     assert_eq!(status["servers"].as_array().map(Vec::len), Some(3));
@@ -108,11 +108,9 @@ fn sse_reports_cluster_and_inbox_events() {
     // Skip the earlier elections that the stream replays first.
     let elected = wait_for("an election", || {
         let event = watching.next("event")?;
-        let text = event["text"].as_str().unwrap_or_default().to_owned();
-        (event["kind"] == "election" && text.contains("is the leader") && !text.starts_with(&cluster.name(leader)))
-            .then_some(text)
+        (event["code"] == "leader_elected" && event["server"] != cluster.name(leader).as_str()).then_some(event)
     });
-    assert!(elected.contains("in term"), "{elected}");
+    assert!(elected["message"].as_str().is_some_and(|message| message.contains("in term")), "{elected}");
     wait_for("a send", || {
         let sent = call(&cluster.address(left), "POST", "/messages", message("alice", "bob", "again"));
         (sent.status == 201).then_some(())

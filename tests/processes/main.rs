@@ -31,6 +31,7 @@ mod http_legacy;
 mod http_payloads;
 mod http_queues;
 mod http_topics;
+mod incidents;
 mod isolation;
 mod log_cost;
 mod membership;

@@ -23,7 +23,7 @@
 //! | `lifecycle` | assembles and runs the parts; restarts them after a quarantine |
 //! | `election` | heartbeats, failure detection and campaigns |
 //! | `maintenance` | checkpoints, scrubbing, health checks and cleanup |
-//! | `monitoring` | status and the Prometheus page |
+//! | `monitoring` | health, status, the view of the cluster and the Prometheus page |
 //! | `cluster` | bootstrap, joining, membership and administration |
 //! | `replication` | forwarding, proposing and applying batches; linearizable reads |
 //! | `delivery` | selects and loads messages for consumers |
@@ -90,6 +90,7 @@ pub use config::settings::{Settings, SettingsError};
 pub use error::{ServerError, StartError};
 pub use message::{OutgoingMessage, anonymous};
 pub use monitoring::usage::Usage;
+pub use monitoring::view::Survey;
 pub use pool::{Holder, PoolPermit};
 pub use recovery::RecoveredState;
 pub use registry::outbox::{Permit, SessionEvent};

@@ -42,6 +42,7 @@ pub use restante_proto::client::{
     ClientInfo, DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, SendFailure, ServerInfo, Status, StatusDetail,
     TopicInfo,
 };
+pub use restante_proto::cluster;
 pub use restante_proto::operation::{Operation, Outcome};
 pub use restante_proto::permission::Permission;
 pub use restante_proto::query::{

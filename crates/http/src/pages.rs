@@ -105,6 +105,7 @@ pub(crate) fn routes() -> Router {
         .route("/metrics", get(metrics))
         // Responding at all proves liveness.
         .route("/health/live", get(async || Reply::bytes(StatusCode::OK, PLAIN_TEXT, "alive\n")))
+        .route("/health/serving", get(serving))
         .route("/health/ready", get(readiness))
         .route("/health/{*unknown}", any(async || Problem::no_such_path()))
 }
@@ -113,13 +114,22 @@ async fn metrics(Extension(caller): Extension<Caller>) -> Result<Reply, Problem>
     Ok(Reply::bytes(StatusCode::OK, page::CONTENT_TYPE, caller.render_metrics().await?))
 }
 
+async fn serving(Extension(context): Extension<Context>) -> Reply {
+    probe(&context, "serving", context.broker.serving())
+}
+
 async fn readiness(Extension(context): Extension<Context>) -> Reply {
-    match context.broker.readiness() {
-        Ok(()) => Reply::bytes(StatusCode::OK, PLAIN_TEXT, "ready\n"),
+    probe(&context, "ready", context.broker.readiness())
+}
+
+fn probe(context: &Context, condition: &str, result: Result<(), String>) -> Reply {
+    let (status, text) = match result {
+        Ok(()) => (StatusCode::OK, format!("{condition}\n")),
         // The route is public, and the reason describes the cluster.
-        Err(_) if context.authenticates() => Reply::bytes(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, "not ready\n"),
-        Err(reason) => Reply::bytes(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, format!("not ready: {reason}\n")),
-    }
+        Err(_) if context.authenticates() => (StatusCode::SERVICE_UNAVAILABLE, format!("not {condition}\n")),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("not {condition}: {reason}\n")),
+    };
+    Reply::bytes(status, PLAIN_TEXT, text)
 }
 
 fn file(content_type: &str, contents: &'static [u8]) -> Reply {

@@ -9,6 +9,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::auth::{Credentials, Secret, TokenId};
+use super::cluster::ClusterView;
 use super::frame;
 use super::operation::Outcome;
 use super::query::{Answer, Query};
@@ -55,7 +56,7 @@ pub enum Request {
         /// Maximum number of results.
         limit: u32,
     },
-    /// Asks for the server's view of the cluster. Answered with [`Reply::Status`].
+    /// Asks for what the server itself knows about the cluster. Answered with [`Reply::Status`].
     Status {
         /// Identifies the request.
         request_id: RequestId,
@@ -221,6 +222,13 @@ pub enum Request {
         /// The new values.
         changes: Vec<ClusterQuota>,
     },
+    /// Asks the server to gather the reports of all servers. Needs no leader. Answered with [`Reply::Cluster`].
+    Cluster {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// Include the digest of each server's state, for which each reads its whole state.
+        digest: bool,
+    },
 }
 
 impl Request {
@@ -229,6 +237,7 @@ impl Request {
     pub fn min_version(&self) -> u16 {
         match self {
             Self::Query { query, .. } => query.min_version(),
+            Self::Cluster { .. } => 6,
             Self::Hello { .. }
             | Self::Ping(_)
             | Self::ListClients { .. }
@@ -590,6 +599,13 @@ pub enum Reply {
         epoch: Epoch,
         /// The user's name.
         user: String,
+    },
+    /// Reply to [`Request::Cluster`].
+    Cluster {
+        /// The request being answered.
+        request_id: RequestId,
+        /// The state of the cluster.
+        view: Box<ClusterView>,
     },
 }
 

@@ -6,6 +6,7 @@
 //!   entry and the WAL, so payloads are never re-encoded.
 //! * [`batch`]: batches of commands forwarded to the leader, and the log entries made of them.
 //! * [`client`]: requests and replies between a client and a server.
+//! * [`cluster`]: the view of a whole cluster, with its health, problems and events.
 //! * [`peer`]: frames between servers.
 //! * [`sharing`]: recipients, send options, inbox settings and delivery receipts.
 //! * [`queue`]: queue settings, leases, acks and nacks.
@@ -23,6 +24,7 @@ pub mod auth;
 pub mod backup;
 pub mod batch;
 pub mod client;
+pub mod cluster;
 pub mod command;
 pub mod frame;
 pub mod history;

@@ -67,6 +67,11 @@ pub const READ_INDEX_REPLY: u8 = 50;
 pub const HISTORY: u8 = 60;
 /// Frame kind of a [`HistoryReply`](crate::history::HistoryReply).
 pub const HISTORY_REPLY: u8 = 61;
+/// Frame kind of a request for a report, on a [`Purpose::Bootstrap`] connection of version 7 or later. Holds whether to
+/// include the digest.
+pub const REPORT: u8 = 51;
+/// Frame kind of the reply to [`REPORT`]: a [`super::cluster::Report`].
+pub const REPORT_REPLY: u8 = 52;
 
 /// The reply to a [`LeaderRequest`].
 pub type LeaderReply = Result<(), ErrorCode>;
@@ -80,7 +85,7 @@ pub enum Purpose {
     Snapshot,
     /// Batches forwarded to the leader.
     Forward,
-    /// Bootstrap and join, before the sender has a replica id.
+    /// A single request that needs no replica id on either side: to bootstrap, to join, or for a report.
     Bootstrap,
     /// A single [`LeaderRequest`].
     LeaderRequest,

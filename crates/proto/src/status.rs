@@ -42,7 +42,7 @@ pub struct Status {
     pub time: Time,
     /// Number of registered clients.
     pub clients: u64,
-    /// Number of pending messages in all inboxes.
+    /// Number of pending messages in all inboxes and queues.
     pub backlog: u64,
     /// Index covered by the last durable checkpoint.
     pub checkpoint_index: u64,
@@ -54,7 +54,8 @@ pub struct Status {
     pub problems: Vec<String>,
     /// Number of client sessions on this server, excluding the requester's.
     pub sessions: u64,
-    /// Whether the server accepts clients. False while it is drained, has no leader contact or has a stalled disk.
+    /// Whether the server serves clients and accepts sends. False while it is drained or catching up after its start, has
+    /// no leader contact, or has a full or stalled disk.
     pub ready: bool,
     /// The server's disk; `None` if it was not requested or could not be inspected.
     pub disk: Option<DiskStatus>,
@@ -66,6 +67,13 @@ pub struct Status {
     pub inbox_quota: Option<InboxQuota>,
     /// The server's memory; `None` before it has loaded its state.
     pub memory: Option<MemoryStatus>,
+}
+
+impl Status {
+    /// Whether [`ServerInfo::reachable`] is meaningful for `server`. A follower is in contact only with its leader.
+    pub fn knows_reachability_of(&self, server: &Name) -> bool {
+        self.leader.as_ref().is_none_or(|leader| *leader == self.server || leader == server || *server == self.server)
+    }
 }
 
 /// What a server keeps in memory, in bytes.
@@ -146,7 +154,7 @@ pub struct ServerInfo {
     pub voter: bool,
     /// Whether the responding server reached it recently.
     pub reachable: bool,
-    /// Number of entries it is behind. Only the leader reports this.
+    /// Number of entries it is behind. Only the leader reports this, and only if it knows.
     pub lag: Option<u64>,
     /// Why it is unreachable, if known.
     pub problem: Option<String>,

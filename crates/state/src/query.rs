@@ -640,6 +640,12 @@ impl StateMachine {
         totals
     }
 
+    /// Counts the pending messages of all queues. It takes time in proportion to the number of queues.
+    pub fn queue_backlog(&self) -> u64 {
+        let queues = self.namespaces().flat_map(|namespace| self.registry.queues_after(namespace, None));
+        queues.map(|queue| queue.inbox.backlog()).sum()
+    }
+
     /// Counts over the whole state, including internal objects.
     pub fn totals(&self) -> Totals {
         let (counts, timers) = (&self.messages.counts, &self.messages.timers);

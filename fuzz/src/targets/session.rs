@@ -474,6 +474,7 @@ impl Run {
         match request {
             Request::ListClients { request_id, .. }
             | Request::Status { request_id, .. }
+            | Request::Cluster { request_id, .. }
             | Request::AddServer { request_id, .. }
             | Request::RemoveServer { request_id, .. }
             | Request::TransferLeadership { request_id, .. }

@@ -217,6 +217,7 @@ impl FrameInterpreter {
             Request::Ping(_) => FrameSummary::new(Traffic::Heartbeat, "Ping"),
             Request::ListClients { .. } => FrameSummary::new(Traffic::Client, "ListClients"),
             Request::Status { .. } => FrameSummary::new(Traffic::Client, "Status"),
+            Request::Cluster { .. } => FrameSummary::new(Traffic::Client, "Cluster"),
             Request::Flush => FrameSummary::new(Traffic::Client, "Flush"),
             Request::ListTopics { .. } => FrameSummary::new(Traffic::Client, "ListTopics"),
             Request::ListSubscribers { topic, .. } => {
@@ -345,6 +346,7 @@ impl FrameInterpreter {
             Reply::Redirect { reason } => client(format!("Redirect: {reason}")),
             Reply::Clients { clients, .. } => client(format!("{} clients", clients.len())),
             Reply::Status { .. } => client("Status".to_owned()),
+            Reply::Cluster { view, .. } => client(format!("The cluster is {}", view.health.name())),
             Reply::Operated { outcome, .. } => client(format!("{outcome:?}")),
             Reply::Answer { messages, .. } => {
                 client(format!("Answer with {} messages", messages.iter().map(|run| run.count()).sum::<usize>()))
@@ -464,6 +466,8 @@ impl FrameInterpreter {
             peer::SNAPSHOT_KEEPALIVE => FrameSummary::new(Traffic::Snapshot, "Snapshot installation in progress"),
             peer::SNAPSHOT_REPLY => FrameSummary::new(Traffic::Snapshot, "Snapshot installed"),
             peer::TRANSFER_REPLY => FrameSummary::new(Traffic::Vote, "Transfer answered"),
+            peer::REPORT => FrameSummary::new(Traffic::Other, "Report requested"),
+            peer::REPORT_REPLY => FrameSummary::new(Traffic::Other, "Report"),
             peer::PING => FrameSummary::new(Traffic::Heartbeat, "Ping"),
             peer::READ_INDEX => FrameSummary::new(Traffic::Other, "Read index requested"),
             peer::READ_INDEX_REPLY => FrameSummary::new(Traffic::Other, "Read index confirmed"),

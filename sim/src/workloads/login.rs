@@ -27,7 +27,8 @@ const NAMESPACE: &str = "apps";
 /// The user of all clients in plans with `auth 1`.
 const SHARED_USER: &str = "shared";
 /// The routes that concern the whole cluster, which an application's user may not use.
-const CLUSTER_ROUTES: [&str; 4] = ["/v1/status", "/v1/events", "/v1/totals", "/v1/history?scope=cluster"];
+const CLUSTER_ROUTES: [&str; 5] =
+    ["/v1/cluster", "/v1/status", "/v1/events", "/v1/totals", "/v1/history?scope=cluster"];
 /// Time limit for one attempt at a request, in addition to that for [`ATTEMPT_TRIPS`].
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// One-way trips that a login and a request may take together.

@@ -46,7 +46,7 @@ impl Recorder {
             // Until the data has been loaded, it may turn out to be unusable, and must then stay untouched.
             if let Some(members) = broker.members() {
                 // Without a leader, the members that this server knows may be older than its flags.
-                if broker.readiness().is_ok() {
+                if broker.serving().is_ok() {
                     cluster = members;
                     let found = if is_listed { differences(settings, &cluster) } else { Vec::new() };
                     for difference in found.iter().filter(|difference| !reported.contains(*difference)) {

@@ -5,13 +5,14 @@ mod progress;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use restante_client::{Client, Error, StatusDetail};
+use restante_client::cluster::{ClusterView, ServerState, ServerView};
+use restante_client::{Client, Error};
 use restante_proto::{ErrorCode, Name, ServerAddress};
 use restante_runtime as runtime;
 use serde::Serialize;
 
 use self::progress::Progress;
-use crate::commands::status::{self, Server as Row, View, role, serving};
+use crate::commands::status::{fetch_view, role, state};
 use crate::common::confirm::Confirm;
 use crate::common::connection::Connection;
 use crate::common::failure::Failure;
@@ -22,6 +23,8 @@ use crate::common::values;
 
 /// How often to poll the status while waiting for a change to complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A server that lags by at most this many log entries counts as caught up.
+pub const CAUGHT_UP_MAX_LAG: u64 = 64;
 
 /// List, add, remove and drain servers, or transfer leadership.
 ///
@@ -132,9 +135,10 @@ struct Servers<'a> {
 
 #[derive(Serialize)]
 struct ListRow<'a> {
-    name: Option<&'a str>,
+    name: &'a str,
     address: &'a str,
-    role: String,
+    role: Option<&'a str>,
+    state: &'static str,
     voter: bool,
     drained: bool,
     ready: Option<bool>,
@@ -223,18 +227,17 @@ fn failed(error: Error, what: &str, server: &Name) -> Failure {
 }
 
 async fn list(connection: &Connection, output: Output) -> Result<(), Failure> {
-    let mut view = status::fetch_view(connection, StatusDetail::default()).await?;
-    // Omit addresses from `--servers` that are unreachable and not known to be members.
-    view.servers.retain(|row| row.name.is_some());
-    let row = |row: &'_ Row| {
-        let voter = row.voter == Some(true);
+    let view = fetch_view(connection, false).await?;
+    let number = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |value| value.to_string());
+    let row = |row: &ServerView| {
         [
-            row.name.clone().unwrap_or_else(|| "?".to_owned()),
+            row.name.to_string(),
             printable(&row.address),
             role(row),
-            if voter { "yes" } else { "no" }.to_owned(),
-            serving(row),
-            row.lag.map_or_else(|| "-".to_owned(), |lag| lag.to_string()),
+            if row.voter { "yes" } else { "no" }.to_owned(),
+            state(row),
+            number(row.details.as_ref().map(|own| own.sessions)),
+            number(row.lag),
         ]
     };
     let columns = [
@@ -242,17 +245,19 @@ async fn list(connection: &Connection, output: Output) -> Result<(), Failure> {
         ("ADDRESS", Align::Left),
         ("ROLE", Align::Left),
         ("VOTER", Align::Left),
-        ("SERVING", Align::Left),
+        ("STATE", Align::Left),
+        ("CLIENTS", Align::Right),
         ("LAG", Align::Right),
     ];
     let listed = view.servers.iter().map(|row| ListRow {
-        name: row.name.as_deref(),
+        name: &row.name,
         address: &row.address,
-        role: role(row),
-        voter: row.voter == Some(true),
+        role: row.details.as_ref().map(|own| own.role.as_str()),
+        state: row.state.name(),
+        voter: row.voter,
         drained: row.drained,
-        ready: row.ready,
-        sessions: row.sessions,
+        ready: row.details.as_ref().map(|own| own.ready),
+        sessions: row.details.as_ref().map(|own| own.sessions),
         lag: row.lag,
         replica_id: row.replica_id,
     });
@@ -275,9 +280,9 @@ async fn add(connection: &Connection, server: &ServerAddress, wait: bool, output
     }
     let mut progress = Progress::new();
     loop {
-        let view = status::fetch_view(connection, StatusDetail::default()).await;
+        let view = fetch_view(connection, false).await;
         let message = match view.as_ref().map(|view| (view, view.server(name))) {
-            Ok((_, Some(row))) if row.voter == Some(true) => break,
+            Ok((_, Some(row))) if row.voter => break,
             Ok((view, row)) => join_progress(view, row, server),
             Err(failure) => failure.text.clone(),
         };
@@ -289,15 +294,16 @@ async fn add(connection: &Connection, server: &ServerAddress, wait: bool, output
 }
 
 /// Describes how far a newly added server is from becoming a voter.
-fn join_progress(view: &View, row: Option<&Row>, server: &ServerAddress) -> String {
+fn join_progress(view: &ClusterView, row: Option<&ServerView>, server: &ServerAddress) -> String {
     let ServerAddress { name, address } = server;
     match row {
         None => format!("{name} was added; waiting for it to appear in the member list"),
         Some(_) if view.leader.is_none() => format!("{name} was added; waiting for a leader"),
+        Some(row) if row.state == ServerState::Starting => format!("{name} is starting"),
         Some(row) if row.replica_id.is_none() => {
             // List every reachable voter, since any one may be down when the new server connects.
-            let members = view.servers.iter().filter(|row| row.voter == Some(true) && row.reachable);
-            let members = members.map(|m| format!("{}={},", m.name.as_deref().unwrap_or("?"), m.address));
+            let members = view.servers.iter().filter(|row| row.voter && row.state.is_reachable());
+            let members = members.map(|m| format!("{}={},", m.name, m.address));
             let members = members.collect::<Vec<_>>().concat();
             let security = if values::is_loopback(address) { "" } else { ", and the others' security settings" };
             format!(
@@ -305,7 +311,7 @@ fn join_progress(view: &View, row: Option<&Row>, server: &ServerAddress) -> Stri
                      {members}{name}={address} --data DIR{security}"
             )
         }
-        Some(row) if !row.reachable => format!("{name} has joined but is unreachable"),
+        Some(row) if !row.state.is_reachable() => format!("{name} has joined but is unreachable"),
         Some(row) => match row.lag {
             Some(lag) if lag > 0 => format!("{name} is catching up: {lag} entries behind"),
             _ => format!("{name} has caught up; promoting it to voter"),
@@ -355,34 +361,21 @@ fn confirmation_phrase(server: &Name, voters: u64, reachable: u64) -> String {
 async fn drain(connection: &Connection, server: &Name, wait: bool, output: Output) -> Result<(), Failure> {
     let done = with_client(connection, async |client: &Client| client.admin().drain_server(server).await).await;
     done.map_err(|error| failed(error, "drain", server))?;
-    let (mut down, mut unreachable) = (false, false);
+    let mut down = false;
     let mut warning = None;
     if wait {
         let mut progress = Progress::new();
         loop {
-            let view = status::fetch_view(connection, StatusDetail::default()).await;
-            let row = view.as_ref().map(|view| view.server(server));
-            let was_unreachable = std::mem::replace(&mut unreachable, matches!(row, Ok(Some(row)) if !row.reachable));
-            let message = match row {
-                // Require two failed polls in a row, because a draining server also redirects status queries.
-                Ok(Some(row)) if !row.reachable && was_unreachable => {
-                    down = true;
-                    break;
-                }
-                Ok(Some(row)) if !row.reachable => format!("{server} is unreachable"),
-                Ok(Some(row)) if row.ready == Some(false) && row.sessions == Some(0) => {
-                    warning = view.as_ref().ok().and_then(|view| quorum_warning(view, server));
-                    break;
-                }
-                Ok(Some(row)) if row.ready == Some(true) && row.role.as_deref() == Some("leader") => {
-                    format!("{server} is drained, but keeps leading and serving until another server can take over")
-                }
-                Ok(Some(row)) => match row.sessions {
-                    Some(sessions @ 1..) => format!("{server} still has {}", counted(sessions, "client")),
-                    _ => format!("waiting for {server} to stop accepting clients"),
+            let message = match fetch_view(connection, false).await {
+                Ok(view) => match drain_progress(&view, server) {
+                    Some(message) => message,
+                    None => {
+                        down = view.server(server).is_some_and(|row| !row.state.is_reachable());
+                        warning = quorum_warning(&view, server);
+                        break;
+                    }
                 },
-                Ok(None) => format!("{server} is not in the member list"),
-                Err(failure) => failure.text.clone(),
+                Err(failure) => failure.text,
             };
             progress.update(&message);
             runtime::sleep(POLL_INTERVAL).await;
@@ -402,12 +395,32 @@ async fn drain(connection: &Connection, server: &Name, wait: bool, output: Outpu
     })
 }
 
+/// Describes what the drain of `server` is waiting for, or returns `None` if it is complete.
+pub fn drain_progress(view: &ClusterView, server: &Name) -> Option<String> {
+    let Some(row) = view.server(server) else { return Some(format!("{server} is not in the member list")) };
+    let is_serving = matches!(row.state, ServerState::Serving | ServerState::DiskFull);
+    if view.leader.as_ref() == Some(server) && row.state != ServerState::Drained {
+        return Some(format!("{server} is drained, but keeps leading and serving until another server can take over"));
+    }
+    match &row.details {
+        Some(own) if own.sessions > 0 => Some(format!("{server} still has {}", counted(own.sessions, "client"))),
+        Some(_) if is_serving => Some(format!("waiting for {server} to stop accepting clients")),
+        // A server that does not report cannot confirm it, but redirects its clients as soon as it applies the drain.
+        None if row.state == ServerState::Up && row.lag.is_some_and(|lag| lag > CAUGHT_UP_MAX_LAG) => {
+            Some(format!("waiting for {server} to learn that it is drained"))
+        }
+        _ => None,
+    }
+}
+
+/// Counts the reachable voters other than `server`.
+pub fn other_voters(view: &ClusterView, server: &Name) -> u64 {
+    view.servers.iter().filter(|row| row.voter && row.state.is_reachable() && row.name != *server).count() as u64
+}
+
 /// Returns a warning if stopping the drained `server` would lose the quorum.
-fn quorum_warning(view: &View, server: &Name) -> Option<String> {
-    let voters = view.servers.iter().filter(|row| row.voter == Some(true));
-    let (all, others) = voters.fold((0, 0), |(all, others), row| {
-        (all + 1, others + usize::from(row.reachable && row.name.as_deref() != Some(server)))
-    });
+fn quorum_warning(view: &ClusterView, server: &Name) -> Option<String> {
+    let (all, others) = (view.voters, other_voters(view, server));
     (others <= all / 2).then(|| {
         format!(
             "stopping it loses the quorum ({others} of {all} servers would remain), so keep the \
@@ -419,67 +432,38 @@ fn quorum_warning(view: &View, server: &Name) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::status::Server as Row;
+    use crate::common::status_query::fixtures::{name, view};
 
     #[test]
     fn join_progress_describes_each_stage() {
-        let name = Name::new("d").unwrap();
-        let server = ServerAddress { name, address: "h:4".to_owned() };
-        let a = Row {
-            name: Some("a".to_owned()),
-            address: "h:1".to_owned(),
-            reachable: true,
-            voter: Some(true),
-            ..Row::default()
+        let view = view(&["a", "b"]);
+        let server = ServerAddress { name: name("d"), address: "h:4".to_owned() };
+        let with = |state, replica_id, lag| {
+            let row = ServerView { state, replica_id, lag, ..view.servers[2].clone() };
+            join_progress(&view, Some(&row), &server)
         };
-        let with = |row: Row| {
-            let row = Row { name: Some("d".to_owned()), ..row };
-            let view = View {
-                feature_level: None,
-                inbox_quota: None,
-                cluster: None,
-                leader: Some("a".to_owned()),
-                term: 1,
-                clients: 0,
-                backlog: 0,
-                queues: None,
-                servers: vec![a.clone(), row],
-                problems: vec![],
-            };
-            join_progress(&view, view.server("d"), &server)
-        };
-        let start = with(Row::default());
-        assert!(start.contains("--cluster a=h:1,d=h:4") && start.ends_with("security settings"), "{start}");
-        let joined = Row { replica_id: Some(7), reachable: true, ..Row::default() };
-        assert!(with(Row { reachable: false, ..joined.clone() }).contains("is unreachable"));
-        assert!(with(Row { lag: Some(12), ..joined.clone() }).contains("12 entries behind"));
-        assert!(with(Row { lag: Some(0), ..joined }).contains("has caught up"));
+        let start = with(ServerState::NotStarted, None, None);
+        assert!(start.contains("--cluster a=127.0.0.1:8080,b=127.0.0.1:8081,d=h:4"), "{start}");
+        assert!(start.ends_with("security settings"), "{start}");
+        assert!(with(ServerState::Unreachable, Some(7), None).contains("is unreachable"));
+        assert!(with(ServerState::CatchingUp, Some(7), Some(12)).contains("12 entries behind"));
+        assert!(with(ServerState::Serving, Some(7), Some(0)).contains("has caught up"));
+    }
+
+    #[test]
+    fn drain_is_complete_when_the_server_neither_leads_nor_serves() {
+        let mut view = view(&["a", "b"]);
+        assert!(drain_progress(&view, &name("a")).is_some_and(|text| text.contains("keeps leading")));
+        view.servers[1].state = ServerState::DiskFull;
+        assert!(drain_progress(&view, &name("b")).is_some(), "a full server still serves consumers");
+        view.servers[1].state = ServerState::Drained;
+        assert_eq!((drain_progress(&view, &name("b")), drain_progress(&view, &name("c"))), (None, None));
     }
 
     #[test]
     fn drain_warns_when_vote_is_needed_for_quorum() {
-        let row =
-            |name: &str, reachable| Row { name: Some(name.to_owned()), reachable, voter: Some(true), ..Row::default() };
-        let warning = |servers: Vec<Row>| {
-            let view = View {
-                feature_level: None,
-                inbox_quota: None,
-                cluster: None,
-                leader: None,
-                term: 1,
-                clients: 0,
-                backlog: 0,
-                queues: None,
-                servers,
-                problems: vec![],
-            };
-            quorum_warning(&view, &Name::new("b").unwrap())
-        };
-        assert_eq!(warning(vec![row("a", true), row("b", true), row("c", true)]), None);
-        assert!(
-            warning(vec![row("a", true), row("b", true), row("c", false)]).is_some_and(|why| why.contains("1 of 3"))
-        );
-        assert!(warning(vec![row("a", true), row("b", true)]).is_some());
+        assert_eq!(quorum_warning(&view(&["a", "b", "c"]), &name("b")), None);
+        assert!(quorum_warning(&view(&["a", "b"]), &name("b")).is_some_and(|why| why.contains("1 of 3")));
     }
 
     #[test]

@@ -1,44 +1,43 @@
 //! `restante status`.
 
+mod fetch;
 mod text;
-mod view;
 mod watch;
 
 use std::time::Duration;
 
 use clap::Args;
-use futures::future::join_all;
-use restante_client::StatusDetail;
-use restante_runtime as runtime;
+use restante_client::cluster::{ClusterView, Health};
+use restante_http::ClusterJson;
 
+use self::text::Layout;
 use crate::common::connection::Connection;
 use crate::common::failure::{Exit, Failure};
-use crate::common::output::Output;
-use crate::common::status_query::{self, StatusResult};
+use crate::common::output::{self, Output};
 
-pub use text::{role, serving};
-pub use view::{Server, View};
+pub use self::fetch::fetch_view;
+pub use self::text::{role, state};
 
-/// Connecting, the handshake and the request take one round trip each, and one more is spare.
-const STATUS_ROUND_TRIPS: u32 = 4;
-
-/// Show cluster health: leader, replication lag, disks, quarantined data and problems.
+/// Show the cluster's health, its servers, and each problem with what to do about it.
 ///
-/// Each server is queried directly. If there is no leader, the command lists which servers cannot reach each other and
-/// exits with 4. It also exits with 4 if no server is ready, as when nothing can be committed.
+/// One server asks the others, so one reachable address is enough, such as that of a load balancer. The cluster is
+/// healthy, degraded (something needs attention) or unavailable (no server accepts sends). The command exits with 4 if
+/// it is unavailable.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Columns:
-  SERVING   number of connected clients, or whether the server is drained
+  CLIENTS   open sessions of the native protocol
   LAG       log entries behind the leader
+  LEVEL     the highest feature level that the server supports
   REPLICA   Raft id of the server's disk; changes when the disk is replaced
 
 Examples:
   restante status
   restante status --watch                                        refresh until Ctrl-C
-  restante status --json | jq -r .leader
+  restante status --events                                       show what has happened
+  restante status --json | jq -r .health
   restante status --digest                                       compare the servers' states
-  until restante status >/dev/null 2>&1; do sleep 0.1; done      wait for a leader")]
+  until restante status >/dev/null 2>&1; do sleep 0.1; done      wait until sends are accepted")]
 pub struct Status {
     /// Refresh until Ctrl-C. If stdout is not a terminal, print the status whenever it changes
     #[arg(long)]
@@ -46,6 +45,12 @@ pub struct Status {
     /// Refresh interval
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = crate::common::values::duration, requires = "watch")]
     interval: Duration,
+    /// Also show each server's replica id, and its use of memory and disk
+    #[arg(long)]
+    wide: bool,
+    /// List all recent events, such as elections. By default only the last few are listed, and none if all is well
+    #[arg(long)]
+    events: bool,
     /// Show a digest of each server's state, which is equal at equal applied indexes. Reads the entire state
     #[arg(long)]
     digest: bool,
@@ -54,77 +59,32 @@ pub struct Status {
 }
 
 impl Status {
-    /// Prints the status. Fails if there is no leader, or no server is reachable and ready.
+    /// Prints the status. Fails if no server is reachable, or none accepts sends.
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
+        let fetch = || fetch_view(connection, self.digest);
         if self.watch {
-            return watch::watch(self.output, self.interval, || self.fetch_view(connection)).await;
+            return watch::watch(self.output, self.interval, fetch, |view| self.render(view)).await;
         }
-        let view = self.fetch_view(connection).await?;
-        self.output.print(&view, text::text)?;
-        let is_usable = |server: &view::Server| server.ready == Some(true) || (server.reachable && server.drained);
-        match view.leader {
-            Some(_) if view.servers.iter().any(is_usable) => Ok(()),
-            Some(_) => Err(Failure::new(Exit::Unavailable, "no server is ready")),
-            None => Err(Failure::new(Exit::Unavailable, "there is no leader")),
+        let view = fetch().await?;
+        output::print(&self.render(&view))?;
+        match view.health {
+            Health::Unavailable => Err(Failure::new(Exit::Unavailable, view.headline)),
+            Health::Healthy | Health::Degraded => Ok(()),
         }
     }
 
-    async fn fetch_view(&self, connection: &Connection) -> Result<View, Failure> {
-        let mut view = fetch_view(connection, StatusDetail { disk: true, digest: self.digest }).await?;
-        view.queues = count_queues(connection, &view).await;
-        Ok(view)
+    fn render(&self, view: &ClusterView) -> String {
+        match self.output.json {
+            true => output::json(&ClusterJson::from(view)) + "\n",
+            false => text::text(view, Layout { is_wide: self.wide, lists_all_events: self.events }),
+        }
     }
-}
-
-/// Asks a ready server for the number of queues.
-async fn count_queues(connection: &Connection, view: &View) -> Option<u64> {
-    let ready = view.servers.iter().find(|server| server.ready == Some(true) && server.leader.is_some())?;
-    let connection = Connection { servers: vec![ready.address.clone()], ..connection.clone() };
-    let listing = connection.with_client(async |client| Ok(client.access().namespaces().await?));
-    let namespaces = runtime::timeout(connection.round_trips(STATUS_ROUND_TRIPS), listing).await.ok()?.ok()?;
-    Some(namespaces.iter().map(|namespace| namespace.queues).sum())
 }
 
 /// Fails if the servers that respond do not let this client read their status.
 pub async fn check_access(connection: &Connection) -> Result<(), Failure> {
-    match fetch_view(connection, StatusDetail::default()).await {
+    match fetch_view(connection, false).await {
         Err(failure) if failure.exit != Exit::Unavailable => Err(failure),
         _ => Ok(()),
     }
-}
-
-/// Queries all servers and merges their statuses. Fails if none is reachable.
-pub async fn fetch_view(connection: &Connection, detail: StatusDetail) -> Result<View, Failure> {
-    let (timeout, quick) = (connection.round_trips(STATUS_ROUND_TRIPS), StatusDetail { digest: false, ..detail });
-    let mut results = status_query::survey(&connection.security, &connection.servers, timeout, quick).await;
-    if detail.digest {
-        // A digest may take all of `--timeout`, so ask only the servers that have just responded.
-        let with_digest = async |result: StatusResult| {
-            let Ok(first) = &result.status else { return result };
-            let again = status_query::query(&connection.security, &result.address, connection.timeout, detail).await;
-            match again.status {
-                Ok(other) if other.server != first.server => {
-                    StatusResult { status: Err(format!("redirects clients to {}", other.server)), ..result }
-                }
-                _ => again,
-            }
-        };
-        results = join_all(results.into_iter().map(with_digest)).await;
-    }
-    if results.iter().all(|results| results.status.is_err()) {
-        let denial = results.iter().find_map(|result| result.denial.clone());
-        return Err(denial.unwrap_or_else(|| unreachable_failure(&results)));
-    }
-    Ok(view::view(&results))
-}
-
-fn unreachable_failure(results: &[StatusResult]) -> Failure {
-    let tried: Vec<String> = results
-        .iter()
-        .map(|results| format!("{}: {}", results.address, results.status.as_ref().err().map_or("", |e| e)))
-        .collect();
-    Failure::new(Exit::Unavailable, "no server is reachable").hint(format!(
-        "{}\nCheck that the cluster is running, or choose other servers with --servers.",
-        tried.join("\n")
-    ))
 }

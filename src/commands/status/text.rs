@@ -1,183 +1,198 @@
 //! The text output of `restante status`.
 
-use super::view::{Server, View};
-use crate::common::output::{counted, human_size, printable, timestamp};
+use std::time::Duration;
+
+use restante_client::cluster::{ClusterView, Health, ServerDetails, ServerState, ServerView};
+
+use crate::common::output::{counted, grouped, human_duration, human_size, printable, timestamp};
 use crate::common::table::{Align, render_columns};
 
-/// Formats the headline, the server table, and any problems and quarantined data.
-pub fn text(view: &View) -> String {
-    let mut text = headline(view);
-    text.push_str("\n\n");
-    text.push_str(&table(view));
-    let quarantined = quarantine_lines(view);
-    for (title, lines) in [("Problems:", &view.problems), ("Quarantined data, kept for inspection:", &quarantined)] {
-        if !lines.is_empty() {
-            text.push_str(&format!("\n{title}\n"));
-            lines.iter().for_each(|line| text.push_str(&format!("  {}\n", printable(line))));
-        }
-    }
-    text
+/// How many events are listed unless all are asked for.
+const RECENT_EVENTS: usize = 8;
+
+/// The optional parts of the output.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Layout {
+    pub is_wide: bool,
+    pub lists_all_events: bool,
 }
 
-fn headline(view: &View) -> String {
-    let mut text = match (&view.leader, &view.cluster) {
-        (Some(leader), _) => format!("{leader} is the leader in term {}", view.term),
-        (None, Some(_)) => "no leader: messages cannot be accepted until one is elected".to_owned(),
-        (None, None) => "not bootstrapped yet: every server in --cluster must be running".to_owned(),
-    };
-    let queues = view.queues.filter(|count| *count > 0).map_or(String::new(), |count| counted(count, "queue") + ", ");
-    let (clients, backlog) = (counted(view.clients, "client"), counted(view.backlog, "pending message"));
-    text.push_str(&format!("; {clients}, {queues}{backlog}"));
-    if let Some(quota) = view.inbox_quota {
-        text.push_str(&format!("; inbox quota {}", human_size(quota.max_bytes)));
-        text.extend(quota.max_messages.map(|count| format!(" or {}", counted(count, "message"))));
-    }
-    if let Some(level) = view.feature_level {
-        text.push_str(&format!("; feature level {level}"));
-    }
-    if let Some(cluster) = &view.cluster {
-        text.push_str(&format!("; cluster {cluster}"));
-    }
-    text
-}
-
-fn table(view: &View) -> String {
-    let number = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |value| value.to_string());
-    let bytes = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), human_size);
-    let digests = view.servers.iter().any(|server| server.digest.is_some());
-    let mut columns = vec![
-        ("SERVER", Align::Left),
-        ("ADDRESS", Align::Left),
-        ("ROLE", Align::Left),
-        ("SERVING", Align::Left),
-        ("APPLIED", Align::Right),
-        ("LAG", Align::Right),
-        ("UNFLUSHED", Align::Right),
-        ("CATALOG", Align::Right),
-        ("LOG", Align::Right),
-        ("CHECKPOINT", Align::Right),
-        ("FREE", Align::Right),
-        ("DISK", Align::Left),
-        ("REPLICA", Align::Right),
+/// Formats the verdict, the totals, the server table, and any problems, quarantined data and events.
+pub fn text(view: &ClusterView, layout: Layout) -> String {
+    let verdict = format!("{}: {}", view.health.name().to_uppercase(), printable(&view.headline));
+    let mut text = format!("{verdict}\n{}\n\n{}", summary(view), table(view, layout.is_wide));
+    let sections = [
+        (if view.health == Health::Healthy { "Notes:" } else { "Problems:" }, problem_lines(view)),
+        ("Quarantined data, kept for inspection:", quarantine_lines(view)),
+        ("Recent events:", event_lines(view, layout)),
     ];
-    columns.extend(digests.then_some(("STATE DIGEST", Align::Left)));
-    let row = |server: &Server| {
-        let disk = server.disk.as_ref();
-        let mut row = vec![
-            server.name.clone().unwrap_or_else(|| "?".to_owned()),
-            printable(&server.address),
-            role(server),
-            serving(server),
-            number(server.applied_index),
-            number(server.lag),
-            bytes(server.memory.map(|memory| memory.unflushed_bytes)),
-            bytes(server.memory.map(|memory| memory.catalog_bytes)),
-            bytes(server.log_bytes),
-            bytes(disk.map(|disk| disk.checkpoint_bytes)),
-            bytes(disk.and_then(|disk| disk.free_bytes)),
-            disk.map_or("-", |disk| disk.condition).to_owned(),
-            number(server.replica_id),
-        ];
-        row.extend(digests.then(|| server.digest.clone().unwrap_or_else(|| "-".to_owned())));
-        row
-    };
-    render_columns(&columns, &view.servers.iter().map(row).collect::<Vec<_>>())
+    for (title, lines) in sections.iter().filter(|(_, lines)| !lines.is_empty()) {
+        text.push_str(&format!("\n{title}\n"));
+        lines.iter().for_each(|line| text.push_str(&format!("  {}\n", printable(line))));
+    }
+    text
+}
+
+fn summary(view: &ClusterView) -> String {
+    let mut contents = vec![counted(view.clients, "client")];
+    let queues = view.totals.filter(|totals| totals.queues > 0);
+    contents.extend(queues.map(|totals| counted(totals.queues, "queue")));
+    let in_queues = queues.map_or_else(String::new, |totals| format!(" ({} in queues)", grouped(totals.queue_backlog)));
+    contents.push(counted(view.backlog, "pending message") + &in_queues);
+    let mut first: Vec<String> =
+        view.leader.iter().map(|name| format!("{name} is the leader in term {}", view.term)).collect();
+    first.push(contents.join(", "));
+
+    let mut second = vec![format!("as seen by {}", view.answered_by)];
+    second.extend(view.cluster.map(|cluster| format!("cluster {cluster}")));
+    second.extend(view.feature_level.map(|level| format!("feature level {level}")));
+    second.extend(view.inbox_quota.map(|quota| {
+        let messages =
+            quota.max_messages.map_or_else(String::new, |count| format!(" or {}", counted(count, "message")));
+        format!("inbox quota {}{messages}", human_size(quota.max_bytes))
+    }));
+    format!("{}\n{}", first.join("; "), second.join("; "))
+}
+
+/// A column's title and alignment, and its cell for a server, if the value is known.
+type Column = (&'static str, Align, fn(&ServerView) -> Option<String>);
+
+const COLUMNS: [Column; 11] = [
+    ("SERVER", Align::Left, |server| Some(server.name.to_string())),
+    ("ADDRESS", Align::Left, |server| Some(printable(&server.address))),
+    ("ROLE", Align::Left, |server| Some(role(server))),
+    ("STATE", Align::Left, |server| Some(state(server))),
+    ("CLIENTS", Align::Right, |server| Some(own(server)?.sessions.to_string())),
+    ("LAG", Align::Right, |server| Some(server.lag?.to_string())),
+    ("APPLIED", Align::Right, |server| Some(own(server)?.applied_index.to_string())),
+    ("FREE", Align::Right, |server| own(server)?.disk.as_ref()?.free_bytes.map(human_size)),
+    ("VERSION", Align::Left, |server| own(server)?.version.as_deref().map(printable)),
+    ("LEVEL", Align::Right, |server| Some(server.supported_feature_level?.to_string())),
+    ("UPTIME", Align::Right, |server| Some(human_duration(Duration::from_millis(own(server)?.uptime_ms?)))),
+];
+
+const WIDE_COLUMNS: [Column; 6] = [
+    ("UNFLUSHED", Align::Right, |server| Some(human_size(own(server)?.memory?.unflushed_bytes))),
+    ("CATALOG", Align::Right, |server| Some(human_size(own(server)?.memory?.catalog_bytes))),
+    ("LOG", Align::Right, |server| Some(human_size(own(server)?.log_bytes))),
+    ("CHECKPOINT", Align::Right, |server| Some(human_size(own(server)?.disk.as_ref()?.checkpoint_bytes))),
+    ("DISK", Align::Left, |server| Some(own(server)?.disk.as_ref()?.condition.name().to_owned())),
+    ("REPLICA", Align::Right, |server| Some(server.replica_id?.to_string())),
+];
+
+const DIGEST_COLUMN: Column = ("STATE DIGEST", Align::Left, |server| Some(format!("{:016x}", own(server)?.digest?)));
+
+fn own(server: &ServerView) -> Option<&ServerDetails> {
+    server.details.as_ref()
+}
+
+fn table(view: &ClusterView, is_wide: bool) -> String {
+    let mut columns = COLUMNS.to_vec();
+    columns.extend(WIDE_COLUMNS.into_iter().filter(|_| is_wide));
+    columns.extend(view.servers.iter().any(|server| DIGEST_COLUMN.2(server).is_some()).then_some(DIGEST_COLUMN));
+    let row = |server| columns.iter().map(|(.., cell)| cell(server).unwrap_or_else(|| "-".to_owned())).collect();
+    let titles: Vec<_> = columns.iter().map(|(title, align, _)| (*title, *align)).collect();
+    render_columns(&titles, &view.servers.iter().map(row).collect::<Vec<_>>())
 }
 
 /// Formats the ROLE column.
-pub fn role(server: &Server) -> String {
-    match server.role.as_deref() {
-        Some("leader") if server.leader.is_none() => "leader, isolated".to_owned(),
-        Some(role) => role.to_owned(),
-        None if server.replica_id.is_none() && server.voter == Some(false) => "not started yet".to_owned(),
-        None => "unreachable".to_owned(),
+pub fn role(server: &ServerView) -> String {
+    match own(server) {
+        Some(own) if own.role == "leader" && own.leader.is_none() => "leader, isolated".to_owned(),
+        Some(own) => printable(&own.role),
+        None => "-".to_owned(),
     }
 }
 
-/// Formats the SERVING column.
-pub fn serving(server: &Server) -> String {
-    match (server.drained, server.ready, server.sessions) {
-        (true, Some(true), _) => "drained, serving as fallback".to_owned(),
-        (true, ..) => "drained".to_owned(),
-        (false, Some(true), sessions) => counted(sessions.unwrap_or(0), "client"),
-        (false, Some(false), _) => "no".to_owned(),
-        (false, None, _) => "-".to_owned(),
-    }
+/// Formats the STATE column.
+pub fn state(server: &ServerView) -> String {
+    let state = server.state.name().replace('_', " ");
+    if server.drained && server.state != ServerState::Drained { format!("drained, {state}") } else { state }
 }
 
-fn quarantine_lines(view: &View) -> Vec<String> {
+fn problem_lines(view: &ClusterView) -> Vec<String> {
+    let lines = view.problems.iter().flat_map(|problem| {
+        let server = problem.server.as_ref().and_then(|name| view.server(name));
+        let last_seen = server.and_then(|server| timestamp(server.last_seen?.0));
+        let last_seen = last_seen.filter(|_| problem.code == "server_unreachable");
+        let last_seen = last_seen.map_or_else(String::new, |time| format!("; last seen {time}"));
+        [
+            format!("{:8}  {}{last_seen}", problem.severity.name(), problem.message),
+            format!("{:8}  {}", "", problem.action),
+        ]
+    });
+    lines.collect()
+}
+
+fn quarantine_lines(view: &ClusterView) -> Vec<String> {
     let mut lines = Vec::new();
     for server in &view.servers {
-        let (Some(name), Some(disk)) = (&server.name, &server.disk) else { continue };
+        let Some(disk) = own(server).and_then(|own| own.disk.as_ref()) else { continue };
         for entry in &disk.quarantine {
             let when = entry.unix_ms.and_then(timestamp).map_or_else(String::new, |when| format!(" on {when}"));
             let reason = if entry.reason.is_empty() { "reason unknown" } else { &entry.reason };
-            lines.push(format!("{name}{when}, in {}/quarantine/{}: {reason}", disk.path, entry.directory));
+            lines.push(format!("{}{when}, in {}/quarantine/{}: {reason}", server.name, disk.path, entry.directory));
         }
     }
     lines
 }
 
+/// Lists events oldest first, as a log does.
+fn event_lines(view: &ClusterView, layout: Layout) -> Vec<String> {
+    let count = match view.health {
+        _ if layout.lists_all_events => usize::MAX,
+        Health::Healthy => 0,
+        Health::Degraded | Health::Unavailable => RECENT_EVENTS,
+    };
+    let events = view.events.iter().take(count).rev();
+    events.map(|event| format!("{}  {}", timestamp(event.time.0).unwrap_or_default(), event.message)).collect()
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::view::{Disk, Quarantined};
-    use super::*;
+    use restante_client::{DiskCondition, DiskStatus, QuarantineInfo};
 
-    fn server() -> Server {
-        Server {
-            name: Some("b".to_owned()),
-            address: "127.0.0.1:8081".to_owned(),
-            reachable: true,
-            role: Some("follower".to_owned()),
-            ready: Some(true),
-            sessions: Some(2),
-            ..Server::default()
-        }
+    use super::*;
+    use crate::common::status_query::fixtures;
+
+    #[test]
+    fn verdict_comes_first_and_each_problem_says_what_to_do() {
+        let shown = text(&fixtures::view(&["a", "b"]), Layout::default());
+        let start = "DEGRADED: c is unreachable; one more failure stops the cluster\n\
+                     a is the leader in term 3; 6 clients, 2 pending messages\n";
+        assert!(shown.starts_with(start), "{shown}");
+        assert!(shown.contains("warning   c is unreachable: connection refused\n            Start c, or"), "{shown}");
     }
 
     #[test]
     fn quarantined_data_is_listed_with_time_and_reason() {
-        let quarantine = vec![Quarantined {
+        let quarantine = vec![QuarantineInfo {
             directory: "1-1700000000000".to_owned(),
             unix_ms: Some(1_700_000_000_000),
             reason: "a segment is damaged".to_owned(),
         }];
-        let disk = Disk {
+        let mut view = fixtures::view(&["a", "b", "c"]);
+        view.servers[1].details.as_mut().unwrap().disk = Some(DiskStatus {
             path: "/data/b".to_owned(),
-            condition: "healthy",
-            damage: None,
+            condition: DiskCondition::Healthy,
             free_bytes: Some(3 << 30),
             checkpoint_bytes: 1536,
             segment_bytes: 0,
             segment_live_bytes: 0,
             quarantine,
-        };
-        let server = Server { disk: Some(disk), ..server() };
-        let view = View {
-            cluster: None,
-            leader: Some("a".to_owned()),
-            term: 1,
-            clients: 0,
-            backlog: 0,
-            queues: None,
-            feature_level: Some(1),
-            inbox_quota: None,
-            servers: vec![server],
-            problems: vec![],
-        };
-        let shown = text(&view);
+        });
+        let shown = text(&view, Layout { is_wide: true, ..Layout::default() });
         let line = "b on 2023-11-14T22:13:20Z, in /data/b/quarantine/1-1700000000000: a segment is damaged";
         assert!(shown.contains(line) && shown.contains("; feature level 1"), "{shown}");
         assert!(shown.contains("1.5 KiB") && shown.contains("3.0 GiB") && !shown.contains("Problems"), "{shown}");
     }
 
     #[test]
-    fn serving_column_shows_clients_or_reason() {
-        assert_eq!(serving(&server()), "2 clients");
-        assert_eq!(serving(&Server { drained: true, ready: Some(false), ..server() }), "drained");
-        assert_eq!(serving(&Server { drained: true, ..server() }), "drained, serving as fallback");
-        assert_eq!(serving(&Server { ready: Some(false), ..server() }), "no");
-        let silent = Server { role: None, ready: None, voter: Some(false), ..server() };
-        assert_eq!((role(&silent).as_str(), serving(&silent).as_str()), ("not started yet", "-"));
+    fn state_column_shows_a_drain_in_every_state() {
+        let server = fixtures::view(&["a"]).servers.remove(0);
+        let shown = |state, drained| super::state(&ServerView { state, drained, ..server.clone() });
+        assert_eq!(shown(ServerState::DiskFull, false), "disk full");
+        assert_eq!(shown(ServerState::Drained, true), "drained");
+        assert_eq!(shown(ServerState::Unreachable, true), "drained, unreachable");
     }
 }

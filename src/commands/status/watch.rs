@@ -4,8 +4,8 @@ use std::future::Future;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use super::text::text;
-use super::view::View;
+use restante_client::cluster::ClusterView;
+
 use crate::common::failure::Failure;
 use crate::common::interrupt::Interrupt;
 use crate::common::output::{self, Output};
@@ -17,10 +17,11 @@ const ENTER_ALTERNATE_SCREEN: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE_ALTERNATE_SCREEN: &str = "\x1b[?25h\x1b[?1049l";
 
 /// Fetches and shows the status every `interval` until Ctrl-C.
-pub async fn watch<L: Future<Output = Result<View, Failure>>>(
+pub async fn watch<L: Future<Output = Result<ClusterView, Failure>>>(
     output: Output,
     interval: Duration,
     fetch: impl Fn() -> L,
+    render: impl Fn(&ClusterView) -> String,
 ) -> Result<(), Failure> {
     let mut interrupt = Interrupt::new()?;
     let in_place = io::stdout().is_terminal() && !output.json;
@@ -29,7 +30,7 @@ pub async fn watch<L: Future<Output = Result<View, Failure>>>(
     let ended = tokio::select! {
         biased;
         _ = interrupt.next() => Ok(()),
-        ended = refresh(output, interval, &fetch, screen.as_ref(), &mut last) => ended,
+        ended = refresh(output, interval, &fetch, &render, screen.as_ref(), &mut last) => ended,
     };
     drop(screen);
     // Reprint the last status, which disappeared with the alternate screen.
@@ -39,32 +40,47 @@ pub async fn watch<L: Future<Output = Result<View, Failure>>>(
     }
 }
 
-async fn refresh<L: Future<Output = Result<View, Failure>>>(
+async fn refresh<L: Future<Output = Result<ClusterView, Failure>>>(
     output: Output,
     interval: Duration,
     fetch: &impl Fn() -> L,
+    render: &impl Fn(&ClusterView) -> String,
     screen: Option<&Screen>,
     last: &mut Option<String>,
 ) -> Result<(), Failure> {
+    let mut last_content = None;
     loop {
-        let shown = match fetch().await {
-            Ok(view) if output.json => output::json(&view) + "\n",
-            Ok(view) => text(&view),
+        let view = fetch().await;
+        let steady = view.as_ref().ok().map(|view| render(&without_clocks(view.clone())));
+        let shown = match view {
+            Ok(view) => render(&view),
             // Show an unreachable cluster as a state, and keep watching.
             Err(failure) if output.json => output::json(&serde_json::json!({ "error": failure.text })) + "\n",
             Err(failure) => format!("{}\n\n{}\n", failure.text, failure.hint.unwrap_or_default()),
         };
+        let content = steady.unwrap_or_else(|| shown.clone());
         match screen {
             Some(screen) => screen.draw(&shown, interval)?,
-            None if last.as_ref() != Some(&shown) => {
+            None if last_content.as_ref() != Some(&content) => {
                 let separator = if last.is_some() && !output.json { "\n" } else { "" };
                 output::print(&format!("{separator}{shown}"))?;
             }
             None => {}
         }
-        *last = Some(shown);
+        (*last, last_content) = (Some(shown), Some(content));
         runtime::sleep(interval).await;
     }
+}
+
+/// Clears the values that change with time alone, which do not make a status new.
+fn without_clocks(mut view: ClusterView) -> ClusterView {
+    for server in &mut view.servers {
+        (server.last_seen, server.clock_skew_ms) = (None, None);
+        if let Some(details) = &mut server.details {
+            details.uptime_ms = None;
+        }
+    }
+    view
 }
 
 /// Keeps the terminal on its alternate screen until dropped.

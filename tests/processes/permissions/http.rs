@@ -143,6 +143,7 @@ fn queues_and_topics() -> Vec<Case> {
 fn administration() -> Vec<Case> {
     let (admin, cluster_admin, monitor) = (|| needs("admin"), || needs(CLUSTER_ADMIN), || needs("monitor cluster"));
     vec![
+        ("GET /v1/cluster", NONE, monitor()),
         ("GET /v1/status", NONE, monitor()),
         ("GET /v1/totals", NONE, monitor()),
         ("GET /v1/quotas", NONE, monitor()),

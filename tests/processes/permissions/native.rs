@@ -232,6 +232,7 @@ fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (Request::ListTopics { request_id, after: None, limit }, monitor_topic().lists("{topic}")),
         (Request::ListSubscribers { request_id, topic: topic(), after: None, limit }, monitor_topic()),
         (Request::Status { request_id, detail: StatusDetail::default() }, monitor()),
+        (Request::Cluster { request_id, digest: false }, monitor()),
         (Request::AddServer { request_id, server: ServerAddress { name: server(), address: "not an address".to_owned() } }, cluster_admin().may_fail()),
         (Request::RemoveServer { request_id, server: server(), force: false }, cluster_admin().may_fail()),
         (Request::SetDrained { request_id, server: server(), drained: true }, cluster_admin().may_fail()),

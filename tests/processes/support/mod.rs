@@ -81,10 +81,10 @@ pub fn row<'a>(status: &'a Value, name: &str) -> &'a Value {
     status["servers"].as_array().and_then(|rows| rows.iter().find(|row| row["name"] == name)).unwrap_or(&Value::Null)
 }
 
-/// The problems in a status, one per line.
+/// The messages of the problems in a status, one per line.
 pub fn problems(status: &Value) -> String {
     let problems = status["problems"].as_array().into_iter().flatten();
-    problems.filter_map(Value::as_str).collect::<Vec<_>>().join("\n")
+    problems.filter_map(|problem| problem["message"].as_str()).collect::<Vec<_>>().join("\n")
 }
 
 /// A command's exit code and output.

@@ -14,9 +14,10 @@ use crate::api::quotas::NamespaceUsage;
 use crate::auth::Authenticator;
 use crate::config::proxy::AllowLists;
 use crate::config::settings::Settings;
+use crate::lifecycle::node::Node;
 use crate::lifecycle::process::Process;
 use crate::metrics::Metrics;
-use crate::monitoring::status::readiness;
+use crate::monitoring::health::{readiness, serving};
 use crate::monitoring::usage::Usage;
 use crate::pool::{FairPool, Holder};
 
@@ -182,14 +183,28 @@ impl Broker {
             || self.settings().cluster.iter().any(selects)
     }
 
-    /// Whether the server is serving clients and can get their commands committed.
+    /// Whether the server is [serving](Self::serving) and accepts sends.
     ///
     /// # Errors
     /// A sentence that explains why it is not.
     pub fn readiness(&self) -> Result<(), String> {
+        self.member().and_then(|node| readiness(&node.replica, &node.registry))
+    }
+
+    /// Whether clients should be routed to this server: it has a working leader, has caught up since its start, and is
+    /// not drained. A full disk does not change this, because consumers must be able to remove the backlog.
+    ///
+    /// # Errors
+    /// A sentence that explains why they should not.
+    pub fn serving(&self) -> Result<(), String> {
+        self.member().and_then(|node| serving(&node.replica, &node.registry))
+    }
+
+    /// The running node, or why there is none.
+    fn member(&self) -> Result<Arc<Node>, String> {
         let process = &self.0.process;
         match process.node() {
-            Some(node) => readiness(&node.replica, &node.registry),
+            Some(node) => Ok(node),
             None if process.bootstrapper.state().is_some() => Err("the server belongs to no cluster yet".to_owned()),
             None => Err("the server is starting".to_owned()),
         }

@@ -2,6 +2,7 @@
 
 use restante_proto::auth::Secret;
 use restante_proto::client::{Status, StatusDetail};
+use restante_proto::cluster::ClusterView;
 use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::{Name, NamespaceId};
 
@@ -10,10 +11,10 @@ use crate::api::broker::Broker;
 use crate::api::caller::Caller;
 use crate::api::error::RequestError;
 use crate::auth::hash_token;
+use crate::lifecycle::survey::{cluster_view, local_report};
 use crate::metrics::event_log::ServerEvent;
 use crate::metrics::sampler::{Sample, Sender};
 use crate::monitoring::prometheus::render_page;
-use crate::monitoring::status::{member_status, startup_status};
 
 impl Broker {
     /// Renders the metrics of all namespaces if `token` is the
@@ -27,16 +28,8 @@ impl Broker {
         Some(self.metrics_page(&Grants::unrestricted(NamespaceId::DEFAULT)).await)
     }
 
-    async fn own_status(&self, detail: StatusDetail) -> Status {
-        let process = &self.0.process;
-        match process.node() {
-            Some(node) => member_status(&node.replica, &node.registry, &node.status_probe, detail).await,
-            None => startup_status(&process.settings, process.disk.clone(), process.bootstrapper.state(), detail).await,
-        }
-    }
-
     async fn metrics_page(&self, grants: &Grants) -> String {
-        let status = self.own_status(StatusDetail { disk: true, digest: false }).await;
+        let status = local_report(&self.0.process, StatusDetail { disk: true, digest: false }).await.status;
         let node = self.0.process.node();
         let member = node.as_ref().map(|node| (&*node.replica, &*node.registry));
         render_page(grants, self.metrics(), member, &status, &self.usage()).await
@@ -53,7 +46,7 @@ impl Caller {
         self.check(node.as_ref(), Request::Monitor, true).map_err(|code| self.refuse(code))
     }
 
-    /// This server's view of the cluster. With `disk`, it also probes the disk.
+    /// What this server itself knows about the cluster. With `disk`, it also probes the disk.
     ///
     /// # Errors
     /// See [`Self::require_monitor_cluster`].
@@ -61,13 +54,23 @@ impl Caller {
         self.status_with(StatusDetail { disk, digest: false }).await
     }
 
-    /// This server's view of the cluster, with the optional parts that `detail` selects. Needs no leader.
+    /// What this server itself knows about the cluster, with the optional parts that `detail` selects. Needs no leader.
     ///
     /// # Errors
     /// See [`Self::require_monitor_cluster`].
     pub async fn status_with(&self, detail: StatusDetail) -> Result<Status, RequestError> {
         self.require_monitor_cluster()?;
-        Ok(self.broker().own_status(detail).await)
+        Ok(local_report(&self.broker().0.process, detail).await.status)
+    }
+
+    /// The state of the whole cluster, which this server gathers from the others. Needs no leader. With `digest`, every
+    /// server reads its whole state.
+    ///
+    /// # Errors
+    /// See [`Self::require_monitor_cluster`].
+    pub async fn cluster(&self, digest: bool) -> Result<ClusterView, RequestError> {
+        self.require_monitor_cluster()?;
+        Ok(cluster_view(&self.broker().0.process, digest).await)
     }
 
     /// Renders the metrics in the OpenMetrics text format. Only the queues that the caller may monitor have series.

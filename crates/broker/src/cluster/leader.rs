@@ -112,7 +112,7 @@ async fn transfer_leadership(replica: &Replica, server: &Name) -> Result<(), Err
     if row.lag.is_none_or(|lag| lag > CAUGHT_UP_LAG) {
         return Err(ErrorCode::CannotLead);
     }
-    tracing::info!(to = %server, "transferring leadership on request");
+    replica.report_transfer(target, "an operator requested it");
     let transfer = async {
         while replica.raft.is_leader() {
             if replica.raft.trigger().transfer_leader(target).await.is_err() {

@@ -26,6 +26,7 @@ const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) async fn reconcile(replica: Arc<Replica>) {
     // The last log index of the previous iteration.
     let mut before = None;
+    let mut failed = None;
     loop {
         runtime::sleep(RECONCILE_INTERVAL).await;
         let last = replica.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
@@ -37,15 +38,15 @@ pub(crate) async fn reconcile(replica: Arc<Replica>) {
         let raft = &replica.raft;
         let done = match &step {
             Step::AddLearner { replica_id, member } => {
-                tracing::info!(server = %member.name, replica_id, "adding a new replica as a learner");
+                tracing::debug!(server = %member.name, replica_id, "adding a new replica as a learner");
                 raft.add_learner(*replica_id, member.clone(), false).await.map(drop)
             }
             Step::Promote { voters, server, replica_id } => {
-                tracing::info!(%server, replica_id, "learner caught up; promoting it to voter");
+                tracing::debug!(%server, replica_id, "learner caught up; promoting it to voter");
                 raft.change_membership(ChangeMembers::ReplaceAllVoters(voters.clone()), false).await.map(drop)
             }
             Step::Remove { voters, server, replica_id } => {
-                tracing::info!(%server, replica_id, "removing the voter of a removed server");
+                tracing::debug!(%server, replica_id, "removing the voter of a removed server");
                 raft.change_membership(ChangeMembers::ReplaceAllVoters(voters.clone()), false).await.map(drop)
             }
             Step::FinishJoint => {
@@ -56,14 +57,16 @@ pub(crate) async fn reconcile(replica: Arc<Replica>) {
                 raft.change_membership(ChangeMembers::RemoveNodes(learners.clone()), false).await.map(drop)
             }
             Step::TransferLeadership => {
-                tracing::info!("this server was removed; transferring leadership");
-                replica.transfer_leadership().await;
+                replica.transfer_leadership(&format!("{} was removed", replica.me.name)).await;
                 Ok(())
             }
         };
-        if let Err(error) = done {
+        if let Err(error) = &done
+            && failed.as_ref() != Some(&step)
+        {
             tracing::warn!(?step, %error, "membership change failed; will retry");
         }
+        failed = done.is_err().then_some(step);
     }
 }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
+use restante_proto::cluster::Severity;
 use restante_proto::command::Command;
 use restante_proto::{ErrorCode, Name};
 use restante_runtime as runtime;
@@ -41,23 +42,21 @@ pub(crate) async fn reassign_clients(replica: Arc<Replica>, registry: Arc<Sessio
             let serving: BTreeSet<Name> = up.iter().filter(|name| !state.is_drained(name)).cloned().collect();
             // Clients can register with any server name, so prune names that are no longer in use to bound memory.
             let is_assigned = |name: &Name| assigned.binary_search(name).is_ok();
-            logged.retain(|name| !up.contains(name) && (is_assigned(name) || state.server(name).is_some()));
+            logged.retain(|name| !serving.contains(name) && (is_assigned(name) || state.server(name).is_some()));
             proposed.retain(|name, _| is_assigned(name));
             (assigned, serving)
         };
         // Drained servers serve when no other server can.
         let serving = if serving.is_empty() { &up } else { &serving };
         for server in assigned.iter().filter(|server| !serving.contains(*server)) {
-            if up.contains(server) {
-                runtime::probe(Probe::ClientsReassignedFromDrainedServer);
-                tracing::info!(%server, "server drained; reassigning its clients");
-            } else {
-                if logged.insert(server.clone()) {
-                    let text = format!("{server} is down; reassigning its clients");
-                    replica.metrics.events.record(runtime::unix_millis(), "clients", true, text);
-                    tracing::info!(%server, "server unreachable; reassigning its clients");
-                }
-                runtime::probe(Probe::ClientsReassignedFromDownServer);
+            let (probe, cause) = match up.contains(server) {
+                true => (Probe::ClientsReassignedFromDrainedServer, "it is drained"),
+                false => (Probe::ClientsReassignedFromDownServer, "it is down"),
+            };
+            runtime::probe(probe);
+            if logged.insert(server.clone()) {
+                let message = format!("the clients of {server} were reassigned to other servers: {cause}");
+                replica.record(Severity::Info, "clients_reassigned", server, message);
             }
             let to = serving.iter().map(Name::as_str).collect();
             let Some(now) = replica.leader_time() else { break };

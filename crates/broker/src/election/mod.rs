@@ -17,13 +17,14 @@ use openraft::errors::Fatal;
 use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver as _;
 use restante_proto::ReplicaId;
+use restante_proto::cluster::Severity;
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 
 use self::campaign::{Campaign, Timing};
 use self::detector::FailureDetector;
 use self::progress::{ProgressMonitor, ProgressSample};
-use crate::raft::{Suspicion, TypeConfig, Vote, end_lease};
+use crate::raft::{Member, Suspicion, TypeConfig, Vote, end_lease};
 use crate::replica::Replica;
 
 /// The part of Raft's state that elections depend on.
@@ -112,11 +113,19 @@ impl<'a> Elections<'a> {
         let sample = self.sample_progress(view);
         let is_stalled = self.progress.is_stalled(sample, elapsed);
         if replica.reachability.set_leader_stalled(is_stalled) != is_stalled {
+            let (name, term) = (&replica.me.name, view.vote.leader_id.term);
+            replica.leader_contact.record_suspicion(term, is_stalled.then_some(Suspicion::Stalled));
             if is_stalled {
                 runtime::probe(Probe::LeaderStalled);
-                tracing::warn!("this leader cannot commit; asking the other servers to elect another");
+                let message = format!("{name} could not commit in term {term}, and asked to be replaced");
+                replica.record(Severity::Warning, "leader_stalled", name, message);
             } else {
-                tracing::info!("this leader is committing again");
+                replica.record(
+                    Severity::Info,
+                    "leader_recovered",
+                    name,
+                    format!("{name} recovered as the leader of term {term}"),
+                );
             }
         }
         if is_stalled {
@@ -204,16 +213,28 @@ impl<'a> Elections<'a> {
         if suspicion.is_some_and(Suspicion::is_leader_alive) {
             self.replica.failed_leaders.lock().record(evidence.term, runtime::now());
         }
-        if let Some(suspicion) = suspicion.filter(|_| evidence.suspicion.is_none()) {
-            match suspicion {
-                Suspicion::Refused => runtime::probe(Probe::LeaderRefusedConnection),
-                Suspicion::Unreachable => runtime::probe(Probe::LeaderUnreachable),
-                Suspicion::Silent | Suspicion::Stalled => {}
-            }
-            let leader = self.replica.member(vote.leader_id.voted_for).map(|member| member.name.to_string());
-            tracing::info!(leader, term = evidence.term, "the leader {suspicion}");
+        if suspicion.is_some() != evidence.suspicion.is_some() {
+            self.report_suspicion(vote, suspicion);
         }
         suspicion
+    }
+
+    fn report_suspicion(&self, vote: Vote, suspicion: Option<Suspicion>) {
+        match suspicion {
+            Some(Suspicion::Refused) => runtime::probe(Probe::LeaderRefusedConnection),
+            Some(Suspicion::Unreachable) => runtime::probe(Probe::LeaderUnreachable),
+            Some(Suspicion::Silent | Suspicion::Stalled) | None => {}
+        }
+        let Some(Member { name, .. }) = self.replica.member(vote.leader_id.voted_for) else { return };
+        let term = vote.leader_id.term;
+        let (severity, code, message) = match suspicion {
+            Some(suspicion) => {
+                let message = format!("{name}, the leader of term {term}, {}", suspicion.in_past_tense());
+                (Severity::Warning, "leader_suspected", message)
+            }
+            None => (Severity::Info, "leader_recovered", format!("{name} recovered as the leader of term {term}")),
+        };
+        self.replica.record(severity, code, &name, message);
     }
 
     fn may_campaign(&self, suspicion: Option<Suspicion>, leaderless_for: Duration) -> bool {

@@ -5,3 +5,4 @@ mod peer_network;
 pub(crate) mod peers;
 pub(crate) mod process;
 pub(crate) mod supervisor;
+pub(crate) mod survey;

@@ -4,17 +4,22 @@ use std::io;
 use std::time::Duration;
 
 use restante_proto as proto;
+use restante_proto::cluster::Severity;
 use restante_proto::frame::Frame;
 use restante_proto::peer::{Bootstrap, BootstrapReply, Hello, HelloReply, LeaderRequest, PeerRejection, Purpose};
 use restante_proto::{Name, Scope, limits, peer};
 use restante_runtime as runtime;
+use restante_storage::is_full;
 
 use crate::cluster::join::answer_as_member;
 use crate::cluster::leader::answer_as_leader;
 use crate::lifecycle::process::Process;
+use crate::lifecycle::survey::full_report;
+use crate::metrics::event_log::elapsed_since;
 use crate::monitoring::history::answer_history_request;
 use crate::raft::link::{FrameReader, FrameWriter, Link, decode_payload};
 use crate::raft::{AdmissionChecks, StorageHealth, serve_raft, serve_snapshot};
+use crate::replica::Replica;
 use crate::replication::proposer::serve_forward;
 use crate::replication::read_index::serve_read_index;
 
@@ -40,11 +45,16 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
     link.version = proto::PEER_VERSIONS.negotiate(hello.versions).unwrap_or(link.version);
     if hello.purpose == Purpose::Bootstrap {
         link.writer.put(peer::HELLO_REPLY, &HelloReply::Welcome { versions: proto::PEER_VERSIONS }).await?;
-        let Ok(request) = runtime::timeout(HANDSHAKE_TIMEOUT, link.read_response::<Bootstrap>(peer::BOOTSTRAP)).await
-        else {
-            return Ok(());
+        let Ok(request) = runtime::timeout(HANDSHAKE_TIMEOUT, link.reader.next()).await else { return Ok(()) };
+        let Some(Frame { kind, payload }) = request? else { return Ok(()) };
+        let request: Bootstrap = match kind {
+            peer::BOOTSTRAP => decode_payload(&payload)?,
+            peer::REPORT => {
+                let report = Box::pin(full_report(process, decode_payload(&payload)?)).await;
+                return link.writer.put(peer::REPORT_REPLY, &report).await;
+            }
+            kind => return Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected frame kind {kind}"))),
         };
-        let request = request?;
         let response: BootstrapReply = answer_bootstrap(process, &hello.name, request).await;
         return link.writer.put(peer::BOOTSTRAP_REPLY, &response).await;
     }
@@ -79,15 +89,7 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
             let clock = node.replica.clock.local.clone();
             serve_raft(node.replica.raft.clone(), link, node.replica.leader_contact.clone(), clock, checks).await
         }
-        Purpose::Snapshot => {
-            serve_snapshot(
-                node.replica.raft.clone(),
-                node.replica.store.clone(),
-                link,
-                node.replica.leader_contact.clone(),
-            )
-            .await
-        }
+        Purpose::Snapshot => receive_snapshot(&node.replica, &hello.name, link).await,
         Purpose::Forward => serve_forward(&node.replica, &node.proposer, link).await,
         Purpose::ReadIndex => serve_read_index(&node.replica, link).await,
         Purpose::LeaderRequest => {
@@ -108,6 +110,30 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
         }
         Purpose::Bootstrap => Ok(()),
     }
+}
+
+/// Receives a snapshot from the leader `from`, and records how that went.
+async fn receive_snapshot(replica: &Replica, from: &Name, link: Link) -> io::Result<()> {
+    const FINISHED: &str = "snapshot_finished";
+    let (name, events, started_at) = (&replica.me.name, &replica.metrics.events, runtime::now());
+    let message =
+        format!("{name} began to receive a snapshot from {from}: the entries that it lacks have left the log");
+    events.record_unless_repeated(Severity::Info, ("snapshot_started", FINISHED), Some(name), message);
+    let received =
+        serve_snapshot(replica.raft.clone(), replica.store.clone(), link, replica.leader_contact.clone()).await;
+    match &received {
+        Ok(()) => {
+            let message = format!("{name} received the snapshot from {from} in {}", elapsed_since(started_at));
+            replica.record(Severity::Info, FINISHED, name, message);
+        }
+        Err(error) => {
+            let advice =
+                if is_full(error) { ". It must fit next to the current state, so free some space" } else { "" };
+            let message = format!("{name} failed to receive a snapshot from {from}: {error}{advice}");
+            events.record_unless_repeated(Severity::Warning, ("snapshot_failed", FINISHED), Some(name), message);
+        }
+    }
+    received
 }
 
 /// Decodes a hello, or says why this server cannot talk to its sender.

@@ -10,6 +10,7 @@ use crate::config::settings::Settings;
 use crate::lifecycle::node::Node;
 use crate::lifecycle::peer_network::PeerNetwork;
 use crate::metrics::Metrics;
+use crate::monitoring::view::SharedSurveys;
 
 /// The parts of a server that outlive a quarantine.
 pub(crate) struct Process {
@@ -21,6 +22,8 @@ pub(crate) struct Process {
     pub bootstrapper: Bootstrapper,
     /// When a rejected peer was last logged.
     pub rejection_logged_at: Mutex<Option<Instant>>,
+    pub started_at: Instant,
+    pub surveys: SharedSurveys,
     node: Mutex<Option<Arc<Node>>>,
 }
 
@@ -35,6 +38,8 @@ impl Process {
             metrics,
             bootstrapper,
             rejection_logged_at: Mutex::default(),
+            started_at: restante_runtime::now(),
+            surveys: SharedSurveys::default(),
             node: Mutex::default(),
         }
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use restante_proto::cluster::Severity;
 use restante_runtime as runtime;
 use restante_runtime::{Disk, Event, Probe};
 use restante_storage::{DataDirectory, OpenError, Wal};
@@ -51,7 +52,7 @@ pub(crate) async fn supervise(process: &Process, mut directory: DataDirectory) -
                     Ok(()) => {}
                     // Leftovers of an earlier start that never wrote its identity.
                     Err(StartError::Damaged(reason)) => {
-                        directory = quarantine(directory, reason, &mut quarantines).await?;
+                        directory = quarantine(process, directory, reason, &mut quarantines).await?;
                         continue;
                     }
                     Err(StartError::Other(error)) => return Err(error),
@@ -71,6 +72,9 @@ pub(crate) async fn supervise(process: &Process, mut directory: DataDirectory) -
                     // needed would mistake that for its retirement. Errors surface in `run`.
                     let _ = node.replica.raft.is_initialized().await;
                     process.set_node(Some(node.clone()));
+                    let (name, version) = (&identity.name, env!("CARGO_PKG_VERSION"));
+                    let message = format!("{name} started as replica {} with version {version}", identity.replica_id);
+                    node.replica.record(Severity::Info, "started", name, message);
                     let ended = node.run().await;
 
                     node.replica.store.checkpoint.release();
@@ -91,21 +95,24 @@ pub(crate) async fn supervise(process: &Process, mut directory: DataDirectory) -
                 Err(StartError::Damaged(reason)) => reason,
                 Err(StartError::Other(error)) => return Err(error),
             };
-        directory = quarantine(directory, reason, &mut quarantines).await?;
+        directory = quarantine(process, directory, reason, &mut quarantines).await?;
     }
 }
 
 /// Quarantines the directory's contents. `count` tracks how often this has happened.
 async fn quarantine(
+    process: &Process,
     mut directory: DataDirectory,
     reason: String,
     count: &mut u32,
 ) -> Result<DataDirectory, ServerError> {
     runtime::probe(Probe::DataQuarantined);
     runtime::observe(|| Event::Quarantining { reason: reason.clone() });
-    tracing::error!(reason, "this server's data is damaged; quarantining it and rejoining with an empty disk");
+    let (name, path) = (&process.settings.name, process.disk.describe());
+    let message = format!("{name} moved its damaged data to {path}/quarantine, to rejoin with an empty disk: {reason}");
     let set = runtime::blocking(move || directory.quarantine(&reason).map(|()| directory));
     let directory = set.await.map_err(disk_failed)?;
+    process.metrics.events.record(Severity::Critical, "quarantined", Some(name), message);
     *count += 1;
     if *count > IMMEDIATE_RESTARTS {
         runtime::sleep(Duration::from_secs((*count - IMMEDIATE_RESTARTS).min(RESTART_DELAY_MAX_SECS).into())).await;

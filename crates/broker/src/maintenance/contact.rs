@@ -11,8 +11,6 @@ use restante_runtime::{Instant, Probe};
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 
-/// A rejected append counts as current for this long. The leader retries within it.
-const APPEND_REJECTED_WINDOW: Duration = Duration::from_secs(2);
 /// Minimum apply lag that counts as lost contact. A single fsync can take a second on a busy disk.
 const APPLY_LAG_MIN: Duration = Duration::from_secs(2);
 
@@ -24,6 +22,8 @@ pub(crate) struct ContactMonitor {
     /// own timestamp is stale at first.
     last: Option<Instant>,
     lag: Lag,
+    /// The commit index at the first contact since the start.
+    catch_up_target: Option<u64>,
 }
 
 impl ContactMonitor {
@@ -43,14 +43,14 @@ impl ContactMonitor {
         };
         self.last = self.last.max(replica.leader_contact.last()).max(acked).max(alone.then(runtime::now));
         let in_contact = self.last.is_some_and(|at| runtime::now().saturating_duration_since(at) <= timeout);
-        let append_rejected = replica
-            .disk
-            .append_rejected_at()
-            .is_some_and(|at| runtime::now().saturating_duration_since(at) <= APPEND_REJECTED_WINDOW);
+        let append_rejected = replica.disk.has_rejected_append();
         let committed = replica.leader_contact.committed();
         let applied = if leads { committed } else { replica.store.applied().0.map_or(0, |id| id.index) };
         let late = self.lag.is_late(committed, applied, runtime::now(), timeout.max(APPLY_LAG_MIN));
         replica.leader_contact.set_late(late);
+        if in_contact && applied >= *self.catch_up_target.get_or_insert(committed) {
+            replica.leader_contact.set_caught_up();
+        }
         let is_leader_unusable = replica.leader_problem().is_some();
         let in_contact = in_contact && !append_rejected && !late && !is_leader_unusable && !replica.disk.stalled();
         let current = registry.lock().unavailable.clone();
@@ -64,22 +64,10 @@ impl ContactMonitor {
             return;
         }
         match &reason {
-            None if current == Some(ErrorCode::Drained) => tracing::info!("serving clients again"),
+            None if current == Some(ErrorCode::Drained) => {}
             None => runtime::probe(Probe::ServiceResumed),
-            Some(ErrorCode::Drained) => {
-                runtime::probe(Probe::ServerDrained);
-                tracing::info!("this server is drained or damaged; redirecting clients");
-            }
-            Some(_) => {
-                runtime::probe(Probe::LeaderContactLost);
-                tracing::warn!(
-                    append_rejected,
-                    late,
-                    is_leader_unusable,
-                    stalled = replica.disk.stalled(),
-                    "lost contact with the leader, fell behind, or the disk stalled; redirecting clients"
-                );
-            }
+            Some(ErrorCode::Drained) => runtime::probe(Probe::ServerDrained),
+            Some(_) => runtime::probe(Probe::LeaderContactLost),
         }
         registry.set_unavailable(reason);
     }

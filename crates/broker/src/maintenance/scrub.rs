@@ -127,11 +127,12 @@ pub(crate) async fn quarantine_when_safe(replica: Arc<Replica>, exit: Arc<ExitSi
     if !replica.disk.set_damage(&reason) {
         return;
     }
-    tracing::error!(
-        reason,
-        "this server's data is damaged; it will be quarantined once the cluster has a quorum without \
-             this server"
+    let name = &replica.me.name;
+    let message = format!(
+        "{name} found damage in its data: {reason}; it will be quarantined once the cluster has a quorum without this \
+         server"
     );
+    replica.record(restante_proto::cluster::Severity::Critical, "disk_damaged", name, message);
     runtime::observe(|| Event::DamageFound { reason: reason.clone() });
     loop {
         if has_quorum_without_self(&replica).await {

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use restante_proto::cluster::Severity;
 use restante_runtime as runtime;
 use restante_runtime::{Event, Instant, Probe};
 
+use crate::metrics::event_log::elapsed_since;
 use crate::replica::Replica;
 use crate::replica::disk::StallDetector;
 
@@ -20,6 +22,7 @@ const TAKEOVER_HOLD: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(crate) struct StalledDisk {
     watch: StallDetector,
+    stalled_at: Option<Instant>,
     last_transfer: Option<Instant>,
 }
 
@@ -30,10 +33,18 @@ impl StalledDisk {
             self.watch.observe(replica.wal.progress(), runtime::now(), interval) > replica.settings.disk_stall_timeout;
         if stalled != replica.disk.stalled() {
             replica.disk.set_stalled(stalled);
-            if stalled {
-                tracing::error!("disk stalled; this server has stopped leading and serving clients");
-            } else {
-                tracing::warn!("disk is responding again");
+            let name = &replica.me.name;
+            match self.stalled_at.take() {
+                None => {
+                    self.stalled_at = Some(runtime::now());
+                    let timeout = replica.settings.disk_stall_timeout;
+                    let message = format!("the disk of {name} stalled: a write did not complete within {timeout:?}");
+                    replica.record(Severity::Critical, "disk_stalled", name, message);
+                }
+                Some(since) => {
+                    let message = format!("the disk of {name} responded again after {}", elapsed_since(since));
+                    replica.record(Severity::Info, "disk_recovered", name, message);
+                }
             }
             runtime::observe(|| Event::DiskStall { stalled });
         }
@@ -49,8 +60,7 @@ impl StalledDisk {
         // leader.
         if leads && self.last_transfer.is_none_or(|at| runtime::now() > at + replica.settings.contact_timeout()) {
             self.last_transfer = Some(runtime::now());
-            tracing::warn!("disk stalled; transferring leadership");
-            replica.transfer_leadership().await;
+            replica.transfer_leadership(&format!("the disk of {} is stalled", replica.me.name)).await;
         }
         true
     }
@@ -71,8 +81,7 @@ impl FullDisk {
         let would_help = replica.wal.disk_full() && replica.successor_has_space();
         if settled && self.backoff.should_retry(would_help, runtime::now()) {
             runtime::probe(Probe::DiskFullLeadershipTransfer);
-            tracing::warn!("disk full; transferring leadership");
-            replica.transfer_leadership().await;
+            replica.transfer_leadership(&format!("the disk of {} is full", replica.me.name)).await;
         }
     }
 }
@@ -105,6 +114,9 @@ impl Drain {
             }
             return drained;
         }
+        let name = &replica.me.name;
+        let condition =
+            || if damaged { format!("the data of {name} is damaged") } else { format!("{name} is drained") };
         // Give a pending transfer time to complete before trying again.
         let transfer_pending = self.last_transfer.is_some_and(|at| replica.is_recent(at));
         let is_holding = self.leader_failed_at.is_some_and(|at| runtime::now() < at + TAKEOVER_HOLD);
@@ -118,14 +130,13 @@ impl Drain {
             && if damaged { halted || self.backoff.should_retry(true, runtime::now()) } else { !is_holding }
         {
             self.last_transfer = Some(runtime::now());
-            tracing::info!("this server is drained or damaged; transferring leadership");
-            replica.transfer_leadership().await;
+            replica.transfer_leadership(&condition()).await;
         } else if !transfer_pending && !halted && !self.last_resort {
             self.last_resort = true;
             runtime::probe(Probe::DrainedLeaderServes);
-            tracing::warn!(
-                "this server is drained or damaged, but keeps leading and serving because no other server can"
-            );
+            let message =
+                format!("{name} kept leading and serving: {}, but no other server can take over", condition());
+            replica.record(Severity::Warning, "leadership_kept", name, message);
         }
         halted
     }

@@ -9,6 +9,7 @@ use restante_proto::{Offset, Time, limits};
 use crate::metrics::Metrics;
 use crate::metrics::limits::Limit;
 use crate::metrics::page::MetricsPage;
+use crate::monitoring::health::serving;
 use crate::monitoring::resources::put_resources;
 use crate::monitoring::usage::Usage;
 use crate::registry::SessionRegistry;
@@ -34,6 +35,7 @@ pub(crate) async fn render_page(
         page.float_gauges("oldest_unacked_age", help, Some(Unit::Seconds), [(Vec::new(), age)]);
     }
     put_server(&mut page, status, usage);
+    put_membership(&mut page, status, member.is_some_and(|(replica, registry)| serving(replica, registry).is_ok()));
     put_network(&mut page, metrics, status, usage);
     page.text()
 }
@@ -155,6 +157,32 @@ fn put_network(page: &mut MetricsPage, metrics: &Metrics, status: &Status, usage
     page.counters("network", help, Some(Unit::Bytes), bytes);
 }
 
+fn put_membership(page: &mut MetricsPage, status: &Status, is_serving: bool) {
+    page.gauge(
+        "serving",
+        "1 if clients should be routed to the server, even if its disk is full.",
+        None,
+        is_serving.into(),
+    );
+    let is_drained = status.servers.iter().any(|row| row.server.name == status.server && row.drained);
+    page.gauge("drained", "1 if an operator has drained the server.", None, is_drained.into());
+    if let Some(level) = status.feature_level {
+        page.gauge("feature_level", "The cluster's feature level.", None, level.0.into());
+    }
+    let help = "The highest feature level that the server supports.";
+    page.gauge("supported_feature_level", help, None, status.supported_feature_level.0.into());
+    let voters = || status.servers.iter().filter(|row| row.voter);
+    page.gauge("voters", "Voters in the cluster.", None, voters().count() as u64);
+    if status.role == "leader" {
+        let help = "Voters that the leader is in contact with, including itself.";
+        page.gauge("voters_reachable", help, None, voters().filter(|row| row.reachable).count() as u64);
+    }
+    let contacted = status.servers.iter().filter(|row| status.knows_reachability_of(&row.server.name));
+    let reachable = contacted.map(|row| (vec![("server", row.server.name.to_string())], u64::from(row.reachable)));
+    let help = "1 if this server had recent contact with the labelled server. A follower reports only on its leader.";
+    page.gauges("server_reachable", help, None, reachable);
+}
+
 fn put_server(page: &mut MetricsPage, status: &Status, usage: &Usage) {
     let info = vec![("server", status.server.to_string()), ("version", env!("CARGO_PKG_VERSION").to_owned())];
     page.gauges("server_info", "Server name and version.", None, [(info, 1)]);
@@ -162,7 +190,7 @@ fn put_server(page: &mut MetricsPage, status: &Status, usage: &Usage) {
     let roles = ["leader", "follower", "candidate", "learner", "joining", "bootstrapping", "starting", "stopping"];
     let roles = roles.map(|role| (vec![("role", role.to_owned())], u64::from(role == status.role)));
     page.gauges("role", "1 for the server's current role.", None, roles);
-    page.gauge("ready", "1 if the server is serving clients.", None, u64::from(status.ready));
+    page.gauge("ready", "1 if the server is serving clients and accepts sends.", None, u64::from(status.ready));
     page.gauge("has_leader", "1 if the server is in contact with a leader.", None, u64::from(status.leader.is_some()));
     page.gauge("term", "Current Raft term.", None, status.term);
     page.gauge("log_last_index", "Index of the last entry in the log.", None, status.last_index);
@@ -197,9 +225,6 @@ fn put_server(page: &mut MetricsPage, status: &Status, usage: &Usage) {
         Some(Unit::Other("entries".to_owned())),
         lags,
     );
-    let reachable =
-        status.servers.iter().map(|row| (vec![("server", row.server.name.to_string())], u64::from(row.reachable)));
-    page.gauges("server_reachable", "1 if this server had recent contact with the labelled server.", None, reachable);
     let skews = status
         .servers
         .iter()

@@ -1,14 +1,15 @@
-//! Builds this server's view of the cluster.
+//! Builds this server's report: its status, and what else a view of the cluster needs from it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use openraft::ServerState;
+use openraft::ServerState as RaftRole;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use restante_proto::client::{DiskCondition, DiskStatus, MemoryStatus, ServerInfo, Status, StatusDetail};
-use restante_proto::{ErrorCode, FeatureLevel, ReplicaId, Time};
+use restante_proto::cluster::{ClusterTotals, PeerRecord, Problem, Report, ServerState, Severity};
+use restante_proto::{ErrorCode, ReplicaId, Time};
 use restante_runtime as runtime;
 use restante_runtime::Disk;
 use restante_state::DigestProgress;
@@ -16,9 +17,9 @@ use restante_storage::{CheckpointUsage, DataDirectory};
 
 use crate::cluster::bootstrap::BootstrapState;
 use crate::config::settings::Settings;
+use crate::monitoring::health::{local_problems, problem, readiness, state};
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
-use crate::replica::clock::SKEW_WARNING_MS;
 use crate::replica::servers::unstarted_server;
 
 /// Records hashed per hold of the state lock, which takes a few milliseconds.
@@ -28,31 +29,15 @@ const DIGEST_SLICE_PAUSE: Duration = Duration::from_millis(1);
 /// The digest is abandoned after this long if the state keeps changing.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(1);
 const DISK_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-const LEADERS_KEEP_FAILING: &str =
-    "one leader after another cannot commit or be reached; check firewalls and the MTU between the servers";
+const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Whether this server serves clients and can get their commands committed.
-///
-/// # Errors
-/// A sentence that explains why not.
-pub(crate) fn readiness(replica: &Replica, registry: &SessionRegistry) -> Result<(), String> {
-    let unavailable = registry.lock().unavailable.clone();
-    match unavailable {
-        Some(reason) => Err(reason.to_string()),
-        // These two do not redirect clients, because reads still work and other servers may be no better off.
-        None if !replica.can_append(0) => Err(ErrorCode::DiskFull.to_string()),
-        None if replica.leaders_keep_failing() => Err(LEADERS_KEEP_FAILING.to_owned()),
-        None => Ok(()),
-    }
-}
-
-/// The status of a server that belongs to no cluster yet. `bootstrap` is `None` while it is starting.
-pub(crate) async fn startup_status(
+/// The report of a server that belongs to no cluster yet. `bootstrap` is `None` while it is starting.
+pub(crate) async fn startup_report(
     settings: &Settings,
     disk: Arc<dyn Disk>,
     bootstrap: Option<BootstrapState>,
     detail: StatusDetail,
-) -> Status {
+) -> Report {
     let (role, problems) = match bootstrap {
         None => ("starting", Vec::new()),
         Some(state) if state.quarantined => ("joining", state.problems),
@@ -64,7 +49,13 @@ pub(crate) async fn startup_status(
     } else {
         None
     };
-    Status {
+    let waiting = |reason| {
+        let message = format!("{} is waiting to bootstrap or join: {reason}", settings.name);
+        let action = "Start the other servers, and check that the names and addresses in --cluster are right.";
+        problem(Severity::Warning, "waiting_to_join", Some(&settings.name), message, action)
+    };
+    let local_problems = problems.iter().map(waiting).collect();
+    let status = Status {
         server: settings.name.clone(),
         cluster: None,
         replica_id: None,
@@ -85,28 +76,33 @@ pub(crate) async fn startup_status(
         sessions: 0,
         ready: false,
         feature_level: None,
-        supported_feature_level: FeatureLevel::SUPPORTED,
+        supported_feature_level: settings.max_feature_level,
         inbox_quota: None,
         memory: None,
         disk,
-    }
+    };
+    new_report(status, ServerState::Starting, local_problems)
 }
 
-/// The status of a cluster member.
-pub(crate) async fn member_status(
+/// The report of a cluster member.
+pub(crate) async fn member_report(
     replica: &Replica,
     registry: &SessionRegistry,
     probe: &StatusProbe,
     detail: StatusDetail,
-) -> Status {
+) -> Report {
     let disk = if detail.disk { probe_disk(replica, probe).await } else { None };
     let digest = if detail.digest { digest(replica, probe).await } else { None };
-    let mut status = cached_status(replica, registry);
-    status.disk = disk;
+    let mut report = cached_report(replica, registry, disk);
     if let Some((index, digest)) = digest {
-        (status.applied_index, status.digest) = (index, Some(digest));
+        (report.status.applied_index, report.status.digest) = (index, Some(digest));
     }
-    status
+    report
+}
+
+fn new_report(status: Status, state: ServerState, problems: Vec<Problem>) -> Report {
+    let version = Some(VERSION.to_owned());
+    Report { status, version, uptime_ms: None, state, totals: None, problems, peers: Vec::new(), events: Vec::new() }
 }
 
 /// Returns the applied index and the state's digest, computed in slices so that apply is not blocked.
@@ -194,8 +190,8 @@ impl Drop for ProbeGuard {
     }
 }
 
-/// The part of the status that needs no I/O.
-fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
+/// The part of the report that needs no I/O.
+fn cached_report(replica: &Replica, registry: &SessionRegistry, disk: Option<DiskStatus>) -> Report {
     let servers = replica.servers();
     let metrics = replica.raft.metrics().borrow_watched().clone();
     let unavailable = registry.lock().unavailable.clone();
@@ -203,54 +199,20 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
     let leader = metrics.current_leader.filter(|_| has_contact);
     let name_of = |id: ReplicaId| servers.iter().find(|s| s.replica_id == Some(id)).map(|s| s.server.name.clone());
     let role = match metrics.state {
-        ServerState::Leader => "leader",
-        ServerState::Follower => "follower",
-        ServerState::Candidate => "candidate",
-        ServerState::Learner => "learner",
-        ServerState::Shutdown => "stopping",
+        RaftRole::Leader => "leader",
+        RaftRole::Follower => "follower",
+        RaftRole::Candidate => "candidate",
+        RaftRole::Learner => "learner",
+        RaftRole::Shutdown => "stopping",
     };
-    let mut problems = Vec::new();
-    if leader.is_none() {
-        let other_leader = metrics.current_leader.filter(|id| *id != replica.me.replica_id).and_then(name_of);
-        problems.push(match other_leader.zip(replica.leader_problem()) {
-            Some((leader, problem)) => format!("{} is not serving: the leader, {leader}, {problem}", replica.me.name),
-            None => explain_no_leader(replica, &servers),
-        });
-        problems.extend(replica.slow_link());
-    }
-    if replica.leaders_keep_failing() {
-        problems.push(LEADERS_KEEP_FAILING.to_owned());
-    }
+    let local_problems = local_problems(replica, registry, &servers, disk.as_ref());
+    let mut problems: Vec<String> = local_problems.iter().map(|p| format!("{}. {}", p.message, p.action)).collect();
     // A follower talks only to the leader, so its knowledge of other servers may be stale.
-    let has_fresh_view = metrics.state == ServerState::Leader || leader.is_none();
-    for row in servers.iter().filter(|_| has_fresh_view) {
-        if let Some(problem) = &row.problem {
-            problems.push(format!("{}: {problem}", row.server.name));
-        }
+    if metrics.state == RaftRole::Leader || leader.is_none() {
+        problems
+            .extend(servers.iter().filter_map(|row| Some(format!("{}: {}", row.server.name, row.problem.as_ref()?))));
     }
-    if replica.is_disk_full() {
-        problems.push(format!("{}: {}", replica.disk.files.describe(), ErrorCode::DiskFull));
-    }
-    if replica.disk.stalled() {
-        problems.push(format!(
-            "{} is stalled: this server has stopped leading and serving clients",
-            replica.disk.files.describe()
-        ));
-    }
-    if let Some(reason) = replica.disk.damage() {
-        problems.push(format!(
-            "{reason}. The server does this automatically once the cluster has a quorum without it; \
-                 do not restart it before then"
-        ));
-    }
-    if replica.disk.has_quarantine {
-        let directory = replica.disk.files.describe();
-        problems.push(format!(
-            "damaged data was quarantined in {directory}/quarantine; inspect it, then move it out of \
-                 the data directory"
-        ));
-    }
-    problems.extend(servers.iter().filter_map(describe_skew));
+    let peers = servers.iter().filter_map(|row| peer_record(replica, row)).collect();
     let time = replica.estimated_time();
     let (totals, applied_index, feature_level, inbox_quota, memory) = {
         let state = replica.store.state_machine.lock();
@@ -268,7 +230,7 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
             memory,
         )
     };
-    Status {
+    let status = Status {
         server: replica.me.name.clone(),
         cluster: Some(replica.me.cluster),
         replica_id: Some(replica.me.replica_id),
@@ -288,44 +250,23 @@ fn cached_status(replica: &Replica, registry: &SessionRegistry) -> Status {
         problems,
         sessions: registry.sessions() as u64,
         ready: readiness(replica, registry).is_ok(),
-        disk: None,
+        disk,
         feature_level: Some(feature_level),
         supported_feature_level: replica.settings.max_feature_level,
         inbox_quota: Some(inbox_quota),
         memory: Some(memory),
-    }
+    };
+    let (queues, topics, backlog_bytes) = (totals.queues, totals.topics, totals.backlog_bytes);
+    let totals = Some(ClusterTotals { queues, topics, queue_backlog: 0, backlog_bytes });
+    Report { totals, peers, ..new_report(status, state(replica, registry), local_problems) }
 }
 
-fn describe_skew(row: &ServerInfo) -> Option<String> {
-    let skew_ms = row.clock_skew_ms.filter(|skew_ms| skew_ms.unsigned_abs() > SKEW_WARNING_MS)?;
-    Some(format!(
-        "the clock of {} is {:.1} s {} the cluster's time; synchronize the servers' clocks, for example with NTP",
-        row.server.name,
-        skew_ms.unsigned_abs() as f64 / 1000.0,
-        if skew_ms > 0 { "ahead of" } else { "behind" },
-    ))
-}
-
-fn explain_no_leader(replica: &Replica, servers: &[ServerInfo]) -> String {
-    let voters: Vec<_> = servers.iter().filter(|s| s.voter).collect();
-    let needed = voters.len() / 2 + 1;
-    let (reached, missing): (Vec<_>, Vec<_>) = voters.into_iter().partition(|s| s.reachable);
-    let names = |rows: &[&ServerInfo]| rows.iter().map(|r| r.server.name.as_str()).collect::<Vec<_>>().join(", ");
-    if reached.len() >= needed && replica.reachability.is_leader_stalled() {
-        format!("{} leads and reaches a quorum, but cannot commit; it has asked to be replaced", replica.me.name)
-    } else if reached.len() >= needed {
-        format!(
-            "no leader: {} reaches {} servers and a quorum is {needed}; election in progress",
-            replica.me.name,
-            reached.len()
-        )
-    } else {
-        format!(
-            "no leader: a quorum is {needed} of {} servers, but {} reaches only {}; unreachable: {}",
-            reached.len() + missing.len(),
-            replica.me.name,
-            names(&reached),
-            names(&missing)
-        )
-    }
+fn peer_record(replica: &Replica, row: &ServerInfo) -> Option<PeerRecord> {
+    let id = row.replica_id?;
+    let silent_for = replica.reachability.last_heard(id).map(|at| runtime::now().saturating_duration_since(at));
+    Some(PeerRecord {
+        name: row.server.name.clone(),
+        silent_ms: silent_for.map(|duration| duration.as_millis() as u64),
+        declared_level: replica.store.state_machine.lock().declared_level(id),
+    })
 }

@@ -170,7 +170,9 @@ impl StateStore {
         });
         if let Some((bytes, state_bytes)) = self.failure.track(flushed.await)? {
             runtime::probe(Probe::CheckpointDeferred);
-            tracing::warn!(needed = bytes, "not enough disk space for a checkpoint; postponing it");
+            if self.shortage.lock().is_none() {
+                tracing::warn!(needed = bytes, "not enough disk space for a checkpoint; postponing it");
+            }
             let until = backoff_deadline(started).min(runtime::now() + RETRY_INTERVAL);
             *self.shortage.lock() = Some(SpaceShortage { bytes, state_bytes, until });
             return Ok(());

@@ -30,6 +30,25 @@ impl Suspicion {
     pub fn is_leader_alive(self) -> bool {
         matches!(self, Self::Stalled | Self::Unreachable)
     }
+
+    /// What the leader did, for the event log.
+    pub fn in_past_tense(self) -> &'static str {
+        match self {
+            Self::Refused => "refused connections",
+            Self::Silent => "stopped sending heartbeats",
+            Self::Stalled => "could not commit",
+            Self::Unreachable => "sent heartbeats but did not answer",
+        }
+    }
+}
+
+/// Why a leader's term is ending.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Departure {
+    /// The leader asked another server to take over.
+    Transferred,
+    /// The leader failed.
+    Suspected(Suspicion),
 }
 
 impl fmt::Display for Suspicion {
@@ -70,6 +89,9 @@ pub struct LeaderContact {
     last: Mutex<Option<Instant>>,
     committed: AtomicU64,
     is_late: AtomicBool,
+    has_caught_up: AtomicBool,
+    /// The latest term known to be ending, and why. It outlasts the term, to explain the next election.
+    departure: Mutex<Option<(u64, Departure)>>,
     /// Evidence for the latest term only. What is reported about an earlier term is discarded.
     evidence: Mutex<LeaderEvidence>,
     /// Wakes the failure detector when its conclusion may have to change before its next tick.
@@ -86,6 +108,8 @@ impl Default for LeaderContact {
             last: Mutex::default(),
             committed: AtomicU64::default(),
             is_late: AtomicBool::default(),
+            has_caught_up: AtomicBool::default(),
+            departure: Mutex::default(),
             evidence: Mutex::default(),
             changed: Notify::new(),
             latest_snapshot: watch((0, 0)).0,
@@ -123,6 +147,41 @@ impl LeaderContact {
     /// Returns whether this server has been failing to keep up with the commit index.
     pub fn is_late(&self) -> bool {
         self.is_late.load(Ordering::Relaxed)
+    }
+
+    /// Records that this server has applied what was committed when it first found a leader.
+    pub fn set_caught_up(&self) {
+        self.has_caught_up.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether this server has caught up since its start.
+    pub fn has_caught_up(&self) -> bool {
+        self.has_caught_up.load(Ordering::Relaxed)
+    }
+
+    /// Records that the leader of `term` is handing over. Returns `false` if that was already known.
+    pub fn record_transfer(&self, term: u64) -> bool {
+        let mut known = self.departure.lock();
+        let is_new = known.is_none_or(|(known, why)| known < term || (known == term && why != Departure::Transferred));
+        if is_new {
+            *known = Some((term, Departure::Transferred));
+        }
+        is_new
+    }
+
+    /// Records or withdraws a suspicion as the reason why `term` ends. A transfer explains the silence that follows it.
+    pub fn record_suspicion(&self, term: u64, suspicion: Option<Suspicion>) {
+        let mut known = self.departure.lock();
+        let is_final = |(known, why)| (known, why) == (term, Departure::Transferred) || known > term;
+        if !known.is_some_and(is_final) {
+            let earlier = known.filter(|(known, _)| *known < term);
+            *known = suspicion.map(|suspicion| (term, Departure::Suspected(suspicion))).or(earlier);
+        }
+    }
+
+    /// Returns why `term` ended, if this server knows.
+    pub fn departure(&self, term: u64) -> Option<Departure> {
+        self.departure.lock().filter(|(known, _)| *known == term).map(|(_, departure)| departure)
     }
 
     /// Returns the evidence about the leader of `term`.
@@ -174,6 +233,7 @@ impl LeaderContact {
 
     /// Publishes the failure detector's conclusion.
     pub fn set_suspicion(&self, term: u64, suspicion: Option<Suspicion>) {
+        self.record_suspicion(term, suspicion);
         self.update(term, |evidence| evidence.suspicion = suspicion);
     }
 
@@ -214,6 +274,18 @@ mod tests {
         assert_eq!(contact.evidence(1).answer_due, Some(begin));
         contact.record_answer(1);
         assert_eq!(contact.evidence(1).answer_due, None);
+    }
+
+    #[test]
+    fn reason_for_an_election_outlasts_the_term() {
+        let contact = LeaderContact::default();
+        contact.set_suspicion(1, Some(Suspicion::Silent));
+        contact.set_suspicion(1, None);
+        assert_eq!(contact.departure(1), None, "the leader recovered");
+        assert!(contact.record_transfer(1) && !contact.record_transfer(1));
+        contact.set_suspicion(1, Some(Suspicion::Refused));
+        contact.set_suspicion(2, None);
+        assert_eq!((contact.departure(1), contact.departure(2)), (Some(Departure::Transferred), None));
     }
 
     #[test]

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use clock::{ClockReading, LocalClock};
-pub use contact::{LeaderContact, LeaderEvidence, Suspicion, end_lease};
+pub use contact::{Departure, LeaderContact, LeaderEvidence, Suspicion, end_lease};
 pub use failure::{FailureCause, StorageFailure};
 pub use identity::LocalServer;
 pub use log_store::LogStore;

@@ -63,6 +63,8 @@ struct Contact {
     reached: Option<Instant>,
     /// When the peer last reported snapshot progress. It answers nothing else until the snapshot is installed.
     snapshot_progress: Option<Instant>,
+    /// When the peer was last heard as this server's leader.
+    heard: Option<Instant>,
     problem: Option<(Instant, String)>,
     /// The last connection attempt was refused, and the peer has not responded since.
     refuses: bool,
@@ -192,6 +194,16 @@ impl Reachability {
     /// Returns when `server` last responded or reported snapshot progress.
     pub fn last_contact(&self, server: ReplicaId) -> Option<Instant> {
         self.servers.lock().get(&server).and_then(|contact| contact.reached.max(contact.snapshot_progress))
+    }
+
+    /// Records that a message from the leader `server` arrived at `at`.
+    pub fn record_heard(&self, server: ReplicaId, at: Instant) {
+        self.servers.lock().entry(server).or_default().heard = Some(at);
+    }
+
+    /// Returns when `server` last gave any sign of life, as a leader or a follower.
+    pub fn last_heard(&self, server: ReplicaId) -> Option<Instant> {
+        self.last_contact(server).max(self.servers.lock().get(&server).and_then(|contact| contact.heard))
     }
 
     /// Returns the rejection, if a peer reported this replica as replaced or removed.

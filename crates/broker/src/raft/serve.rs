@@ -158,6 +158,7 @@ pub async fn serve_raft(
                     }
                     peer::TRANSFER => {
                         let request: TransferLeaderRequest<TypeConfig> = decode_payload(&frame.payload)?;
+                        contact.record_transfer(request.from_leader().leader_id.term);
                         let response = raft.handle_transfer_leader(request).await.map_err(io::Error::other)?;
                         writer.put(peer::TRANSFER_REPLY, &response).await?;
                     }
@@ -263,11 +264,6 @@ async fn receive_and_install(
     runtime::observe(|| Event::SnapshotReceiving { index: meta.last_log_id.map_or(0, |id| id.index) });
     let sealed = match receive_snapshot(store, reader, contact, vote.leader_id.term, &meta, superseded).await {
         Err(error) if is_full(&error) => {
-            tracing::warn!(
-                %error,
-                "not enough disk space to receive a snapshot: it must fit next to the current state. \
-                     Free some space and the leader will send it again"
-            );
             store.give_up_receiving().await;
             return Err(error);
         }

@@ -77,6 +77,7 @@ impl SessionEvent {
             Reply::Subscribers { subscribers, .. } => rows(subscribers),
             Reply::Presence { events: Some(events), .. } => rows(events),
             Reply::Welcome { servers, .. } | Reply::Servers { servers } => rows(servers),
+            Reply::Cluster { view, .. } => size_of_val(&**view) + rows(&view.servers) + rows(&view.events),
             Reply::Status { status, .. } => size_of_val(&**status) + rows(&status.servers),
             _ => 0,
         };

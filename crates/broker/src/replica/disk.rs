@@ -9,6 +9,9 @@ use restante_proto::RequestId;
 use restante_runtime::{Disk, Instant};
 use restante_storage::DataDirectory;
 
+/// A rejected append counts as current for this long. The leader retries within it.
+const APPEND_REJECTED_WINDOW: Duration = Duration::from_secs(2);
+
 /// The data directory, with the condition of its disk as recorded by the tasks that observe it.
 pub(crate) struct LocalDisk {
     pub files: Arc<dyn Disk>,
@@ -41,9 +44,10 @@ impl LocalDisk {
         self.stalled.store(stalled, Ordering::Relaxed);
     }
 
-    /// When the leader's entries were last rejected for lack of space, unless an append has succeeded since.
-    pub fn append_rejected_at(&self) -> Option<Instant> {
-        *self.append_rejected_at.lock()
+    /// Whether the leader's entries were recently rejected for lack of space, and no append has succeeded since.
+    pub fn has_rejected_append(&self) -> bool {
+        let rejected_at = *self.append_rejected_at.lock();
+        rejected_at.is_some_and(|at| restante_runtime::now().saturating_duration_since(at) <= APPEND_REJECTED_WINDOW)
     }
 
     /// Records a rejected append, or a successful one with `None`.

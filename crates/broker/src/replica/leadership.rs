@@ -5,6 +5,7 @@ use std::time::Duration;
 use openraft_rt::watch::WatchReceiver as _;
 use openraft_rt_sim::SimWatchReceiver as RaftWatchReceiver;
 use restante_proto::ReplicaId;
+use restante_proto::cluster::Severity;
 use restante_runtime as runtime;
 use restante_runtime::{Event, Instant, Probe};
 
@@ -82,11 +83,24 @@ impl Replica {
     }
 
     /// Makes one attempt to transfer leadership. This server stops proposing and sending heartbeats, so if the target
-    /// fails a normal election follows.
-    pub async fn transfer_leadership(&self) {
+    /// fails a normal election follows. `reason` is for the event log.
+    pub async fn transfer_leadership(&self, reason: &str) {
         if let Some(target) = self.successor() {
+            self.report_transfer(target, reason);
             // An error means that Raft has stopped, which the node detects.
             let _ = self.raft.trigger().transfer_leader(target).await;
+        }
+    }
+
+    /// Records, once per term, that this leader hands over to `target`.
+    pub fn report_transfer(&self, target: ReplicaId, reason: &str) {
+        let (leader, name) = (self.leader(), &self.me.name);
+        if leader.current() == Some(self.me.replica_id)
+            && self.leader_contact.record_transfer(leader.term())
+            && let Some(successor) = self.member(target)
+        {
+            let message = format!("{name} asked {} to take over the leadership: {reason}", successor.name);
+            self.record(Severity::Info, "leadership_transfer", name, message);
         }
     }
 
@@ -115,7 +129,7 @@ impl Replica {
                 if metrics.borrow_watched().current_leader != Some(self.me.replica_id) || self.successor().is_none() {
                     break;
                 }
-                self.transfer_leadership().await;
+                self.transfer_leadership(&format!("{} is stopping", self.me.name)).await;
                 // Retry, because the target may have fallen behind or died.
                 runtime::sleep(self.settings.heartbeat).await;
             }

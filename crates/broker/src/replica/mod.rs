@@ -15,6 +15,7 @@ use std::time::Duration;
 use openraft::errors::Fatal;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
+use restante_proto::cluster::Severity;
 use restante_proto::peer::{BootstrapMember, BootstrapRecord, Hello, PeerRejection};
 use restante_proto::{Name, ReplicaId};
 use restante_runtime as runtime;
@@ -75,6 +76,11 @@ impl Replica {
             Err(error) if error.fatal().is_none() => Ok(()),
             Err(error) => Err(stopped(&error)),
         }
+    }
+
+    /// Logs an event that concerns `server`, and keeps it for the view of the cluster.
+    pub fn record(&self, severity: Severity, code: &'static str, server: &Name, message: String) {
+        self.metrics.events.record(severity, code, Some(server), message);
     }
 
     /// Returns the exit reason if storage or Raft has failed.

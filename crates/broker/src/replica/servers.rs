@@ -47,7 +47,8 @@ impl Replica {
             let lag = metrics
                 .replication
                 .as_ref()
-                .filter(|_| !me)
+                // A new leader does not know how much of the log a server has until that server responds.
+                .filter(|_| !me && (reachable || matched.is_some()))
                 .map(|_| metrics.last_log_index.unwrap_or(0).saturating_sub(matched.map_or(0, |id| id.index)));
             let row = ServerInfo {
                 server: ServerAddress { name: member.name.clone(), address: address_of(id, member) },

@@ -1,6 +1,7 @@
 //! Cluster administration.
 
 use restante_proto::client::{Status, StatusDetail};
+use restante_proto::cluster::ClusterView;
 use restante_proto::query::{Answer, Query};
 use restante_proto::quota::ClusterQuota;
 use restante_proto::{InboxQuota, Name, Quotas, ServerAddress};
@@ -33,7 +34,31 @@ impl Client {
 }
 
 impl Admin {
-    /// Returns the cluster status as seen by the connected server.
+    /// Returns the health, problems, servers and recent events of the whole cluster, which the connected server gathers
+    /// from the others. It needs no leader. A server that hangs delays the answer by about 1.5 seconds.
+    ///
+    /// # Errors
+    /// [`Error::Rejected`] with `Version` if the connected server is too old, or a timeout.
+    pub async fn cluster(&self) -> Result<ClusterView, Error> {
+        self.request_cluster(false).await
+    }
+
+    /// Like [`Self::cluster`], with a digest of each server's state. Every server reads its whole state for it.
+    ///
+    /// # Errors
+    /// As for [`Self::cluster`].
+    pub async fn cluster_with_digests(&self) -> Result<ClusterView, Error> {
+        self.request_cluster(true).await
+    }
+
+    async fn request_cluster(&self, digest: bool) -> Result<ClusterView, Error> {
+        match self.client.request(|session, now, token| session.cluster(now, digest, token)).await? {
+            Response::Cluster(view) => Ok(*view),
+            other => unexpected(&other),
+        }
+    }
+
+    /// Returns what the connected server itself knows about the cluster.
     ///
     /// # Errors
     /// A timeout.

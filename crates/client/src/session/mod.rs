@@ -118,6 +118,7 @@ pub enum Response {
         more: bool,
     },
     Status(Box<Status>),
+    Cluster(Box<restante_proto::cluster::ClusterView>),
     Clock(restante_proto::Time),
     TokenCreated(TokenId),
     Topics {
@@ -304,6 +305,13 @@ impl Session {
             }
             Reply::Status { request_id, status } => {
                 self.respond_to(request_id, |kind| matches!(kind, RequestKind::Status(_)), Response::Status(status))?;
+            }
+            Reply::Cluster { request_id, view } => {
+                self.respond_to(
+                    request_id,
+                    |kind| matches!(kind, RequestKind::Cluster { .. }),
+                    Response::Cluster(view),
+                )?;
             }
             Reply::Clock { request_id, time } => {
                 self.respond_to(request_id, |kind| matches!(kind, RequestKind::ReadClock), Response::Clock(time))?;
@@ -634,6 +642,10 @@ impl Session {
 
     pub fn status(&mut self, now: Duration, detail: StatusDetail, token: Token) {
         self.request(now, RequestKind::Status(detail), token);
+    }
+
+    pub fn cluster(&mut self, now: Duration, digest: bool, token: Token) {
+        self.request(now, RequestKind::Cluster { digest }, token);
     }
 }
 

@@ -53,6 +53,9 @@ pub(super) enum RequestKind {
         limit: u32,
     },
     Status(StatusDetail),
+    Cluster {
+        digest: bool,
+    },
     Admin(AdminRequest),
     Secret(SecretRequest),
     Topic(TopicRequest),
@@ -164,7 +167,7 @@ impl RequestKind {
             RequestKind::Detach { .. } => "detaching",
             RequestKind::Barrier { .. } => "flushing acks",
             RequestKind::ListClients { .. } => "listing clients",
-            RequestKind::Status(_) => "reading the status",
+            RequestKind::Status(_) | RequestKind::Cluster { .. } => "reading the status",
             RequestKind::Topic(TopicRequest::Create(_)) => "creating a topic",
             RequestKind::Topic(TopicRequest::Delete(_)) => "deleting a topic",
             RequestKind::Topic(TopicRequest::UpdateClient { change: ClientChange::SetInbox(_), .. }) => {
@@ -204,6 +207,7 @@ impl RequestKind {
                 | RequestKind::OpenProducer { .. }
                 | RequestKind::ListClients { .. }
                 | RequestKind::Status(_)
+                | RequestKind::Cluster { .. }
                 | RequestKind::Topics { .. }
                 | RequestKind::Query(_)
                 | RequestKind::QueryState { .. }
@@ -463,6 +467,9 @@ impl Session {
             }
             RequestKind::Status(detail) => {
                 put_supported(control, versions, &Request::Status { request_id, detail: *detail })?;
+            }
+            RequestKind::Cluster { digest } => {
+                put_supported(control, versions, &Request::Cluster { request_id, digest: *digest })?;
             }
             RequestKind::Topic(TopicRequest::Create(topic)) => {
                 Command::CreateTopic { request_id, topic }.put(control, &[])

@@ -13,5 +13,6 @@ pub(crate) mod reply;
 mod routes;
 
 pub(crate) use self::middleware::with_middleware;
+pub use self::model::cluster::Cluster;
 pub use self::routes::openapi_document;
 pub(crate) use self::routes::routes;

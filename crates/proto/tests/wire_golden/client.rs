@@ -6,6 +6,10 @@ use restante_proto::client::{
     PresenceEvent, QuarantineInfo, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure, ServerInfo, Status,
     StatusDetail, Subscriber, TopicInfo,
 };
+use restante_proto::cluster::{
+    ClusterEvent, ClusterTotals, ClusterView, Health, PeerRecord, Problem, Report, ServerDetails, ServerState,
+    ServerView, Severity,
+};
 use restante_proto::operation::Outcome;
 use restante_proto::query::{Answer, Query};
 use restante_proto::queue::{DeadLetter, History, LeaseStatus, Tags};
@@ -27,7 +31,7 @@ mod requests {
         Hello, Ping, ListClients, Status, Goodbye, AddServer, RemoveServer, TransferLeadership, Backup, ReadBackup, SetDrained,
         Flush,
         ListTopics, ListSubscribers, ListRetained, Inbox, Presence, Peek, SetInboxQuota, Query, SetPassword, CreateToken,
-        UpdateQuotas,
+        UpdateQuotas, Cluster,
     );
 
     #[test]
@@ -59,6 +63,7 @@ mod requests {
             (".more", Request::ListClients { request_id: REQUEST_ID, after: Some(name("alice")), limit: 1 }),
             (".plain", Request::Status { request_id: REQUEST_ID, detail: StatusDetail::default() }),
             (".detail", Request::Status { request_id: REQUEST_ID, detail: StatusDetail { disk: true, digest: true } }),
+            ("", Request::Cluster { request_id: REQUEST_ID, digest: true }),
             ("", Request::Goodbye),
             (
                 "",
@@ -120,7 +125,7 @@ mod replies {
         Deliver, Acked, Fenced, Rejected, Redirect, Clients, Status, Done, Servers,
         BackupStarted, BackupPart, DeliveryReceipt, Withdrawn, Topics, Subscribers,
         Retained, Inbox, Presence, Peeked, Clock, Operated, Answer, Consuming, Leased, Settled, LeasesExpired,
-        ConsumerDetached, TokenCreated, SendDenied, AckDenied,
+        ConsumerDetached, TokenCreated, SendDenied, AckDenied, Cluster,
     );
 
     fn delivery(offset: u64, redelivered: bool, content_bytes: u32) -> Delivery {
@@ -188,6 +193,85 @@ mod replies {
             inbox_quota: Some(QUOTA),
             memory: Some(MemoryStatus { limit_bytes: 96 << 20, unflushed_bytes: 11, catalog_bytes: 12 }),
         }
+    }
+
+    fn cluster_view() -> ClusterView {
+        let details = ServerDetails {
+            version: Some("0.2.0".to_owned()),
+            uptime_ms: Some(1),
+            role: "leader".to_owned(),
+            leader: Some(name("a")),
+            term: 2,
+            last_index: 3,
+            committed_index: 4,
+            applied_index: 5,
+            checkpoint_index: 6,
+            log_bytes: 7,
+            digest: Some(8),
+            ready: true,
+            sessions: 9,
+            memory: status().memory,
+            disk: Some(disk()),
+        };
+        let server = ServerView {
+            name: name("a"),
+            address: "a:1".to_owned(),
+            state: ServerState::CatchingUp,
+            replica_id: Some(10),
+            voter: true,
+            drained: false,
+            lag: Some(11),
+            clock_skew_ms: Some(-12),
+            last_seen: Some(Timestamp(13)),
+            supported_feature_level: Some(FeatureLevel(14)),
+            details: Some(details),
+        };
+        let (code, message, action) = ("code".to_owned(), "what".to_owned(), "how".to_owned());
+        let event = ClusterEvent {
+            time: Timestamp(15),
+            severity: Severity::Info,
+            code: code.clone(),
+            server: Some(name("b")),
+            reported_by: name("c"),
+            message: message.clone(),
+        };
+        ClusterView {
+            health: Health::Degraded,
+            headline: "why".to_owned(),
+            problems: vec![Problem { severity: Severity::Critical, code, server: Some(name("b")), message, action }],
+            answered_by: name("c"),
+            cluster: Some(ClusterId(16)),
+            leader: Some(name("a")),
+            term: 17,
+            feature_level: Some(FeatureLevel(18)),
+            voters: 19,
+            voters_reachable: 20,
+            clients: 21,
+            backlog: 22,
+            totals: Some(ClusterTotals { queues: 23, topics: 24, queue_backlog: 25, backlog_bytes: 26 }),
+            inbox_quota: Some(QUOTA),
+            servers: vec![server],
+            events: vec![event],
+        }
+    }
+
+    #[test]
+    fn reports() {
+        use ServerState::*;
+        let mut golden = Golden::open("peer-report.hex");
+        let ClusterView { totals, problems, events, .. } = cluster_view();
+        let peers = vec![PeerRecord { name: name("b"), silent_ms: Some(300), declared_level: Some(FeatureLevel(2)) }];
+        let (version, uptime_ms) = (Some("0.2.0".to_owned()), Some(1));
+        let report = Report { status: status(), version, uptime_ms, state: Drained, totals, problems, peers, events };
+        golden.frame("request", restante_proto::peer::REPORT, &true, b"");
+        golden.frame("reply", restante_proto::peer::REPORT_REPLY, &report, b"");
+        golden.value(
+            "states",
+            &[Serving, DiskFull, Drained, CatchingUp, NotServing, Starting, Up, Unreachable, NotStarted],
+        );
+        golden.value("healths", &[Health::Healthy, Health::Degraded, Health::Unavailable]);
+        golden.value("severities", &[Severity::Info, Severity::Warning, Severity::Critical]);
+        golden.finish();
     }
 
     fn disk() -> DiskStatus {
@@ -280,6 +364,7 @@ mod replies {
                 b"",
             ),
             ("", Reply::Pong(300), b""),
+            ("", Reply::Cluster { request_id, view: Box::new(cluster_view()) }, b""),
             ("", Reply::TokenCreated { request_id: REQUEST_ID, id: TokenId(300) }, b""),
             (
                 "",

@@ -14,7 +14,7 @@ use restante_runtime::TlsInfo;
 
 use crate::native::reader::read_frames;
 use crate::native::rejection::{error_code, rejection};
-use crate::native::timeouts::{IDLE_TIMEOUT, WRITE_TIMEOUT};
+use crate::native::timeouts::{IDLE_TIMEOUT, KEEPALIVE_INTERVAL, WRITE_TIMEOUT};
 use crate::native::writer::write_events;
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
@@ -114,6 +114,16 @@ async fn serve_status_only(
                 Ok(status) => Reply::Status { request_id, status: Box::new(status) },
                 Err(error) => rejection(request_id, error),
             },
+            Some(Request::Cluster { request_id, digest }) => {
+                let mut survey = std::pin::pin!(caller.cluster(digest));
+                loop {
+                    match runtime::timeout(KEEPALIVE_INTERVAL, survey.as_mut()).await {
+                        Ok(Ok(view)) => break Reply::Cluster { request_id, view: Box::new(view) },
+                        Ok(Err(error)) => break rejection(request_id, error),
+                        Err(_) => runtime::timeout(WRITE_TIMEOUT, writer.put(REPLY_KIND, &Reply::Pong(0))).await??,
+                    }
+                }
+            }
             Some(Request::Ping(sequence)) => Reply::Pong(sequence),
             Some(Request::Flush) => continue,
             Some(Request::Goodbye) => return Ok(()),

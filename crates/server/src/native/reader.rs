@@ -2,7 +2,6 @@
 
 use std::future::Future;
 use std::io;
-use std::time::Duration;
 
 use bytes::Bytes;
 use restante_broker::metrics::limits::Limit;
@@ -16,10 +15,7 @@ use restante_runtime::Probe;
 
 use crate::native::input::Input;
 use crate::native::requests::RequestHandler;
-use crate::native::timeouts::{IDLE_TIMEOUT, MIN_PROGRESS_BYTES};
-
-/// How often to send a keepalive while reads are paused: a third of the client's silence timeout.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
+use crate::native::timeouts::{IDLE_TIMEOUT, KEEPALIVE_INTERVAL, MIN_PROGRESS_BYTES};
 
 const READ_CHUNK_BYTES: usize = 64 << 10;
 

@@ -22,7 +22,7 @@ use crate::task::AbortOnDrop;
 /// How long a request waits for memory for its reply. The client's later frames, including acks, are not read
 /// meanwhile.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(4);
-/// Maximum concurrent presence polls per session.
+/// Maximum concurrent presence polls and views of the cluster per session.
 const POLLS_PER_SESSION: usize = 16;
 /// Maximum concurrent reads of retained topics per session.
 const READS_PER_SESSION: usize = 1024;
@@ -34,7 +34,7 @@ pub(crate) struct RequestHandler<'a> {
     caller: &'a Caller,
     pipeline: &'a Pipeline,
     replier: Replier,
-    /// One permit per presence poll.
+    /// One permit per presence poll or view of the cluster.
     poll_slots: Arc<Semaphore>,
     /// One permit per token that is being created.
     token_slots: Arc<Semaphore>,
@@ -57,7 +57,7 @@ impl<'a> RequestHandler<'a> {
         }
     }
 
-    /// Answers a request. Presence polls, reads of retained topics, new tokens and backups continue in the background,
+    /// Answers a request. Presence polls, views of the cluster, reads of retained topics, new tokens and backups continue in the background,
     /// so that they do not block the client's other requests.
     pub async fn handle(&mut self, request: Request) {
         let max_rows = self.caller.broker().settings().batch_limits.response_rows;
@@ -71,6 +71,7 @@ impl<'a> RequestHandler<'a> {
                 });
                 self.answer(request_id, reply);
             }
+            Request::Cluster { request_id, digest } => self.survey_cluster(request_id, digest),
             Request::SetPassword { request_id, user, password } => {
                 let set = self.pipeline.session().set_password(request_id, &user, password).await;
                 self.answer(request_id, set.map(|()| Reply::Done { request_id }));
@@ -207,6 +208,25 @@ impl<'a> RequestHandler<'a> {
             let PresenceChanges { up_to, events } = session.presence(since, wait).await;
             drop(slot);
             replier.send(Reply::Presence { request_id, up_to, events });
+        }));
+    }
+
+    fn survey_cluster(&self, request_id: RequestId, digest: bool) {
+        let Ok(slot) = self.poll_slots.clone().try_acquire_owned() else {
+            return self.replier.send(rejection(request_id, RequestError::Busy));
+        };
+        let (caller, replier) = (self.caller.clone(), self.replier.clone());
+        drop(runtime::spawn(async move {
+            let reply = caller.cluster(digest).await.map(|mut view| {
+                // Exclude the requesting session.
+                let own = view.servers.iter_mut().find(|server| server.name == view.answered_by);
+                if let Some(details) = own.and_then(|server| server.details.as_mut()) {
+                    details.sessions = details.sessions.saturating_sub(1);
+                }
+                Reply::Cluster { request_id, view: Box::new(view) }
+            });
+            drop(slot);
+            replier.send(reply.unwrap_or_else(|error| rejection(request_id, error)));
         }));
     }
 

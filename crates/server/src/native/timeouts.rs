@@ -11,3 +11,6 @@ pub(crate) const MIN_PROGRESS_BYTES: usize = 32 << 10;
 
 /// A connection that accepts no output for this long is closed.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How often to send a keepalive while reads are paused: a third of the client's silence timeout.
+pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);

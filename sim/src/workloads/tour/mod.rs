@@ -102,6 +102,7 @@ const SCRIPTS: &[Script] = &[
     ("logins", |episode| Box::pin(access::logins(episode))),
     ("namespaces", |episode| Box::pin(access::namespaces(episode))),
     ("status", |episode| Box::pin(operations::status(episode))),
+    ("cluster view", |episode| Box::pin(operations::cluster_view(episode))),
     ("common headers", |episode| Box::pin(operations::common_headers(episode))),
     ("internal commands", |episode| Box::pin(operations::internal_commands(episode))),
     ("native operations", |episode| Box::pin(native::operations(episode))),

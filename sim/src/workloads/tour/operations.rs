@@ -66,6 +66,26 @@ pub(super) async fn status(episode: &mut Episode) -> Step {
     Ok(())
 }
 
+/// Any server describes the whole cluster, natively and over HTTP, and its verdict agrees with the rest of the view.
+pub(super) async fn cluster_view(episode: &mut Episode) -> Step {
+    episode.expect_native(|request_id| Request::Cluster { request_id, digest: false }, json!({})).await?;
+    for target in ["/v1/cluster", "/v1/cluster?digest=true"] {
+        let view = episode.poll(get(target), |view| view["health"].is_string()).await?;
+        let all = |field: &str| view[field].as_array().into_iter().flatten();
+        let is_down = |server: &Value| server["state"] == "unreachable";
+        let claims = [
+            ("a lag for an unreachable server", all("servers").any(|row| is_down(row) && !row["lag"].is_null())),
+            ("health despite an unreachable server", view["health"] == "healthy" && all("servers").any(is_down)),
+            ("availability without a leader", view["health"] != "unavailable" && view["leader"].is_null()),
+            ("different states at one index", all("problems").any(|problem| problem["code"] == "state_mismatch")),
+        ];
+        if let Some((claim, _)) = claims.iter().find(|(_, is_made)| *is_made) {
+            return Err(Stop::Wrong(format!("the cluster view reports {claim}: {view}")));
+        }
+    }
+    Ok(())
+}
+
 /// The ids of the events that a server's event stream starts with.
 async fn logged_events(episode: &mut Episode, target: &str, last: Option<String>) -> Step<Vec<u64>> {
     let (mut stream, mut ids) = (episode.stream(target, last).await?, Vec::new());

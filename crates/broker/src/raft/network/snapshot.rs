@@ -48,6 +48,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         (self.link, *self.connecting.get_mut()) = (None, None);
         let mut link = self.take_link(Purpose::Snapshot).await.map_err(|e| unreachable_peer(&e))?;
+        let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let on_progress = |progress| {
             if progress == Progress::Installing {
                 self.reachability.record_snapshot_progress(self.target);
@@ -63,6 +64,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
             futures::future::Either::Left((sent, _)) => {
                 let vote = sent.map_err(|e| network(&e))?;
                 self.reachability.record_success(self.target);
+                tracing::info!("sent {} a snapshot up to entry {index}", self.member.name);
                 Ok(SnapshotResponse::new(vote))
             }
             futures::future::Either::Right((closed, _)) => Err(closed.into()),

@@ -407,6 +407,7 @@ fn read(frame: &Frame) -> Sent {
             Request::Query { request_id, wait_ms, .. } => Sent::Query { request_id, wait_ms },
             Request::SetPassword { request_id, .. } => Sent::Other { request_id, what: "SetPassword" },
             Request::CreateToken { request_id, .. } => Sent::Other { request_id, what: "CreateToken" },
+            Request::Cluster { request_id, .. } => Sent::Other { request_id, what: "Cluster" },
             Request::Goodbye => Sent::Goodbye,
         },
         kind => panic!("a frame of kind {kind}"),

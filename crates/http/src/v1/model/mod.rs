@@ -1,6 +1,7 @@
 //! The JSON types of `/v1`. Their doc comments become the descriptions in the OpenAPI document.
 
 pub(super) mod access;
+pub(super) mod cluster;
 mod inbox;
 mod leases;
 mod overview;

@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 
 use super::{InboxQuota, instant};
 
-/// The responding server's view of the cluster, and its counters.
+/// What the responding server itself knows about the cluster, and its counters.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Status {
     /// The responding server's name.
@@ -27,7 +27,7 @@ pub struct Status {
     pub leader: Option<String>,
     /// The Raft term.
     pub term: u64,
-    /// Whether the server accepts client requests.
+    /// Whether the server serves clients and accepts sends.
     pub ready: bool,
     /// Index of the last entry in its log.
     pub last_index: u64,
@@ -77,10 +77,16 @@ pub struct Memory {
     pub catalog_bytes: u64,
 }
 
+impl From<client::MemoryStatus> for Memory {
+    fn from(client::MemoryStatus { limit_bytes, unflushed_bytes, catalog_bytes }: client::MemoryStatus) -> Self {
+        Self { limit_bytes, unflushed_bytes, catalog_bytes }
+    }
+}
+
 /// The state of a server's disk.
 #[derive(Debug, Serialize, ToSchema)]
 pub struct Disk {
-    /// `good`, `full`, `hangs` or `damaged`.
+    /// `healthy`, `full`, `stalled` or `damaged`.
     #[schema(value_type = String)]
     pub condition: &'static str,
     /// Free space in bytes.
@@ -104,8 +110,8 @@ pub struct Server {
     pub address: String,
     /// Whether it is a voter.
     pub voter: bool,
-    /// Whether the responding server was recently in contact with it. Followers only hear from the leader.
-    pub reachable: bool,
+    /// Whether the responding server was recently in contact with it. Null for one follower as seen by another.
+    pub reachable: Option<bool>,
     /// How many log entries it is behind. Known only to the leader.
     pub lag: Option<u64>,
     /// Milliseconds by which its wall clock is ahead of the cluster's; negative if behind. Known only to the leader.
@@ -147,21 +153,22 @@ impl Status {
     pub fn new(status: client::Status, broker: &Broker) -> Self {
         let (counts, metrics, now) = (broker.usage(), broker.metrics(), broker.stamp());
         let links = metrics.traffic.opened();
-        let server = |row: client::ServerInfo| {
+        let server = |row: &client::ServerInfo| {
             let link = links.iter().find(|(address, _)| *address == row.server.address).map(|(_, bytes)| bytes);
             Server {
                 name: row.server.name.to_string(),
-                address: row.server.address,
+                address: row.server.address.clone(),
                 voter: row.voter,
-                reachable: row.reachable,
+                reachable: status.knows_reachability_of(&row.server.name).then_some(row.reachable),
                 lag: row.lag,
                 clock_skew_ms: row.clock_skew_ms,
                 drained: row.drained,
-                problem: row.problem,
+                problem: row.problem.clone(),
                 sent_bytes: link.map_or(0, |bytes| bytes.sent()),
                 received_bytes: link.map_or(0, |bytes| bytes.received()),
             }
         };
+        let servers = status.servers.iter().map(server).collect();
         let disk = status.disk.map(|disk| Disk {
             condition: disk.condition.name(),
             free_bytes: disk.free_bytes,
@@ -194,13 +201,9 @@ impl Status {
             inbox_quota: status
                 .inbox_quota
                 .map(|quota| InboxQuota { max_bytes: quota.max_bytes, max_messages: quota.max_messages }),
-            memory: status.memory.map(|client::MemoryStatus { limit_bytes, unflushed_bytes, catalog_bytes }| Memory {
-                limit_bytes,
-                unflushed_bytes,
-                catalog_bytes,
-            }),
+            memory: status.memory.map(Memory::from),
             disk,
-            servers: status.servers.into_iter().map(server).collect(),
+            servers,
             problems: status.problems,
             counts: Counters {
                 uptime_ms: counts.uptime.as_millis() as u64,

@@ -6,13 +6,31 @@ use restante_broker::Caller;
 use restante_proto::NameKind;
 
 use crate::v1::extract::{ClientPath, Json};
+use crate::v1::model::cluster::Cluster;
 use crate::v1::model::status::Status;
 use crate::v1::model::{Client, Clients, RegisterRequest, name, name_of};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
 
-/// Returns this server's view of the cluster, and its counters. Needs `monitor cluster`.
+/// Returns the health, problems, servers and recent events of the whole cluster. Needs `monitor cluster`.
+///
+/// The responding server asks the others, so one address is enough. It also answers without a leader. A server that
+/// hangs delays the response by about 1.5 seconds.
+#[utoipa::path(
+    get, path = "/v1/cluster", tag = "cluster", operation_id = "getCluster",
+    params(("digest" = Option<bool>, Query, description = "Include a digest of each server's state, for which each reads its whole state.")),
+    responses(
+        (status = 200, description = "The state of the cluster, whatever its health.", body = Cluster),
+        (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
+    ),
+)]
+pub(super) async fn cluster(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
+    let view = caller.cluster(query.flag("digest")?).await?;
+    Ok(Reply::json(StatusCode::OK, &Cluster::from(&view)))
+}
+
+/// Returns what this server itself knows about the cluster, and its counters. Needs `monitor cluster`.
 #[utoipa::path(
     get, path = "/v1/status", tag = "cluster", operation_id = "status",
     responses((status = 200, description = "The server's status.", body = Status)),

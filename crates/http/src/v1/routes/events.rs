@@ -16,6 +16,7 @@ use serde::Serialize;
 
 use crate::transport::budget::BufferPermit;
 use crate::v1::extract::ClientPath;
+use crate::v1::model::cluster::ClusterEvent;
 use crate::v1::model::status::{Status, TrafficSample};
 use crate::v1::model::{Inbox, Message};
 use crate::v1::problem::Problem;
@@ -33,7 +34,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(15);
 ///
 /// Events: `status` every second; `event` for each entry of the event log (elections, reassignments, disk problems);
 /// `traffic` with a sample of messages; `end` when the server stops. `Last-Event-ID` is the id of the last `event`
-/// received, and stays valid across server restarts.
+/// received, and stays valid across restarts of this server. Behind a load balancer, use the `events` of `/v1/cluster`.
 #[utoipa::path(
     get, path = "/v1/events", tag = "cluster", operation_id = "watchCluster",
     params(
@@ -101,7 +102,8 @@ impl ClusterWatcher {
     async fn write_events(&mut self, text: &mut String) -> Result<(), Problem> {
         for event in self.caller.events_after(self.last_event)? {
             self.last_event = event.id;
-            write_event(text, "event", Some(&event.id), &event);
+            let event = ClusterEvent::new(Some(event.id), event.reported_by(&self.caller.broker().settings().name));
+            write_event(text, "event", Some(&self.last_event), &event);
         }
         let samples: Vec<TrafficSample> = self
             .sampler

@@ -33,6 +33,7 @@ use super::problem::Problem;
 pub(crate) fn routes() -> Router {
     Router::new()
         .route("/v1/openapi.json", get(openapi::document))
+        .route("/v1/cluster", get(clients::cluster))
         .route("/v1/status", get(clients::status))
         .route("/v1/events", get(events::watch))
         .route("/v1/servers", post(admin::add_server))

@@ -5,7 +5,6 @@ use std::sync::LazyLock;
 
 use axum::Extension;
 use axum::http::{Method, StatusCode};
-use restante_broker::metrics::event_log::ServerEvent;
 use utoipa::OpenApi;
 use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
 use utoipa::openapi::{RefOr, Schema, Server};
@@ -111,12 +110,13 @@ use crate::v1::reply::Reply;
         overview::history,
         presence::get,
         presence::watch,
+        clients::cluster,
         clients::status,
         events::watch,
         admin::add_server, admin::remove_server, admin::drain, admin::undrain, admin::transfer_leadership,
         admin::quotas, admin::update_quotas, admin::totals, admin::backup,
     ),
-    components(schemas(ServerEvent, model::status::TrafficSample, model::Message, frames::ClientFrameSchema)),
+    components(schemas(model::status::TrafficSample, model::Message, frames::ClientFrameSchema)),
     tags(
         (name = "messages", description = "Sending."),
         (name = "inbox", description = "Receiving and acking."),
@@ -266,7 +266,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 117, "the number of documented operations changed");
+        assert_eq!(operations, 118, "the number of documented operations changed");
     }
 
     #[test]

@@ -1,0 +1,214 @@
+//! Finds a cluster's problems, and sums them up in its health and a headline.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use restante_proto::Name;
+use restante_proto::cluster::Severity::{Critical, Info, Warning};
+use restante_proto::cluster::{ClusterView, Health, Problem, ServerState, ServerView};
+
+use super::{Survey, row_of, statement};
+use crate::monitoring::health::problem;
+
+/// Fills in the problems, the health and the headline of `view`.
+pub(super) fn judge(survey: &Survey, view: &mut ClusterView) {
+    let mut problems: Vec<Problem> = leadership(view).into_iter().collect();
+    let has_quorum = view.voters_reachable > view.voters / 2;
+    for local in survey.reports().flat_map(|report| &report.problems) {
+        // Without a quorum no server can serve, and listing each would hide the cause.
+        if (has_quorum || local.code != "not_serving") && !problems.contains(local) {
+            problems.push(local.clone());
+        }
+    }
+    problems.extend(view.servers.iter().filter_map(|server| server_problem(survey, view, server)));
+    problems.extend(broken_links(survey, view));
+    problems.extend(state_mismatch(view));
+    problems.extend(view.servers.iter().filter(|server| server.drained).map(drained));
+    problems.extend(mixed_versions(survey, view));
+    problems.sort_by_key(|problem| Reverse(problem.severity));
+    view.problems = problems;
+    (view.health, view.headline) = summarize(view);
+}
+
+fn names<'a>(servers: impl Iterator<Item = &'a ServerView>) -> String {
+    servers.map(|server| server.name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+/// Explains why there is no leader, if there is none.
+fn leadership(view: &ClusterView) -> Option<Problem> {
+    let ClusterView { answered_by, voters, voters_reachable, .. } = view;
+    let is_starting = |server: &ServerView| server.details.as_ref().is_some_and(|details| details.role == "starting");
+    let (code, message, action) = if view.leader.is_some() {
+        return None;
+    } else if *voters == 0 && (view.cluster.is_some() || view.servers.iter().any(is_starting)) {
+        ("no_leader", "there is no leader: the servers are starting".to_owned(), "Wait.".to_owned())
+    } else if *voters == 0 {
+        let action = "Start every server in --cluster, each with the same list.";
+        ("not_bootstrapped", "the cluster is not bootstrapped yet".to_owned(), action.to_owned())
+    } else if *voters_reachable <= voters / 2 {
+        let message = format!(
+            "there is no leader and no quorum: {answered_by} reaches {voters_reachable} of {voters} voters, and {} are \
+             needed",
+            voters / 2 + 1
+        );
+        let action = format!(
+            "Start the missing servers. If they are running, {answered_by} is cut off from them: repair the network, and \
+             ask another server. If their data is lost, see `restante recover --help`."
+        );
+        ("no_quorum", message, action)
+    } else {
+        let message =
+            format!("there is no leader: {voters_reachable} of {voters} voters are reachable, enough to elect one");
+        let action = "An election takes a few seconds. If it takes longer, fix the other problems, or check the network \
+                      between the servers in both directions.";
+        ("no_leader", message, action.to_owned())
+    };
+    Some(problem(Critical, code, None, message, action))
+}
+
+/// The problem that follows from a server's state, unless the server reports it itself.
+fn server_problem(survey: &Survey, view: &ClusterView, server: &ServerView) -> Option<Problem> {
+    let ServerView { name, address, .. } = server;
+    let has_explained = survey.report_of(name).is_some_and(|report| !report.problems.is_empty());
+    let (severity, code, message, action) = match server.state {
+        ServerState::Unreachable => {
+            let listed = row_of(survey.listed(), name).and_then(|row| row.problem.as_ref());
+            let reason = survey.failures.get(name).or(listed).map_or_else(String::new, |reason| format!(": {reason}"));
+            let action = format!(
+                "Start {name}, or check the network to {address}. If it is gone for good, run `restante server remove \
+                 {name}`."
+            );
+            (Warning, "server_unreachable", format!("{name} is unreachable{reason}"), action)
+        }
+        ServerState::NotStarted if view.voters > 0 => {
+            let action = format!("Start {name} with an empty data directory, or run `restante server remove {name}`.");
+            (Info, "not_started", format!("{name} was added but has not joined"), action)
+        }
+        ServerState::Starting if view.voters > 0 && !has_explained => {
+            (Warning, "starting", format!("{name} is starting"), "Wait before you stop another server.".to_owned())
+        }
+        ServerState::NotServing if view.leader.is_some() && !has_explained => {
+            (Warning, "not_serving", format!("{name} is not serving clients"), format!("See the log of {name}."))
+        }
+        state if state == ServerState::CatchingUp || (is_learner(server) && !has_explained) => {
+            let lag = server.lag.filter(|lag| *lag > 0).map_or_else(String::new, |lag| format!(": its lag is {lag}"));
+            let action = "Wait before you stop another server. If the lag does not shrink, check its disk and network.";
+            (Warning, "catching_up", format!("{name} is catching up{lag}"), action.to_owned())
+        }
+        _ => return None,
+    };
+    Some(problem(severity, code, Some(name), message, action))
+}
+
+fn is_learner(server: &ServerView) -> bool {
+    !server.voter && server.replica_id.is_some() && server.state.is_reachable()
+}
+
+/// Lists the running servers that another server cannot reach.
+fn broken_links(survey: &Survey, view: &ClusterView) -> Vec<Problem> {
+    let mut links: Vec<(&Name, &Name, Option<&String>)> = Vec::new();
+    for (to, reason) in &survey.failures {
+        // If Raft's messages get through, the server was merely slow to report.
+        if survey.witness(to).is_some_and(|witness| *witness != view.answered_by) {
+            links.push((&view.answered_by, to, Some(reason)));
+        }
+    }
+    for status in survey.statuses() {
+        // A follower contacts the others only while it has no leader.
+        let leads = view.leader.as_ref() == Some(&status.server);
+        for row in status.servers.iter().filter(|row| !row.reachable) {
+            let is_current = leads || (status.leader.is_none() && row.problem.is_some());
+            let is_running = view.server(&row.server.name).is_some_and(|server| {
+                server.state.is_reachable() && server.replica_id.is_some() && server.replica_id == row.replica_id
+            });
+            // A server that installs a snapshot answers nothing else.
+            let is_busy = survey.report_of(&row.server.name).is_some_and(|r| r.state == ServerState::CatchingUp);
+            if is_current && is_running && !is_busy {
+                links.push((&status.server, &row.server.name, row.problem.as_ref()));
+            }
+        }
+    }
+    let mut seen = BTreeSet::new();
+    links.retain(|(from, to, _)| seen.insert((*from, *to)));
+    let describe = |(from, to, reason): (&Name, &Name, Option<&String>)| {
+        let reason = reason.map_or_else(String::new, |reason| format!(": {reason}"));
+        let action =
+            format!("{to} is running, so check the firewalls, routes and certificates between {from} and {to}.");
+        problem(Warning, "link_down", Some(to), format!("{from} cannot reach {to}{reason}"), action)
+    };
+    links.into_iter().map(describe).collect()
+}
+
+/// Compares the digests of the servers that have applied the same entries.
+fn state_mismatch(view: &ClusterView) -> Option<Problem> {
+    let digests = || {
+        view.servers.iter().filter_map(|server| {
+            // A server with damaged data counts entries as applied that it has skipped.
+            let details = server.details.as_ref().filter(|_| server.state != ServerState::NotServing)?;
+            Some((&server.name, details.applied_index, details.digest?))
+        })
+    };
+    digests().find_map(|(one, index, digest)| {
+        let (other, ..) = digests().find(|other| other.1 == index && other.2 != digest)?;
+        let message = format!("the states of {one} and {other} differ: their digests at index {index} are not equal");
+        Some(problem(Critical, "state_mismatch", None, message, "Keep the data directories, and report this as a bug."))
+    })
+}
+
+fn drained(ServerView { name, .. }: &ServerView) -> Problem {
+    let action = format!("When its maintenance is over, run `restante server undrain {name}`.");
+    problem(Info, "drained", Some(name), format!("{name} is drained"), action)
+}
+
+fn mixed_versions(survey: &Survey, view: &ClusterView) -> Option<Problem> {
+    let version = |server: &ServerView| {
+        if survey.outdated.contains(&server.name) {
+            return Some("an older version".to_owned());
+        }
+        let version = server.details.as_ref()?.version.as_ref()?;
+        Some(format!("{version} with feature level {}", server.supported_feature_level?))
+    };
+    let versions: BTreeSet<String> = view.servers.iter().filter_map(version).collect();
+    let describe = |wanted: &String| {
+        format!("{wanted} on {}", names(view.servers.iter().filter(|server| version(server).as_ref() == Some(wanted))))
+    };
+    (versions.len() > 1).then(|| {
+        let list = versions.iter().map(describe).collect::<Vec<_>>().join("; ");
+        let action = "Finish the rolling upgrade, or roll it back.";
+        problem(Info, "mixed_versions", None, format!("the servers run different versions: {list}"), action)
+    })
+}
+
+fn summarize(view: &ClusterView) -> (Health, String) {
+    let has = |state| view.servers.iter().any(|server| server.state == state);
+    let (urgent, routine): (Vec<&Problem>, Vec<&Problem>) = view.problems.iter().partition(|p| p.severity > Info);
+    if view.leader.is_none() {
+        return (Health::Unavailable, urgent.first().map_or("", |problem| statement(&problem.message)).to_owned());
+    }
+    if !has(ServerState::Serving) && !has(ServerState::Up) {
+        let headline = match has(ServerState::DiskFull) {
+            true => "sends are rejected for lack of disk space; consumers can still receive and ack",
+            false => "no server is serving clients",
+        };
+        return (Health::Unavailable, headline.to_owned());
+    }
+    let Some(worst) = urgent.first() else {
+        let up = match view.servers.iter().filter(|server| server.state.is_reachable()).count() {
+            1 => "the only server is up".to_owned(),
+            2 => "both servers are up".to_owned(),
+            count => format!("all {count} servers are up"),
+        };
+        let notes = routine.iter().map(|problem| format!("; {}", statement(&problem.message)));
+        return (Health::Healthy, up + &notes.collect::<Vec<_>>().concat());
+    };
+    let mut headline = statement(&worst.message).to_owned();
+    match urgent.len() - 1 {
+        0 => {}
+        1 => headline.push_str(", and 1 more problem"),
+        more => headline.push_str(&format!(", and {more} more problems")),
+    }
+    if view.voters_reachable < view.voters && view.voters_reachable == view.voters / 2 + 1 {
+        headline.push_str("; one more failure stops the cluster");
+    }
+    (Health::Degraded, headline)
+}

@@ -1,0 +1,291 @@
+//! The JSON types of `/v1/cluster`. `restante status --json` prints the same.
+
+use restante_proto::client::{DiskCondition, DiskStatus};
+use restante_proto::cluster::{self, ClusterView, ServerView};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::InboxQuota;
+use super::status::Memory;
+
+/// The state of the whole cluster, which the responding server has gathered from the others.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct Cluster {
+    /// `healthy`; `degraded` if there is a problem of severity `warning` or higher; `unavailable` if no server accepts
+    /// sends.
+    #[schema(value_type = String)]
+    health: &'static str,
+    /// One sentence that explains the health.
+    headline: String,
+    /// Current problems, the most severe first.
+    problems: Vec<ClusterProblem>,
+    /// The responding server's name.
+    answered_by: String,
+    /// The cluster id, or null before bootstrap.
+    cluster: Option<String>,
+    /// The leader, or null if there is none or no quorum is reachable.
+    leader: Option<String>,
+    /// The highest Raft term that a server reports.
+    term: u64,
+    /// The cluster's feature level, or null before a server has loaded its state.
+    feature_level: Option<u16>,
+    /// Number of voters.
+    voters: u64,
+    /// Number of voters that are reachable.
+    voters_reachable: u64,
+    /// Number of registered clients.
+    clients: u64,
+    /// Number of queues in all namespaces, or null before a server has loaded its state.
+    queues: Option<u64>,
+    /// Number of topics in all namespaces, or null before a server has loaded its state.
+    topics: Option<u64>,
+    /// Number of unacked messages in all inboxes and queues.
+    backlog: u64,
+    /// Their size in bytes, or null before a server has loaded its state.
+    backlog_bytes: Option<u64>,
+    /// How many of them are in queues, or null before a server has loaded its state.
+    queue_backlog: Option<u64>,
+    /// The cluster's limits for inboxes, or null before a server has loaded its state.
+    inbox_quota: Option<InboxQuota>,
+    /// All servers, in name order.
+    servers: Vec<ClusterServer>,
+    /// Up to 100 events that the reachable servers have recorded since they started, newest first.
+    events: Vec<ClusterEvent>,
+}
+
+/// Something that is wrong now, and what to do about it.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ClusterProblem {
+    /// `critical`, `warning` or `info`.
+    #[schema(value_type = String)]
+    severity: &'static str,
+    /// The kind of problem, such as `server_unreachable`. Later versions may add codes.
+    code: String,
+    /// The server concerned, or null for the whole cluster.
+    server: Option<String>,
+    /// What is wrong.
+    message: String,
+    /// What an operator should do.
+    action: String,
+}
+
+/// Something notable that has happened, such as an election.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ClusterEvent {
+    /// In `/v1/events` only: an id that increases on the responding server, also across its restarts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<u64>,
+    /// When the reporting server noticed it, by that server's clock, in RFC 3339.
+    #[schema(format = DateTime)]
+    time: String,
+    /// `critical`, `warning` or `info`.
+    #[schema(value_type = String)]
+    severity: &'static str,
+    /// The kind of event, such as `leader_elected`. Later versions may add codes.
+    code: String,
+    /// The server concerned, or null for the whole cluster.
+    server: Option<String>,
+    /// The server that noticed it.
+    reported_by: String,
+    /// What happened, and why.
+    message: String,
+}
+
+/// A server of the cluster. What only the server itself knows is null if it has not reported.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ClusterServer {
+    /// The server's name.
+    name: String,
+    /// The address at which the other servers reach it.
+    address: String,
+    /// `serving`, `disk_full`, `drained`, `catching_up`, `not_serving`, `starting`, `unreachable`, `not_started`, or `up`
+    /// if it is running but has not reported.
+    #[schema(value_type = String)]
+    state: &'static str,
+    /// `leader`, `follower`, `candidate`, `learner`, `joining`, `bootstrapping`, `starting` or `stopping`.
+    role: Option<String>,
+    /// Whether the responding server or the leader is in contact with it.
+    reachable: bool,
+    /// Whether it is a voter.
+    voter: bool,
+    /// Whether an operator has drained it.
+    drained: bool,
+    /// Whether it serves clients and accepts sends.
+    ready: Option<bool>,
+    /// Its software version.
+    version: Option<String>,
+    /// The highest feature level that it supports.
+    supported_feature_level: Option<u16>,
+    /// Milliseconds since it started.
+    uptime_ms: Option<u64>,
+    /// For an unreachable server, when another last heard from it, in RFC 3339.
+    #[schema(format = DateTime)]
+    last_seen: Option<String>,
+    /// How many log entries it is behind the leader. Null if that is unknown, as for an unreachable server.
+    lag: Option<u64>,
+    /// Milliseconds by which its wall clock is ahead of the cluster's; negative if behind.
+    clock_skew_ms: Option<i64>,
+    /// Number of its native sessions.
+    sessions: Option<u64>,
+    /// The leader that it is in contact with.
+    leader: Option<String>,
+    /// Its Raft term.
+    term: Option<u64>,
+    /// The Raft id of its disk, which changes when the disk is replaced.
+    replica_id: Option<u64>,
+    /// Index of the last entry in its log.
+    last_index: Option<u64>,
+    /// Index of the last entry that it knows to be committed.
+    committed_index: Option<u64>,
+    /// Index of the last entry that it has applied.
+    applied_index: Option<u64>,
+    /// Index covered by its last checkpoint.
+    checkpoint_index: Option<u64>,
+    /// Size of its WAL in bytes.
+    log_bytes: Option<u64>,
+    /// The digest of its state in hexadecimal, if requested. Equal on servers with the same `applied_index`.
+    digest: Option<String>,
+    /// What it keeps in memory.
+    memory: Option<Memory>,
+    /// The state of its disk.
+    disk: Option<ClusterDisk>,
+}
+
+/// The state of a server's disk.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct ClusterDisk {
+    /// Path of the data directory.
+    path: String,
+    /// `healthy`, `full`, `stalled` or `damaged`.
+    #[schema(value_type = String)]
+    condition: &'static str,
+    /// What is damaged, if anything.
+    damage: Option<String>,
+    /// Free space in bytes.
+    free_bytes: Option<u64>,
+    /// Size of the checkpoint in bytes, including its message segments.
+    checkpoint_bytes: u64,
+    /// Size of the message segments in bytes.
+    segment_bytes: u64,
+    /// Bytes of the message segments that are in use.
+    segment_live_bytes: u64,
+    /// Damaged data that was moved aside, oldest first.
+    quarantine: Vec<QuarantinedData>,
+}
+
+/// Damaged data that a server has moved aside.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct QuarantinedData {
+    /// Name of its directory under `quarantine/`.
+    directory: String,
+    /// When it was moved, in Unix milliseconds.
+    unix_ms: Option<u64>,
+    /// What was damaged.
+    reason: String,
+}
+
+impl From<&ClusterView> for Cluster {
+    fn from(view: &ClusterView) -> Self {
+        let problem = |problem: &cluster::Problem| ClusterProblem {
+            severity: problem.severity.name(),
+            code: problem.code.clone(),
+            server: problem.server.as_ref().map(ToString::to_string),
+            message: problem.message.clone(),
+            action: problem.action.clone(),
+        };
+        Self {
+            health: view.health.name(),
+            headline: view.headline.clone(),
+            problems: view.problems.iter().map(problem).collect(),
+            answered_by: view.answered_by.to_string(),
+            cluster: view.cluster.map(|cluster| cluster.to_string()),
+            leader: view.leader.as_ref().map(ToString::to_string),
+            term: view.term,
+            feature_level: view.feature_level.map(|level| level.0),
+            voters: view.voters,
+            voters_reachable: view.voters_reachable,
+            clients: view.clients,
+            queues: view.totals.map(|totals| totals.queues),
+            topics: view.totals.map(|totals| totals.topics),
+            backlog: view.backlog,
+            backlog_bytes: view.totals.map(|totals| totals.backlog_bytes),
+            queue_backlog: view.totals.map(|totals| totals.queue_backlog),
+            inbox_quota: view
+                .inbox_quota
+                .map(|quota| InboxQuota { max_bytes: quota.max_bytes, max_messages: quota.max_messages }),
+            servers: view.servers.iter().map(ClusterServer::new).collect(),
+            events: view.events.iter().map(|event| ClusterEvent::new(None, event.clone())).collect(),
+        }
+    }
+}
+
+impl ClusterEvent {
+    pub(in crate::v1) fn new(id: Option<u64>, event: cluster::ClusterEvent) -> Self {
+        Self {
+            id,
+            time: event.time.to_string(),
+            severity: event.severity.name(),
+            code: event.code,
+            server: event.server.map(|server| server.to_string()),
+            reported_by: event.reported_by.to_string(),
+            message: event.message,
+        }
+    }
+}
+
+impl ClusterServer {
+    fn new(server: &ServerView) -> Self {
+        let own = server.details.as_ref();
+        Self {
+            name: server.name.to_string(),
+            address: server.address.clone(),
+            state: server.state.name(),
+            role: own.map(|own| own.role.clone()),
+            reachable: server.state.is_reachable(),
+            voter: server.voter,
+            drained: server.drained,
+            ready: own.map(|own| own.ready),
+            version: own.and_then(|own| own.version.clone()),
+            supported_feature_level: server.supported_feature_level.map(|level| level.0),
+            uptime_ms: own.and_then(|own| own.uptime_ms),
+            last_seen: server.last_seen.map(|time| time.to_string()),
+            lag: server.lag,
+            clock_skew_ms: server.clock_skew_ms,
+            sessions: own.map(|own| own.sessions),
+            leader: own.and_then(|own| own.leader.as_ref()).map(ToString::to_string),
+            term: own.map(|own| own.term),
+            replica_id: server.replica_id,
+            last_index: own.map(|own| own.last_index),
+            committed_index: own.map(|own| own.committed_index),
+            applied_index: own.map(|own| own.applied_index),
+            checkpoint_index: own.map(|own| own.checkpoint_index),
+            log_bytes: own.map(|own| own.log_bytes),
+            digest: own.and_then(|own| own.digest).map(|digest| format!("{digest:016x}")),
+            memory: own.and_then(|own| own.memory).map(Memory::from),
+            disk: own.and_then(|own| own.disk.as_ref()).map(ClusterDisk::new),
+        }
+    }
+}
+
+impl ClusterDisk {
+    fn new(disk: &DiskStatus) -> Self {
+        let quarantined = disk.quarantine.iter().map(|entry| QuarantinedData {
+            directory: entry.directory.clone(),
+            unix_ms: entry.unix_ms,
+            reason: entry.reason.clone(),
+        });
+        Self {
+            path: disk.path.clone(),
+            condition: disk.condition.name(),
+            damage: match &disk.condition {
+                DiskCondition::Damaged(reason) => Some(reason.clone()),
+                _ => None,
+            },
+            free_bytes: disk.free_bytes,
+            checkpoint_bytes: disk.checkpoint_bytes,
+            segment_bytes: disk.segment_bytes,
+            segment_live_bytes: disk.segment_live_bytes,
+            quarantine: quarantined.collect(),
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! The view of a whole cluster that one server assembles from the reports of all: the reply to
+//! [`Request::Cluster`](super::client::Request::Cluster).
+
+use serde::{Deserialize, Serialize};
+
+use super::status::{DiskStatus, MemoryStatus, Status};
+use super::time::Timestamp;
+use super::types::{ClusterId, InboxQuota, Name, ReplicaId};
+use super::version::FeatureLevel;
+
+/// The state of a cluster, as far as one server could find out from the others.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterView {
+    /// The overall verdict.
+    pub health: Health,
+    /// One sentence that explains the verdict.
+    pub headline: String,
+    /// Current problems, the most severe first.
+    pub problems: Vec<Problem>,
+    /// The server that assembled this view.
+    pub answered_by: Name,
+    /// The cluster's id; `None` before bootstrap.
+    pub cluster: Option<ClusterId>,
+    /// The leader, if there is one and a quorum is reachable.
+    pub leader: Option<Name>,
+    /// The highest Raft term that a server reports.
+    pub term: u64,
+    /// The cluster's feature level; `None` before a server has loaded its state.
+    pub feature_level: Option<FeatureLevel>,
+    /// Number of voters.
+    pub voters: u64,
+    /// Number of voters that are reachable.
+    pub voters_reachable: u64,
+    /// Number of registered clients.
+    pub clients: u64,
+    /// Number of pending messages in all inboxes and queues.
+    pub backlog: u64,
+    /// Further totals; `None` before a server has loaded its state.
+    pub totals: Option<ClusterTotals>,
+    /// The cluster's limits for inboxes; `None` before a server has loaded its state.
+    pub inbox_quota: Option<InboxQuota>,
+    /// All servers, in name order.
+    pub servers: Vec<ServerView>,
+    /// The recent events of all reachable servers, newest first.
+    pub events: Vec<ClusterEvent>,
+}
+
+impl ClusterView {
+    /// Returns the server with this name.
+    pub fn server(&self, name: &str) -> Option<&ServerView> {
+        self.servers.iter().find(|server| server.name.as_str() == name)
+    }
+}
+
+/// The overall verdict on a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Health {
+    /// Nothing needs attention.
+    Healthy,
+    /// Messages flow, but something needs attention.
+    Degraded,
+    /// No server accepts sends.
+    Unavailable,
+}
+
+impl Health {
+    /// The verdict as one word.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
+            Self::Unavailable => "unavailable",
+        }
+    }
+}
+
+/// How urgent a [`Problem`] or [`ClusterEvent`] is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Severity {
+    /// Routine, such as a drained server.
+    Info,
+    /// The cluster has less redundancy or capacity than it should.
+    Warning,
+    /// A server or the cluster cannot do its work.
+    Critical,
+}
+
+impl Severity {
+    /// The severity as one word.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Info => "info",
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
+}
+
+/// Something that is wrong now, and what to do about it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    /// How urgent it is.
+    pub severity: Severity,
+    /// Identifies the kind of problem, such as `server_unreachable`. Later versions may add codes.
+    pub code: String,
+    /// The server concerned, or `None` for the whole cluster.
+    pub server: Option<Name>,
+    /// What is wrong: a short statement, optionally followed by `: ` and details.
+    pub message: String,
+    /// What an operator should do, in whole sentences.
+    pub action: String,
+}
+
+/// Something notable that has happened, such as an election.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterEvent {
+    /// When the reporting server noticed it, by that server's clock.
+    pub time: Timestamp,
+    /// How urgent it was.
+    pub severity: Severity,
+    /// Identifies the kind of event, such as `leader_elected`. Later versions may add codes.
+    pub code: String,
+    /// The server concerned, or `None` for the whole cluster.
+    pub server: Option<Name>,
+    /// The server that noticed it.
+    pub reported_by: Name,
+    /// What happened: a short statement in the past tense, optionally followed by `: ` and the cause.
+    pub message: String,
+}
+
+/// Counts over the replicated state.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterTotals {
+    /// Number of queues in all namespaces.
+    pub queues: u64,
+    /// Number of topics in all namespaces.
+    pub topics: u64,
+    /// Number of pending messages in all queues.
+    pub queue_backlog: u64,
+    /// Size of the pending messages in all inboxes and queues, in bytes.
+    pub backlog_bytes: u64,
+}
+
+/// What a server is doing, in one word.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ServerState {
+    /// It serves clients and accepts sends.
+    Serving,
+    /// It serves consumers, but rejects sends.
+    DiskFull,
+    /// An operator has drained it, so it redirects clients.
+    Drained,
+    /// It is receiving entries or a snapshot that it has missed.
+    CatchingUp,
+    /// It is running, but has no working leader or disk.
+    NotServing,
+    /// It is loading its state, or waiting to bootstrap or join.
+    Starting,
+    /// It is reachable but has sent no report, because its version is too old or only other servers reach it.
+    Up,
+    /// No server that was asked can reach it.
+    Unreachable,
+    /// It is listed, but has never joined.
+    NotStarted,
+}
+
+impl ServerState {
+    /// The state in snake case.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Serving => "serving",
+            Self::DiskFull => "disk_full",
+            Self::Drained => "drained",
+            Self::CatchingUp => "catching_up",
+            Self::NotServing => "not_serving",
+            Self::Starting => "starting",
+            Self::Up => "up",
+            Self::Unreachable => "unreachable",
+            Self::NotStarted => "not_started",
+        }
+    }
+
+    /// Whether the server is known to be running.
+    pub fn is_reachable(self) -> bool {
+        !matches!(self, Self::Unreachable | Self::NotStarted)
+    }
+}
+
+/// A server in a [`ClusterView`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerView {
+    /// The server's name.
+    pub name: Name,
+    /// The address at which the other servers reach it.
+    pub address: String,
+    /// What it is doing.
+    pub state: ServerState,
+    /// The Raft id of its disk, if it has joined.
+    pub replica_id: Option<ReplicaId>,
+    /// Whether that replica votes.
+    pub voter: bool,
+    /// Whether an operator has drained it.
+    pub drained: bool,
+    /// Number of log entries that it is behind the leader; `None` if that is unknown, as for an unreachable server.
+    pub lag: Option<u64>,
+    /// How far its wall clock is ahead of the cluster's UTC, in milliseconds; negative if it is behind.
+    pub clock_skew_ms: Option<i64>,
+    /// When another server last heard from it, if it is unreachable and one remembers.
+    pub last_seen: Option<Timestamp>,
+    /// The highest feature level that it supports, or last declared.
+    pub supported_feature_level: Option<FeatureLevel>,
+    /// What the server reports about itself, if it does.
+    pub details: Option<ServerDetails>,
+}
+
+/// What a server in a [`ClusterView`] reports about itself. The fields mean the same as in [`Status`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerDetails {
+    /// See [`Report::version`].
+    pub version: Option<String>,
+    /// See [`Report::uptime_ms`].
+    pub uptime_ms: Option<u64>,
+    /// Its Raft role, or `starting`, `bootstrapping`, `joining` or `stopping`.
+    pub role: String,
+    /// The leader that it is in contact with.
+    pub leader: Option<Name>,
+    /// Its Raft term.
+    pub term: u64,
+    /// Index of the last entry in its log.
+    pub last_index: u64,
+    /// Index of the last entry that it knows to be committed.
+    pub committed_index: u64,
+    /// Index of the last entry that it has applied.
+    pub applied_index: u64,
+    /// Index covered by its last durable checkpoint.
+    pub checkpoint_index: u64,
+    /// Size of its WAL on disk, in bytes.
+    pub log_bytes: u64,
+    /// Digest of its state at `applied_index`, if it was requested and could be computed.
+    pub digest: Option<u64>,
+    /// Whether it serves clients and accepts sends.
+    pub ready: bool,
+    /// Number of its client sessions, excluding the requester's.
+    pub sessions: u64,
+    /// Its memory, once it has loaded its state.
+    pub memory: Option<MemoryStatus>,
+    /// Its disk, if it could be inspected.
+    pub disk: Option<DiskStatus>,
+}
+
+/// One server's contribution to a [`ClusterView`]: the payload of [`REPORT_REPLY`](super::peer::REPORT_REPLY).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// Its status. [`Status::problems`] is superseded by `problems`.
+    pub status: Status,
+    /// The version of its software; `None` if the report was made from the status of an older server.
+    pub version: Option<String>,
+    /// Milliseconds since its process started; `None` as for `version`.
+    pub uptime_ms: Option<u64>,
+    /// What it is doing.
+    pub state: ServerState,
+    /// The totals of its state, once it has loaded it.
+    pub totals: Option<ClusterTotals>,
+    /// The problems that only this server can see.
+    pub problems: Vec<Problem>,
+    /// What it remembers about the servers in [`Status::servers`].
+    pub peers: Vec<PeerRecord>,
+    /// Its most recent events, oldest first.
+    pub events: Vec<ClusterEvent>,
+}
+
+/// What a server remembers about another.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerRecord {
+    /// The other server.
+    pub name: Name,
+    /// Milliseconds since this server last heard from it, if it has since it started.
+    pub silent_ms: Option<u64>,
+    /// The highest feature level that it has declared in the replicated state.
+    pub declared_level: Option<FeatureLevel>,
+}
