@@ -3,7 +3,7 @@ import { change } from "../lib/api.js";
 import { label, number, plural } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { href } from "../lib/router.js";
-import { Button, Card, Facts, Loaded, PageHeader, Tabs } from "../ui/basics.js";
+import { Button, Card, Empty, Facts, Loaded, PageHeader, Tabs } from "../ui/basics.js";
 import { ask } from "../ui/dialog.js";
 import { describe } from "../ui/form.js";
 
@@ -27,11 +27,18 @@ export function DetailPage({ kind, name, tab, resource, content }) {
     ?.filter(Boolean)
     .map((tab) => ({ ...tab, href: href(kind, name, tab.id), count: tab.count > 0 && number(tab.count) }));
   const current = links?.find(({ id }) => id === tab) ?? links?.[0];
+  const missing = html`
+    <${Empty} icon="search" title="There is no such ${kind.slice(0, -1)}">
+      It may have been deleted, or belong to another namespace.
+    <//>`;
   return html`
     <${PageHeader} title=${name} parent=${{ title: label(kind), href: href(kind) }} badges=${badges}>${actions}<//>
     ${current
-      ? html`${summary}<${Tabs} tabs=${links} current=${current.id} /><div key=${current.id} class="stack">${current.content}</div>`
-      : html`<${Card}><${Loaded} resource=${resource} /><//>`}`;
+      ? html`
+        ${summary}
+        <${Tabs} tabs=${links} current=${current.id} />
+        <div key=${current.id} class="stack">${current.content}</div>`
+      : html`<${Card}>${resource.error?.status === 404 ? missing : html`<${Loaded} resource=${resource} />`}<//>`}`;
 }
 
 /** Shows `values` as described by form `fields`. With `save(changes)`, they can be edited. */
