@@ -1,0 +1,10 @@
+global:
+  scrape_interval: 5s
+  evaluation_interval: 15s
+
+rule_files: [alerts.yml]
+
+scrape_configs:
+  - job_name: restante
+    static_configs:
+      - targets: ["a:8080", "b:8080", "c:8080"]

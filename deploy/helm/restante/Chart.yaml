@@ -1,0 +1,9 @@
+apiVersion: v2
+name: restante
+description: A durable, replicated message broker
+type: application
+# A release sets both from its tag.
+version: 0.1.0
+appVersion: 0.1.0
+kubeVersion: ">=1.25.0-0"
+keywords: [message-broker, queue, raft]
