@@ -12,6 +12,8 @@ pub mod interrupt;
 pub mod logging;
 pub mod memory;
 pub mod output;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+pub mod resolver;
 pub mod secrets;
 pub mod settings;
 pub mod stats;

@@ -63,6 +63,20 @@ need_python() {
     export PATH="$cache/venv/bin:$PATH"
 }
 
+# need_conda PACKAGE=VERSION...: installs programs from conda-forge into the topic's folder, and puts them on PATH.
+need_conda() {
+    local prefix
+    prefix=$cache/conda-$(echo "$*" | cksum | cut -d' ' -f1)
+    if [ ! -e "$prefix/complete" ]; then
+        command -v micromamba >/dev/null || fail "install micromamba, then run it again; it installs: $*"
+        rm -rf "$prefix"
+        micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "$@"
+        touch "$prefix/complete"
+    fi
+    # Before the system's programs, but after the virtual environment and the program under test.
+    export PATH="$work/bin:$cache/venv/bin:$prefix/bin:$PATH"
+}
+
 # need_node PACKAGE@VERSION...: installs npm packages, so that scripts in `$work` can import them.
 need_node() {
     need_program npm nodejs npm

@@ -1,0 +1,3 @@
+replicas: 1
+insecure: true
+hosts: [mq.example.com]
