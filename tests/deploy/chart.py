@@ -75,7 +75,7 @@ class Traffic(threading.Thread):
     def run(self):
         while not self.is_stopping:
             headers = {"Authorization": f"Bearer {self.token}", "Idempotency-Key": str(self.acked)}
-            body = {"queue": "jobs", "payload": str(self.acked)}
+            body = {"to": {"queue": "jobs"}, "payload": str(self.acked)}
             while (answer := request(SERVICE, 8080, self.tls, "POST", "/v1/messages", body, headers))[0] not in (200, 201):
                 self.errors[answer[0] or answer[1]] += 1
                 time.sleep(0.2)

@@ -2,6 +2,7 @@
 set -euxo pipefail
 trap '[ -e passed ] || journalctl --no-pager -u restante -n 40' EXIT
 export HOME=/root
+echo "127.0.0.1 localhost" >/etc/hosts
 
 await() {
     for _ in $(seq 600); do
@@ -21,6 +22,7 @@ install -D -m 644 restante.sysusers /etc/sysusers.d/restante.conf
 install -m 644 restante.service /etc/systemd/system/
 systemd-sysusers
 install -D -t /etc/restante -m 640 -g restante /tmp/restante-cluster/servers/a/*
+sed -i 's|^data = .*|data = "/var/lib/restante"|' /etc/restante/restante.toml
 systemctl daemon-reload
 systemctl enable --now restante
 echo "ok: the unit starts without the other servers"
