@@ -29,7 +29,9 @@ def passed(what):
 
 def upgrade(*values):
     """Changes some values of the release, and returns its notes."""
-    return run("helm", "upgrade", "restante", CHART, "--reset-then-reuse-values", *(f"--set={value}" for value in values))
+    return run(
+        "helm", "upgrade", "restante", CHART, "--reset-then-reuse-values", *(f"--set={value}" for value in values)
+    )
 
 
 def secret(name, key):
@@ -44,7 +46,10 @@ def execute(command, pod="restante-0", **options):
 def await_healthy(count, release="restante"):
     def is_healthy():
         stateful_set = api(f"/apis/apps/v1/namespaces/default/statefulsets/{release}")
-        status, pods = stateful_set["status"], [pod for name, pod in cluster.running().items() if name.startswith(release)]
+        status, pods = (
+            stateful_set["status"],
+            [pod for name, pod in cluster.running().items() if name.startswith(release)],
+        )
         is_rolled_out = status.get("observedGeneration") == stateful_set["metadata"]["generation"]
         is_rolled_out &= status.get("readyReplicas") == status.get("updatedReplicas") == len(pods) == count
         if not is_rolled_out or not all(pod.is_ready for pod in pods):
@@ -76,7 +81,10 @@ class Traffic(threading.Thread):
         while not self.is_stopping:
             headers = {"Authorization": f"Bearer {self.token}", "Idempotency-Key": str(self.acked)}
             body = {"to": {"queue": "jobs"}, "payload": str(self.acked)}
-            while (answer := request(SERVICE, 8080, self.tls, "POST", "/v1/messages", body, headers))[0] not in (200, 201):
+            while (answer := request(SERVICE, 8080, self.tls, "POST", "/v1/messages", body, headers))[0] not in (
+                200,
+                201,
+            ):
                 self.errors[answer[0] or answer[1]] += 1
                 time.sleep(0.2)
             self.acked += 1
@@ -96,8 +104,18 @@ def validate():
         run("kubectl", "wait", "--for=condition=established", "crd", "--all")
     for values in sorted(VALUES.iterdir()):
         objects = yaml.safe_load_all(run("helm", "template", "mq", CHART, "--values", values))
-        known = [item for item in objects if item and (crds or not re.search("coreos|cert-manager", item["apiVersion"]))]
-        apply = ["kubectl", "apply", "--server-side", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "-f-"]
+        known = [
+            item for item in objects if item and (crds or not re.search("coreos|cert-manager", item["apiVersion"]))
+        ]
+        apply = [
+            "kubectl",
+            "apply",
+            "--server-side",
+            "--dry-run=server",
+            "--validate=strict",
+            "--warnings-as-errors",
+            "-f-",
+        ]
         run(*apply, input=yaml.safe_dump_all(known))
     passed("the API server accepts the objects of every set of values, under the restricted Pod Security Standard")
 
@@ -121,13 +139,19 @@ def operate():
     passed("the CLI, HTTP clients and scrapes work through the Service")
 
     pods = cluster.running()
-    stored = lambda: [secret("restante-auth", "admin-token"), secret("restante-tls", "ca.crt"), secret("restante-tls", "tls.key")]
+    stored = lambda: [
+        secret("restante-auth", "admin-token"),
+        secret("restante-tls", "ca.crt"),
+        secret("restante-tls", "tls.key"),
+    ]
     before = stored()
     upgrade()
     assert stored() == before
     upgrade("hosts={mq.example.com}")
     assert stored()[:2] == before[:2] and stored() != before
-    until("the certificates are reloaded", lambda: all("reloaded the TLS" in pod.log.read_text() for pod in pods.values()))
+    until(
+        "the certificates are reloaded", lambda: all("reloaded the TLS" in pod.log.read_text() for pod in pods.values())
+    )
     assert cluster.running() == pods and not traffic.await_progress()
     passed("an upgrade keeps the tokens and the CA, and a new certificate needs no restart")
 

@@ -88,12 +88,18 @@ class Kubernetes:
         run("openssl", "genrsa", "-out", work / "accounts.key")
         (work / "tokens.csv").write_text("admin,admin,1,system:masters\n")
         cluster = {"server": f"https://{GATEWAY}:6443", "insecure-skip-tls-verify": True}
-        config.write_text(json.dumps({
-            "apiVersion": "v1", "kind": "Config", "current-context": "test",
-            "clusters": [{"name": "test", "cluster": cluster}],
-            "users": [{"name": "test", "user": {"token": "admin"}}],
-            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
-        }))
+        config.write_text(
+            json.dumps(
+                {
+                    "apiVersion": "v1",
+                    "kind": "Config",
+                    "current-context": "test",
+                    "clusters": [{"name": "test", "cluster": cluster}],
+                    "users": [{"name": "test", "user": {"token": "admin"}}],
+                    "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+                }
+            )
+        )
         config.chmod(0o600)
         os.environ.update(KUBECONFIG=str(config), KUBECACHEDIR=str(work / "cache"), no_proxy="*", NO_PROXY="*")
 
@@ -101,17 +107,23 @@ class Kubernetes:
             with open(work / f"{command.split()[0]}.log", "w") as log:
                 subprocess.Popen(command.split(), stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=work)
 
-        start("etcd --listen-client-urls=http://127.0.0.1:2379 --advertise-client-urls=http://127.0.0.1:2379"
-              " --listen-peer-urls=http://127.0.0.1:2380")
-        start(f"kube-apiserver --etcd-servers=http://127.0.0.1:2379 --advertise-address={GATEWAY} --cert-dir=certs"
-              " --token-auth-file=tokens.csv --service-cluster-ip-range=10.96.0.0/24 --service-account-issuer=test"
-              " --service-account-key-file=accounts.key --service-account-signing-key-file=accounts.key"
-              " --disable-admission-plugins=TaintNodesByCondition")
+        start(
+            "etcd --listen-client-urls=http://127.0.0.1:2379 --advertise-client-urls=http://127.0.0.1:2379"
+            " --listen-peer-urls=http://127.0.0.1:2380"
+        )
+        start(
+            f"kube-apiserver --etcd-servers=http://127.0.0.1:2379 --advertise-address={GATEWAY} --cert-dir=certs"
+            " --token-auth-file=tokens.csv --service-cluster-ip-range=10.96.0.0/24 --service-account-issuer=test"
+            " --service-account-key-file=accounts.key --service-account-signing-key-file=accounts.key"
+            " --disable-admission-plugins=TaintNodesByCondition"
+        )
         until("the API server is up", lambda: api("/api/v1/namespaces/default"))
         common = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
         start(f"kube-scheduler {common}")
-        start(f"kube-controller-manager {common} --controllers=statefulset,endpointslice,disruption,serviceaccount,"
-              "garbagecollector,persistentvolume-binder,pvc-protection")
+        start(
+            f"kube-controller-manager {common} --controllers=statefulset,endpointslice,disruption,serviceaccount,"
+            "garbagecollector,persistentvolume-binder,pvc-protection"
+        )
         for name in (f"node-{number}" for number in range(NODES)):
             status = {
                 "capacity": {"cpu": "8", "memory": "32Gi", "pods": "100"},
@@ -120,7 +132,11 @@ class Kubernetes:
             metadata = {"name": name, "labels": {"kubernetes.io/hostname": name}}
             assert api("/api/v1/nodes", "POST", {"metadata": metadata, "status": status})
         for name in (f"volume-{number}" for number in range(VOLUMES)):
-            spec = {"capacity": {"storage": "10Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": f"{work}/{name}"}}
+            spec = {
+                "capacity": {"storage": "10Gi"},
+                "accessModes": ["ReadWriteOnce"],
+                "hostPath": {"path": f"{work}/{name}"},
+            }
             assert api("/api/v1/persistentvolumes", "POST", {"metadata": {"name": name}, "spec": spec})
 
     def _watch(self):
@@ -144,7 +160,11 @@ class Kubernetes:
                     if spec["clusterIP"] not in proxied | {"None"}:
                         proxied.add(spec["clusterIP"])
                         run("ip", "address", "add", f"{spec['clusterIP']}/32", "dev", "lo")
-                        spawn(self._serve_service, name, socket.create_server((spec["clusterIP"], spec["ports"][0]["port"])))
+                        spawn(
+                            self._serve_service,
+                            name,
+                            socket.create_server((spec["clusterIP"], spec["ports"][0]["port"])),
+                        )
             time.sleep(0.4)
 
     def _services(self, lag):
@@ -216,7 +236,22 @@ class Pod:
         variables = [f"{name}={value}" for name, value in self._environment.items()]
         chroot = [shutil.which("chroot"), f"--userspec={user}", f"--groups={self._security['fsGroup']}", root]
         script = " && ".join([*mounts, 'exec "$@"'])
-        return ["ip", "netns", "exec", self._netns, "sh", "-c", script, "sh", "env", "-i", *variables, *chroot, "/restante", *arguments]
+        return [
+            "ip",
+            "netns",
+            "exec",
+            self._netns,
+            "sh",
+            "-c",
+            script,
+            "sh",
+            "env",
+            "-i",
+            *variables,
+            *chroot,
+            "/restante",
+            *arguments,
+        ]
 
     def _live(self):
         try:

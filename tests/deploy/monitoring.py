@@ -1,6 +1,6 @@
 """Scrapes a secured cluster with Prometheus, and runs the dashboard's queries and the alerts' selectors.
 
-    monitoring.py WORK PORT,PORT,PORT,PORT
+monitoring.py WORK PORT,PORT,PORT,PORT
 """
 
 import contextlib
@@ -83,7 +83,7 @@ def queries():
     found = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", [])]
     for variable in dashboard["templating"]["list"]:
         if listed := re.fullmatch(r"label_values\((.*), (\w+)\)", variable["query"]):
-            found.append(f'count by ({listed[2]}) ({listed[1]}) unless on ({listed[2]}) vector(0)')
+            found.append(f"count by ({listed[2]}) ({listed[1]}) unless on ({listed[2]}) vector(0)")
     # The dashboard must also agree that this cluster is healthy.
     found.append(f"({found[0]}) == 2")
     for group in yaml.safe_load(pathlib.Path("deploy/prometheus/alerts.yml").read_text())["groups"]:

@@ -100,7 +100,7 @@ restante/{{ .Release.Namespace }}/{{ include "restante.name" . }}
 {{- $_ := set $settings "servers" (printf "$(RESTANTE_NAME).%s:8080" (include "restante.podDomain" .)) -}}
 {{- if .Values.insecure -}}
   {{- $_ = set $settings "insecure" true -}}
-  {{- $_ = set $settings "allow-host" (include "restante.hosts" . | fromJson | dig "dns" list | rest | join ",") -}}
+  {{- $_ = set $settings "allow-host" (include "restante.hosts" . | fromJson | dig "dns" list | join ",") -}}
 {{- else -}}
   {{- $_ = set $settings "auth" true -}}
   {{- $_ = set $settings "token-file" "/etc/restante/auth/admin-token" -}}
@@ -114,7 +114,6 @@ restante/{{ .Release.Namespace }}/{{ include "restante.name" . }}
   {{- $_ = set $settings "ca" "/etc/restante/tls/ca.crt" -}}
 {{- else if .Values.tls.byProxy -}}
   {{- $_ = set $settings "tls-by-proxy" true -}}
-  {{- $_ = set $settings "peer-port-offset" 1 -}}
   {{- $_ = set $settings "allow-plaintext" true -}}
 {{- end -}}
 {{- if .Values.tls.clientCaSecret -}}

@@ -29,8 +29,3 @@ spec:
     - name: restante
       port: 8080
       targetPort: restante
-    {{- if .Values.tls.byProxy }}
-    - name: peers
-      port: 8081
-      targetPort: peers
-    {{- end }}

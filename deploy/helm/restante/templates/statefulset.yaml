@@ -92,10 +92,6 @@ spec:
           ports:
             - name: restante
               containerPort: 8080
-            {{- if .Values.tls.byProxy }}
-            - name: peers
-              containerPort: 8081
-            {{- end }}
           # A server is live while it recovers or waits for the others, so neither of these two can interrupt that.
           startupProbe:
             httpGet: { path: /health/live, port: restante, scheme: {{ $scheme }} }
