@@ -193,7 +193,7 @@ def operate():
         execute(command)
     await_healthy(5)
     for name in ["restante-4", "restante-3"]:
-        execute(f"server remove {name}")
+        execute(f"server remove {name} --yes")
     for claim in re.findall(r"delete pvc (.*)", upgrade("replicas=3")):
         run("kubectl", "delete", "pvc", claim)
     await_healthy(3)

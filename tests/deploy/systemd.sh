@@ -68,7 +68,7 @@ systemctl stop restante
 test "$(property Result) $(property ExecMainStatus)" = "success 0"
 systemctl start restante
 await 'restante health --config /etc/restante/restante.toml'
-restante server remove a
+restante server remove a --yes
 await '[ "$(property ActiveState) $(property ExecMainStatus)" = "failed 10" ]'
 echo "ok: it stops cleanly, and stays stopped once it is removed"
 touch passed
