@@ -64,7 +64,7 @@ pub(crate) fn describe(to: &Target<'_>) -> String {
 }
 
 /// Returns as many of the first `messages` as one command can carry, and that command. Returns `None` if there are none.
-pub(crate) fn leading_run(
+pub fn leading_run(
     messages: &[OutgoingMessage],
     (producer, sequence, confirmed): (ProducerId, Sequence, Sequence),
 ) -> Option<(&[OutgoingMessage], Command<'_>)> {

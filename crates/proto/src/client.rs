@@ -15,6 +15,7 @@ use super::operation::Outcome;
 use super::query::{Answer, Query};
 use super::queue::{History, LeaseStatus, Tags};
 use super::quota::ClusterQuota;
+use super::session::{Copied, SessionState};
 use super::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings};
 pub use super::status::{DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, ServerInfo, Status, StatusDetail};
 use super::time::Timestamp;
@@ -606,6 +607,20 @@ pub enum Reply {
         request_id: RequestId,
         /// The state of the cluster.
         view: Box<ClusterView>,
+    },
+    /// Answers an `OpenSession` command. Deliveries from the inbox follow.
+    SessionOpened {
+        /// The request.
+        request_id: RequestId,
+        /// The session.
+        session: Box<SessionState>,
+    },
+    /// Answers an `UpdateSession` command. It precedes the delivery of what that has copied.
+    SessionUpdated {
+        /// The request.
+        request_id: RequestId,
+        /// What the change has copied into the inbox.
+        copied: Box<Copied>,
     },
 }
 

@@ -16,6 +16,7 @@ use super::frame;
 use super::operation::Operation;
 use super::queue::{Settlement, Tags};
 use super::quota::ClusterQuota;
+use super::session::{SessionChange, Will};
 use super::sharing::{ClientUpdate, SendOptions, Target};
 use super::types::{
     ConsumerId, Epoch, InboxQuota, Offset, ProducerId, Quotas, RegistrationId, RequestId, Sequence, Tag, Time,
@@ -429,6 +430,35 @@ pub enum Command<'a> {
         /// The new values.
         changes: Vec<ClusterQuota>,
     },
+    /// Opens a connection to a client's [session](crate::session). The content of the will follows this header.
+    OpenSession {
+        /// Identifies the request. A retry is rejected, because `expected` is out of date by then.
+        request_id: RequestId,
+        /// The client's name.
+        name: &'a str,
+        /// The server that the client is connected to.
+        server: &'a str,
+        /// The producer of the session's latest connection, or 0 if there is no session. A mismatch is rejected with
+        /// the current one as an epoch, so a delayed copy of this command cannot fence a newer connection.
+        expected: ProducerId,
+        /// Whether to end an existing session and start a new one.
+        is_clean: bool,
+        /// How long the session outlives the connection, in milliseconds, or `None` if it never expires.
+        expiry_ms: Option<u64>,
+        /// Maximum number of unacked deliveries.
+        prefetch: u32,
+        /// What to publish when the connection ends.
+        will: Option<Will>,
+    },
+    /// Changes a session. Rejected once its connection has ended.
+    UpdateSession {
+        /// Identifies the request.
+        request_id: RequestId,
+        /// The connection's producer.
+        producer: ProducerId,
+        /// The change.
+        change: SessionChange,
+    },
 }
 
 impl<'a> Command<'a> {
@@ -447,6 +477,8 @@ impl<'a> Command<'a> {
     /// The feature level that the cluster must have reached before this command may enter its log.
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
+            Command::OpenSession { .. } | Command::UpdateSession { .. } => FeatureLevel::SESSIONS,
+            Command::SendWithOptions { options, .. } if options.uses_sessions() => FeatureLevel::SESSIONS,
             Command::Send { .. }
             | Command::Ack { .. }
             | Command::Confirm { .. }
@@ -529,6 +561,8 @@ impl<'a> Command<'a> {
             | Command::CloseConsumer { request_id, .. }
             | Command::CreateTopic { request_id, .. }
             | Command::DeleteTopic { request_id, .. }
+            | Command::OpenSession { request_id, .. }
+            | Command::UpdateSession { request_id, .. }
             | Command::UpdateClient { request_id, .. } => Some(*request_id),
             Command::Join { disk, .. } => Some(*disk),
             Command::Send { .. }

@@ -40,6 +40,7 @@ pub mod queue;
 pub mod quota;
 pub mod records;
 pub mod retention;
+pub mod session;
 pub mod sharing;
 mod status;
 mod time;

@@ -65,6 +65,14 @@ pub const TOPICS_MAX: u64 = 65_536;
 pub const TOPIC_LEVELS_MAX: usize = 12;
 /// Maximum number of subscriptions per client, topics and filters combined.
 pub const SUBSCRIPTIONS_MAX: usize = 1024;
+/// Maximum number of subscriptions of a session. Each may take two of its client's subscriptions.
+pub const SESSION_SUBSCRIPTIONS_MAX: usize = 500;
+/// Maximum number of replays and claims whose messages are still in a session's inbox.
+pub const SESSION_COPIES_MAX: usize = 4096;
+/// Maximum number of packet ids in each list of a session's progress.
+pub const PACKET_IDS_MAX: usize = 1024;
+/// Maximum number of topics that have a last value, in all namespaces.
+pub const LAST_VALUES_MAX: u64 = 1 << 20;
 /// Maximum number of delayed publishes and broadcasts per sender that are not due yet. Other delayed messages count
 /// against the limits of their destination instead.
 pub const SCHEDULED_MAX: u32 = 16_384;

@@ -210,8 +210,8 @@ impl From<Vec<Name>> for Recipients {
 /// Per-message options.
 ///
 /// Encoded as a flags byte (1 = receipt, 2 = delay, 4 = scheduled, 8 = deadline, 16 = priority, 32 = idempotency key,
-/// 64 = mandatory), `ttl_ms`, and then `delay_ms`, `deliver_at`, `deadline`, `priority` and `idempotency_key` if their
-/// flags are set.
+/// 64 = mandatory, 128 = last value or packet id), `ttl_ms`, and then `delay_ms`, `deliver_at`, `deadline`, `priority`,
+/// `idempotency_key` and the pair of `last_value` and `packet_id` if their flags are set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SendOptions {
     /// Request a delivery receipt. See [`DeliveryOutcome`].
@@ -231,6 +231,28 @@ pub struct SendOptions {
     pub idempotency_key: Option<u128>,
     /// Reject a publish that matches no subscription, unless the topic is retained.
     pub mandatory: bool,
+    /// How a publish changes the last value of its topic. Excludes `receipt`.
+    pub last_value: Option<LastValue>,
+    /// An id that the sender's [session](crate::session) records if the message is stored. A client that resumes the
+    /// session thus learns which of its unanswered messages it must not send again.
+    pub packet_id: Option<u16>,
+}
+
+impl SendOptions {
+    /// Whether the options need [`FeatureLevel::SESSIONS`](crate::FeatureLevel::SESSIONS).
+    pub fn uses_sessions(&self) -> bool {
+        self.last_value.is_some() || self.packet_id.is_some()
+    }
+}
+
+/// A change to the **last value** of a topic: the message that a new subscription of a session starts with. MQTT calls
+/// it the retained message. The publish reaches the current subscribers either way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LastValue {
+    /// The message becomes the last value, until it is replaced or its TTL ends.
+    Set,
+    /// The topic has no last value from now on.
+    Clear,
 }
 
 const RECEIPT_FLAG: u8 = 1;
@@ -240,6 +262,7 @@ const DEADLINE_FLAG: u8 = 8;
 const PRIORITY_FLAG: u8 = 16;
 const KEY_FLAG: u8 = 32;
 const MANDATORY_FLAG: u8 = 64;
+const SESSION_FLAG: u8 = 128;
 
 impl Serialize for SendOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -250,7 +273,8 @@ impl Serialize for SendOptions {
             | (u8::from(self.deadline.is_some()) * DEADLINE_FLAG)
             | (u8::from(self.priority > 0) * PRIORITY_FLAG)
             | (u8::from(self.idempotency_key.is_some()) * KEY_FLAG)
-            | (u8::from(self.mandatory) * MANDATORY_FLAG);
+            | (u8::from(self.mandatory) * MANDATORY_FLAG)
+            | (u8::from(self.uses_sessions()) * SESSION_FLAG);
         let optional = (flags & !(RECEIPT_FLAG | MANDATORY_FLAG)).count_ones() as usize;
         let mut fields = serializer.serialize_tuple(2 + optional)?;
         fields.serialize_element(&flags)?;
@@ -269,6 +293,9 @@ impl Serialize for SendOptions {
         }
         if let Some(key) = &self.idempotency_key {
             fields.serialize_element(key)?;
+        }
+        if self.uses_sessions() {
+            fields.serialize_element(&(self.last_value, self.packet_id))?;
         }
         fields.end()
     }
@@ -308,8 +335,12 @@ impl<'de> Deserialize<'de> for SendOptions {
                     0 => None,
                     _ => Some(fields.next_element()?.ok_or_else(|| missing(6))?),
                 };
+                let (last_value, packet_id): (Option<LastValue>, Option<u16>) = match flags & SESSION_FLAG {
+                    0 => (None, None),
+                    _ => fields.next_element()?.ok_or_else(|| missing(7))?,
+                };
                 // Accept only the canonical encoding, because deduplication compares the encoded bytes.
-                if flags >= 2 * MANDATORY_FLAG
+                if (flags & SESSION_FLAG > 0) != (last_value.is_some() || packet_id.is_some())
                     || (flags & DELAY_FLAG > 0) != (delay_ms > 0)
                     || (flags & PRIORITY_FLAG > 0) != (priority > 0)
                 {
@@ -325,10 +356,12 @@ impl<'de> Deserialize<'de> for SendOptions {
                     priority,
                     idempotency_key,
                     mandatory,
+                    last_value,
+                    packet_id,
                 })
             }
         }
-        deserializer.deserialize_tuple(7, Fields)
+        deserializer.deserialize_tuple(8, Fields)
     }
 }
 
@@ -482,11 +515,12 @@ mod tests {
             SendOptions { delay_ms: 7, ..plain },
             SendOptions { delay_ms: u64::MAX, ..SendOptions::default() },
             SendOptions { deliver_at: Some(Timestamp(0)), ..plain },
+            SendOptions { last_value: Some(LastValue::Clear), packet_id: Some(7), ..plain },
             SendOptions { priority: 2, idempotency_key: Some(u128::MAX), mandatory: true, ..plain },
         ] {
             assert_eq!(postcard::from_bytes::<SendOptions>(&bytes(options)), Ok(options));
         }
-        for bad in [&[128u8, 0][..], &[16, 0, 0], &[8, 0], &[4, 0], &[2, 0, 0], &[2, 0], &[0]] {
+        for bad in [&[128u8, 0][..], &[128, 0, 0, 0], &[16, 0, 0], &[8, 0], &[4, 0], &[2, 0, 0], &[2, 0], &[0]] {
             assert!(postcard::from_bytes::<SendOptions>(bad).is_err(), "{bad:?}");
         }
     }

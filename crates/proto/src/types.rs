@@ -510,6 +510,12 @@ pub enum SendRejection {
         /// The quota, in bytes.
         limit: u64,
     },
+    /// The message would be the last value of one topic too many.
+    #[error("the cluster has reached its limit of {limit} topics with a retained message; clear some")]
+    TooManyLastValues {
+        /// The limit.
+        limit: u64,
+    },
 }
 
 /// Why a request or a connection was rejected. Sends use [`SendRejection`].

@@ -49,6 +49,8 @@ impl FeatureLevel {
     pub const INITIAL: Self = Self(1);
     /// The level from which all quotas can be changed while the cluster runs.
     pub const QUOTA_UPDATES: Self = Self(2);
+    /// Adds [sessions](crate::session) and the last values of topics.
+    pub const SESSIONS: Self = Self(2);
     /// The highest level that this build supports.
     pub const SUPPORTED: Self = Self(2);
 }

@@ -435,8 +435,8 @@ impl StateMachine {
                     let owner = self.owner_of(log).map(|key| self.registry.get(key));
                     owner.filter(|owner| is_visible(grants, owner)).map(Destination::address)
                 }
-                DelayedTo::Subscribers { namespace: of, .. } if of != namespace => None,
-                DelayedTo::Subscribers { .. } => {
+                to if to.namespace() != Some(namespace) => None,
+                DelayedTo::Subscribers { .. } | DelayedTo::LastValue { .. } => {
                     let run = self.messages.runs.get(delayed.span.run)?;
                     Some(run.topic().cloned().map_or(Address::Broadcast, Address::Topic))
                 }

@@ -162,6 +162,7 @@ impl StateMachine {
             }
             first = first.saturating_add(header.commands);
         }
+        self.expire_sessions(effect)?;
         self.review_logs(effect)?;
         self.measure_touched();
         self.entry = EntryWork::default();
@@ -274,7 +275,7 @@ impl StateMachine {
             Command::RaiseFeatureLevel { level } => self.raise_level(level)?,
             Command::Tick => self.tick(emit),
             Command::ReassignClients { from, to, until } => self.reassign_clients(from, &to, until, emit)?,
-            command => self.apply_request(context, command, emit)?,
+            command => self.apply_request(context, command, content, emit)?,
         }
         Ok(())
     }
@@ -285,7 +286,9 @@ impl StateMachine {
             let Some((key, expired)) = self.producers.check_next(self.time, self.quotas.producer_idle_ms) else {
                 break;
             };
-            if expired {
+            if expired && self.is_session_producer(key) {
+                self.touch_producer(key);
+            } else if expired {
                 with_receipts
                     .extend(Some(self.remove_producer(key, emit)).filter(|producer| !producer.receipts.is_empty()));
             } else {

@@ -19,7 +19,7 @@ use super::records::{self, Kind};
 use super::registry::Destination;
 use super::topics::{Filter, TopicId};
 use super::{StateMachine, serialize};
-use restante_proto::{Id, IdBase, Name, ProducerId, RegistrationId};
+use restante_proto::{Id, IdBase, Name, NamespaceId, ProducerId, RegistrationId};
 
 /// Removed objects that may still be in the checkpoint.
 #[derive(Debug, Default)]
@@ -50,6 +50,8 @@ pub(super) enum DirtyKey {
     Consumer(Id),
     Cursor(LogId, Name),
     Access(AccessKey),
+    Session(LogId),
+    LastValue(NamespaceId, Name),
 }
 
 /// Everything that changed since the last flush started.

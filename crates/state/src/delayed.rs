@@ -12,7 +12,7 @@ use std::io;
 use restante_proto::limits::FANOUT_MAX;
 use restante_proto::operation::Outcome;
 use restante_proto::queue::History;
-use restante_proto::sharing::{Address, SendOptions, Target, WhenFull};
+use restante_proto::sharing::{Address, LastValue, SendOptions, Target, WhenFull};
 use restante_proto::{ErrorCode, Id, NamespaceId, Offset};
 use serde::{Deserialize, Serialize};
 
@@ -55,13 +55,34 @@ pub(super) enum DelayedTo {
     Log(LogId),
     /// The subscribers of the message's topic at the due time, or all clients if it has no topic.
     Subscribers { namespace: NamespaceId, sender: LogId, schedule: u64 },
+    /// Like `Subscribers`, for a publish that also changes the last value of its topic.
+    LastValue { namespace: NamespaceId, sender: LogId, schedule: u64, change: LastValue },
 }
 
 impl DelayedTo {
+    /// The destination of a publish, or of a broadcast if there is no topic.
+    pub fn publish(namespace: NamespaceId, sender: LogId, topic: Option<&str>, last_value: Option<LastValue>) -> Self {
+        let schedule = topic_schedule(namespace, topic);
+        match last_value {
+            None => Self::Subscribers { namespace, sender, schedule },
+            Some(change) => Self::LastValue { namespace, sender, schedule, change },
+        }
+    }
+
+    /// The namespace of a publish or broadcast.
+    pub fn namespace(self) -> Option<NamespaceId> {
+        match self {
+            Self::Log(_) => None,
+            Self::Subscribers { namespace, .. } | Self::LastValue { namespace, .. } => Some(namespace),
+        }
+    }
+
     /// The number under which the schedule lists the message.
     fn schedule(self) -> u64 {
         match self {
-            Self::Log(LogId(schedule)) | Self::Subscribers { schedule, .. } => schedule,
+            Self::Log(LogId(schedule)) | Self::Subscribers { schedule, .. } | Self::LastValue { schedule, .. } => {
+                schedule
+            }
         }
     }
 }
@@ -104,12 +125,8 @@ impl StateMachine {
     ) -> io::Result<()> {
         let (namespace, sender) = (send.context.namespace(), self.registry.get(send.sender).log_id());
         let copies: Vec<DelayedTo> = match send.to {
-            Target::Topic(name) => {
-                vec![DelayedTo::Subscribers { namespace, sender, schedule: topic_schedule(namespace, Some(name)) }]
-            }
-            Target::Broadcast => {
-                vec![DelayedTo::Subscribers { namespace, sender, schedule: topic_schedule(namespace, None) }]
-            }
+            Target::Topic(name) => vec![DelayedTo::publish(namespace, sender, Some(name), send.options.last_value)],
+            Target::Broadcast => vec![DelayedTo::publish(namespace, sender, None, None)],
             _ => route.recipients.iter().map(|key| DelayedTo::Log(self.registry.get(*key).log_id())).collect(),
         };
         self.store_run(send, copies.len() as u32, false);
@@ -134,10 +151,12 @@ impl StateMachine {
     }
 
     fn change_reservation(&mut self, delayed: &Delayed, by: i32) -> io::Result<()> {
-        let (DelayedTo::Log(log) | DelayedTo::Subscribers { sender: log, .. }) = delayed.to;
+        let (DelayedTo::Log(log)
+        | DelayedTo::Subscribers { sender: log, .. }
+        | DelayedTo::LastValue { sender: log, .. }) = delayed.to;
         let bytes = self.content_bytes(delayed.span)? as u32;
         let counted = counted_bytes(1, bytes.into());
-        if let DelayedTo::Subscribers { namespace: id, .. } = delayed.to
+        if let Some(id) = delayed.to.namespace()
             && let Some(namespace) = self.access.namespaces.get_mut(&id)
         {
             let total = &mut namespace.record.delayed_bytes;
@@ -146,7 +165,7 @@ impl StateMachine {
         }
         let Some(key) = self.owner_of(log) else { return Ok(()) };
         let destination = self.destination_mut(key);
-        if let DelayedTo::Subscribers { .. } = delayed.to {
+        if delayed.to.namespace().is_some() {
             destination.scheduled = destination.scheduled.saturating_add_signed(by);
             return Ok(());
         }
@@ -190,11 +209,14 @@ impl StateMachine {
             Arrival { span, bytes: run.sizes.sum(run.indexes(span)?), priority: run.priority(), keys: &[key] };
         let log = match to {
             DelayedTo::Log(log) => log,
-            DelayedTo::Subscribers { namespace, .. } => {
+            DelayedTo::Subscribers { namespace, .. } | DelayedTo::LastValue { namespace, .. } => {
                 let (route, lookups) = self.late_route(namespace, topic.as_deref(), arrival.bytes, emit)?;
                 self.add_copies(span, route.recipients.len() as u32)?;
                 self.add_copies(Span { copy: CopyKind::Retained, ..span }, route.log.is_some().into())?;
                 self.distribute(arrival, &route, expires_at, emit)?;
+                if let DelayedTo::LastValue { change, .. } = to {
+                    self.change_last_value(namespace, span, change)?;
+                }
                 // The schedule's own copy has ended, without an outcome.
                 self.release(span, None)?;
                 self.issue_due_receipts(emit);
@@ -312,7 +334,7 @@ impl StateMachine {
     }
 
     /// Cancels the delayed messages with ids in `from..=to`. Returns the next id if the work runs out.
-    fn cancel(
+    pub(super) fn cancel(
         &mut self,
         schedule: u64,
         (mut from, to): (u64, u64),
@@ -320,19 +342,24 @@ impl StateMachine {
         work_left: &mut u64,
         emit: EffectSink<'_>,
     ) -> io::Result<Option<u64>> {
-        while let Some((row, due)) = self.messages.schedule.first([schedule, from], [schedule, to])? {
-            let (timer, id) = (delay_key(row, *due), row[1]);
+        while let Some((row @ [_, id], _)) = self.messages.schedule.first([schedule, from], [schedule, to])? {
             if *work_left == 0 {
                 return Ok(Some(id));
             }
-            self.messages.schedule.remove(row)?;
-            let Some(Timer::Delay(delayed)) = self.messages.timers.remove(timer)? else {
-                return Err(inconsistent("a scheduled message has no timer"));
-            };
-            self.change_reservation(&delayed, -1)?;
+            let delayed = self.unschedule(row)?.ok_or_else(|| inconsistent("a scheduled message is missing"))?;
             self.end_delayed(&delayed, reason, emit)?;
             (from, *work_left) = (id, *work_left - 1);
         }
         Ok(None)
+    }
+
+    /// Takes a delayed copy out of the schedule, if it is there. The caller must release it or schedule it again.
+    pub(super) fn unschedule(&mut self, row: [u64; 2]) -> io::Result<Option<Delayed>> {
+        let Some(due) = self.messages.schedule.remove(row)? else { return Ok(None) };
+        let Some(Timer::Delay(delayed)) = self.messages.timers.remove(delay_key(row, due))? else {
+            return Err(inconsistent("a scheduled message has no timer"));
+        };
+        self.change_reservation(&delayed, -1)?;
+        Ok(Some(delayed))
     }
 }

@@ -3,6 +3,7 @@
 use restante_proto::client::{PresenceEvent, SendFailure};
 use restante_proto::operation::Outcome;
 use restante_proto::queue::{LeaseStatus, Tags};
+use restante_proto::session::{Copied, SessionState};
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{
     ConsumerId, Epoch, ErrorCode, Id, Name, NamespaceId, Offset, Origin, ProducerId, RegistrationId, ReplicaId,
@@ -260,6 +261,10 @@ pub enum Response {
         /// The status of every tag in the command.
         statuses: Vec<(Tags, LeaseStatus)>,
     },
+    /// The requester is now the session's connection, and the consumer of its inbox.
+    SessionOpened(Box<SessionState>),
+    /// The session was changed.
+    SessionUpdated(Box<Copied>),
     /// The command succeeded and has no result.
     Done,
     /// The command was rejected.

@@ -42,6 +42,21 @@ impl StateMachine {
         Ok(())
     }
 
+    /// Schedules the expiry of one more copy of a message, which may be in the same log as an earlier one.
+    pub(super) fn expire_copy_later(
+        &mut self,
+        message: MessageId,
+        deadline: Deadline,
+        slot: (LogId, u64),
+    ) -> io::Result<()> {
+        let key = expiry_key(deadline, message);
+        match self.messages.timers.get_mut(key)? {
+            Some(Timer::Expiry { slots }) => slots.push(slot),
+            _ => self.messages.timers.insert(key, Timer::Expiry { slots: vec![slot] }),
+        }
+        Ok(())
+    }
+
     /// Withdraws the messages whose TTL has elapsed.
     pub(super) fn expire(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
         let mut work = 0;

@@ -5,8 +5,8 @@ use std::io;
 
 use restante_proto::client::SendFailure;
 use restante_proto::command::without_trace_headers;
-use restante_proto::limits::{FANOUT_ENTRY_MAX, FANOUT_MAX, SCHEDULED_MAX};
-use restante_proto::sharing::{DeliveryOutcome, SendOptions, Target, Unreached, WhenFull};
+use restante_proto::limits::{FANOUT_ENTRY_MAX, FANOUT_MAX, LAST_VALUES_MAX, SCHEDULED_MAX};
+use restante_proto::sharing::{DeliveryOutcome, LastValue, SendOptions, Target, Unreached, WhenFull};
 use restante_proto::{ErrorCode, Name, NamespaceId, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
 use rustc_hash::FxHashMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -113,6 +113,9 @@ impl StateMachine {
         if let (Some(row), None, Ok(outcome)) = (row, earlier, &result) {
             self.store_key(sender, row, digest, *outcome);
         }
+        if let (Some(packet_id), None, Ok(_)) = (options.packet_id, earlier, &result) {
+            self.record_packet_id(key, packet_id);
+        }
         let duplicate = earlier.is_some_and(|outcome| !matches!(outcome, SendOutcome::Rejected(_)));
         self.duplicates += u64::from(duplicate);
         self.finish_send(key, &send, result, duplicate, emit)
@@ -159,11 +162,19 @@ impl StateMachine {
     /// Finds the route of a message of `bytes` bytes. Changes nothing but the entry's budget.
     pub(super) fn route(&mut self, send: &Outgoing<'_>, bytes: u64, claims: &Claims) -> Result<Route, NotSent> {
         let namespace = send.context.namespace();
-        if let Some(limit) = self.reached_quota(namespace, 0) {
+        // Clearing a last value frees storage, so it must work at the quota.
+        let frees_storage = send.options.last_value == Some(LastValue::Clear)
+            && matches!(send.to, Target::Topic(topic) if self.last_values.get(namespace, topic).is_some());
+        if let Some(limit) = self.reached_quota(namespace, 0).filter(|_| !frees_storage) {
             return Err(SendRejection::StorageQuota { limit }.into());
         }
         if send.options.receipt && self.lacks_capacity(send.sender, 0, 0) {
             return Err(SendRejection::NoCapacityForReceipt.into());
+        }
+        if let (Target::Topic(topic), Some(LastValue::Set)) = (&send.to, send.options.last_value)
+            && !self.last_values.has_capacity_for(namespace, topic)
+        {
+            return Err(SendRejection::TooManyLastValues { limit: LAST_VALUES_MAX }.into());
         }
         let is_full = |state: &Self, key: u32| {
             let (slots, claimed) = claims.0.get(&key).copied().unwrap_or_default();
@@ -296,10 +307,17 @@ impl StateMachine {
         }
         self.entry.fanout += self.fanout_work(route, keys.len());
         let (inboxes, full) = (route.recipients.len() as u32, route.skipped.len() as u32);
-        let expires_at = self.store_run(send, inboxes, route.log.is_some());
+        let expires_at =
+            self.store_run(send, inboxes + u32::from(send.options.last_value.is_some()), route.log.is_some());
         let span = Span { count: send.sizes.len() as u16, ..Span::single(id) };
         let arrival = Arrival { span, bytes, priority: send.options.priority, keys: &keys };
-        Ok(match (self.distribute(arrival, route, expires_at, emit)?, &send.to) {
+        let offset = self.distribute(arrival, route, expires_at, emit)?;
+        if let Some(change) = send.options.last_value {
+            // One extra copy has kept the run, which may have no recipient.
+            self.change_last_value(send.context.namespace(), span, change)?;
+            self.release(span, None)?;
+        }
+        Ok(match (offset, &send.to) {
             (Some(offset), Target::Client(_) | Target::Queue(_)) => SendOutcome::Accepted(offset),
             (Some(offset), _) if route.log.is_some() => SendOutcome::Retained { offset, inboxes, full },
             _ => SendOutcome::Reached { inboxes, full },

@@ -27,6 +27,7 @@ mod expiry;
 mod fanout;
 mod features;
 mod inbox;
+mod last_values;
 mod load;
 mod log;
 mod messages;
@@ -53,6 +54,7 @@ mod runs;
 mod send;
 mod serialize;
 mod servers;
+mod sessions;
 mod store;
 mod subscriptions;
 mod table;
@@ -118,6 +120,8 @@ pub struct StateMachine {
     topics: topics::Topics,
     consumers: queue::consumers::Consumers,
     cursors: topic_logs::Cursors,
+    sessions: sessions::Sessions,
+    last_values: last_values::LastValues,
     changes: checkpoint::Changes,
     entry: apply::EntryWork,
     /// The logs to review at the end of the current entry.

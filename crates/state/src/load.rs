@@ -239,6 +239,20 @@ impl Loader {
                 }
                 self.state.access.insert_token(token);
             }
+            Kind::Session => {
+                let log = LogId(records::id_at(ids, 0));
+                let client = self.state.owner_of(log).map(|key| self.state.registry.get(key));
+                let client = client.filter(|client| client.role == Role::Client);
+                let namespace = client.ok_or(LoadError::Inconsistent("a session has no client"))?.namespace;
+                self.state.sessions.load(namespace, log, records::decode_all(value).map_err(bad("session"))?);
+            }
+            Kind::LastValue => {
+                let namespace = u32::try_from(records::id_at(ids, 0)).ok().map(NamespaceId);
+                let namespace = namespace.filter(|namespace| self.state.registry.anonymous_key(*namespace).is_some());
+                let namespace = namespace.ok_or(LoadError::Inconsistent("a last value has no namespace"))?;
+                let topic = Name::topic(&String::from_utf8_lossy(&ids[8..]))?;
+                self.state.last_values.insert(namespace, topic, records::decode_all(value).map_err(bad("last value"))?);
+            }
             Kind::Messages => self.messages = Some(records::decode_all(value).map_err(bad("messages"))?),
             Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => {}
             Kind::Annotation | Kind::Chain | Kind::Ready | Kind::Schedule | Kind::IdempotencyKey | Kind::Request => {}

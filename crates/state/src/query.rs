@@ -284,6 +284,7 @@ impl StateMachine {
             .into_iter()
             .chain(self.messages.timers.next_due(now, self.quotas.idempotency_window_ms))
             .chain(self.consumers.next_due().map(|(due, _)| due))
+            .chain(self.sessions.next_due().map(|(due, _)| due))
             .min()
     }
 

@@ -49,6 +49,8 @@ pub(super) enum Kind {
     Role = 22,
     User = 23,
     Token = 24,
+    Session = 25,
+    LastValue = 26,
     /// Describes the message state. It is the last kind that a start loads.
     Messages = 31,
     Run = 32,
@@ -65,7 +67,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    const ALL: [Self; 31] = [
+    const ALL: [Self; 33] = [
         Self::Meta,
         Self::Progress,
         Self::Disk,
@@ -85,6 +87,8 @@ impl Kind {
         Self::Role,
         Self::User,
         Self::Token,
+        Self::Session,
+        Self::LastValue,
         Self::Messages,
         Self::Run,
         Self::Span,
@@ -261,7 +265,7 @@ pub(super) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
     let kind = Kind::ALL.into_iter().find(|existing| *existing as u8 == *kind).ok_or_else(bad)?;
     let expected = match kind {
         Kind::Meta | Kind::Access | Kind::Messages => 0,
-        Kind::Namespace | Kind::Token => 8,
+        Kind::Namespace | Kind::Token | Kind::Session => 8,
         Kind::Server => ids.len(),
         Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Producer | Kind::Retired => 8,
         Kind::Topic | Kind::Settings | Kind::Consumer | Kind::Run | Kind::Contents => 8,
@@ -269,7 +273,7 @@ pub(super) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
         Kind::Chain | Kind::Ready => 24,
         Kind::Disk | Kind::Subscriber | Kind::Span | Kind::Retained => 16,
         Kind::Timer => 32,
-        Kind::Subscription | Kind::Cursor | Kind::Role | Kind::User => ids.len().max(9),
+        Kind::Subscription | Kind::Cursor | Kind::Role | Kind::User | Kind::LastValue => ids.len().max(9),
     };
     if ShardId::from_be_bytes([*a, *b]) == SHARD && ids.len() == expected { Ok((kind, ids)) } else { Err(bad()) }
 }

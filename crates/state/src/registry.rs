@@ -35,7 +35,7 @@ use restante_proto::{Id, Name, NamespaceId, RegistrationId, RequestId, Time};
 pub(super) enum Role {
     Client,
     ReplyInbox,
-    /// It owns producers and idempotency keys, and its log stays empty.
+    /// It owns producers, idempotency keys and the last values of topics, and its log stays empty.
     Anonymous,
     Queue,
     Topic,

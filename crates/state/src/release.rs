@@ -190,6 +190,10 @@ impl StateMachine {
 
     /// Deletes an inbox, a queue or a topic's log, with its subscriptions and its pending and delayed messages.
     pub(super) fn remove_destination(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+        match self.registry.get(key).role {
+            Role::Anonymous => self.drop_last_values(key)?,
+            _ => self.drop_session(key, emit)?,
+        }
         self.clear_config(key)?;
         self.set_age_check(key, None)?;
         let mut destination = self.registry.remove(key);

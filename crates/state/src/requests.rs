@@ -9,6 +9,7 @@ use super::inbox::Consumer;
 use super::producers::Producer;
 use super::queue::NewConsumer;
 use super::registry::{Destination, Role};
+use super::sessions::NewSession;
 use super::validate::REASSIGNED_CLIENTS_MAX;
 use restante_proto::client::PresenceChange;
 use restante_proto::command::Command;
@@ -25,10 +26,11 @@ impl StateMachine {
         &mut self,
         context: CommandContext<'_>,
         command: Command<'_>,
+        content: &[u8],
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
         let Some(request_id) = command.request_id() else { return Ok(()) };
-        let response = match self.respond(context, command, emit) {
+        let response = match self.respond(context, command, content, emit) {
             Ok(Some(response)) => response,
             Ok(None) => return Ok(()),
             Err(RequestError::Rejected(code)) => Response::Rejected(code),
@@ -43,6 +45,7 @@ impl StateMachine {
         &mut self,
         context: CommandContext<'_>,
         command: Command<'_>,
+        content: &[u8],
         emit: EffectSink<'_>,
     ) -> Result<Option<Response>, RequestError> {
         let (namespace, principal) = (context.namespace(), context.principal());
@@ -132,6 +135,12 @@ impl StateMachine {
                 self.close_consumer(principal, consumer, started, emit)?;
                 Response::Done
             }
+            Command::OpenSession { name, server, expected, is_clean, expiry_ms, prefetch, will, .. } => {
+                let (name, server) = (checked_name(name)?, checked_server(server)?);
+                let new = NewSession { name, server, expected, is_clean, expiry_ms, prefetch, will, content };
+                self.open_session(context, new, emit)?
+            }
+            Command::UpdateSession { producer, change, .. } => self.update_session(context, producer, change, emit)?,
             Command::ReadClock { .. } => Response::Clock(self.time),
             Command::CreateTopic { request_id, topic } => {
                 self.create_topic(context, principal.scope(request_id), topic)?
@@ -182,19 +191,38 @@ impl StateMachine {
             return Err(ErrorCode::ReservedName);
         }
         self.check_registration_limit(context.namespace(), &name)?;
-        let registration = self.id_base.apply(context.id);
-        let role = if is_reply_name(&name) { Role::ReplyInbox } else { Role::Client };
+        let key = self.add_client(context, request_id, &name, &server, emit);
+        Ok(Response::Registered { registration: self.registry.get(key).id })
+    }
+
+    /// Registers a client or a reply inbox under a name that is free, and returns its key.
+    pub(super) fn add_client(
+        &mut self,
+        context: CommandContext<'_>,
+        request_id: RequestId,
+        name: &Name,
+        server: &Name,
+        emit: EffectSink<'_>,
+    ) -> u32 {
+        let role = if is_reply_name(name) { Role::ReplyInbox } else { Role::Client };
         let owner = context.acting.as_owner().filter(|_| role == Role::ReplyInbox);
-        let new = self.new_destination(context.id, role, context.namespace(), name);
-        let client = Destination { request_id, owner, assigned_server: server, ..new };
-        let key = self.registry.insert(client);
+        let new = self.new_destination(context.id, role, context.namespace(), name.clone());
+        let key = self.registry.insert(Destination { request_id, owner, assigned_server: server.clone(), ..new });
         self.touch_destination(key);
         self.emit_presence(key, PresenceChange::Registered, emit);
-        Ok(Response::Registered { registration })
+        key
+    }
+
+    /// The key of a namespace's anonymous sender, which is added if it is missing.
+    pub(super) fn ensure_anonymous(&mut self, namespace: NamespaceId) -> u32 {
+        self.registry.anonymous_key(namespace).unwrap_or_else(|| {
+            let (id, name) = (self.spare_id(), Name::new(ANONYMOUS).expect("the constant is a valid name"));
+            self.add_destination(id, Role::Anonymous, namespace, name)
+        })
     }
 
     /// Checks that one more client or reply inbox fits. Each kind has its own limit, so neither crowds out the other.
-    fn check_registration_limit(&self, namespace: NamespaceId, name: &str) -> Result<(), ErrorCode> {
+    pub(super) fn check_registration_limit(&self, namespace: NamespaceId, name: &str) -> Result<(), ErrorCode> {
         self.check_storage(namespace)?;
         let Some(requester) = requester_of(name) else {
             let quota = self.quotas.clients;
@@ -253,12 +281,8 @@ impl StateMachine {
         request_id: RequestId,
         name: &str,
     ) -> Result<Response, ErrorCode> {
-        let owner = match (name, self.registry.anonymous_key(context.namespace())) {
-            (ANONYMOUS, Some(key)) => key,
-            (ANONYMOUS, None) => {
-                let id = self.spare_id();
-                self.add_destination(id, Role::Anonymous, context.namespace(), checked_name(ANONYMOUS)?)
-            }
+        let owner = match name {
+            ANONYMOUS => self.ensure_anonymous(context.namespace()),
             _ => self.registry.client_key_of(context.namespace(), name).ok_or(ErrorCode::NotRegistered)?,
         };
         let client = self.registry.get_mut(owner);
@@ -276,18 +300,22 @@ impl StateMachine {
         if open as u64 >= u64::from(quota) {
             return Err(ErrorCode::TooManyProducers { quota });
         }
-        let producer = self.id_base.apply(context.id);
-        let key = self.producers.insert(Producer::new(
-            producer,
-            owner,
-            context.principal(),
-            registration,
-            request_id,
-            self.time,
-        ));
+        Ok(Response::ProducerOpened { producer: self.add_producer(context, request_id, owner), registration })
+    }
+
+    /// Opens a producer for the sender at `owner`, which has none with this request id.
+    pub(super) fn add_producer(
+        &mut self,
+        context: CommandContext<'_>,
+        request_id: RequestId,
+        owner: u32,
+    ) -> ProducerId {
+        let (id, client) = (self.id_base.apply(context.id), self.registry.get_mut(owner));
+        let key =
+            self.producers.insert(Producer::new(id, owner, context.principal(), client.id, request_id, self.time));
         client.producers.insert(request_id, key);
         super::checkpoint::touch_producer(&mut self.changes, key, self.producers.get_mut(key));
-        Ok(Response::ProducerOpened { producer, registration })
+        id
     }
 
     /// Closes a producer. Succeeds if it is already closed.
@@ -304,7 +332,7 @@ impl StateMachine {
     }
 
     #[expect(clippy::too_many_arguments, reason = "they mirror the command's fields")]
-    fn attach_session(
+    pub(super) fn attach_session(
         &mut self,
         context: CommandContext<'_>,
         request_id: RequestId,
@@ -409,6 +437,7 @@ impl StateMachine {
                 emit(Effect::Fenced { registration: id, epoch: current, by: Some(by) });
             }
             self.count_abandoned(key, seen, emit)?;
+            self.follow_inbox(key, emit)?;
         }
         let client = self.registry.get_mut(key);
         client.last_seen = self.time;
@@ -484,6 +513,7 @@ impl StateMachine {
         if client.inbox.lose_connection(&self.messages.spans)? {
             emit(Effect::ConsumerLost { registration: client.id, epoch: client.inbox.epoch(), server });
         }
+        self.follow_inbox(key, emit)?;
         Ok(true)
     }
 
@@ -518,7 +548,7 @@ impl StateMachine {
         Ok(())
     }
 
-    fn detach(
+    pub(super) fn detach(
         &mut self,
         context: CommandContext<'_>,
         registration: RegistrationId,
@@ -538,6 +568,7 @@ impl StateMachine {
         client.inbox.detach(&self.messages.spans, delivered)?;
         client.last_seen = self.time;
         self.count_abandoned(key, seen.0, emit)?;
+        self.follow_inbox(key, emit)?;
         self.touch_destination(key);
         self.emit_presence_changes(key, before, emit);
         Ok(Response::Detached)

@@ -6,6 +6,7 @@ use super::checkpoint::Change;
 use super::queue::consumers::{Attachment, QueueConsumer};
 use super::records::{self, BadRecord, InboxRecord, Kind, MetaRecord, OwnedProducerRecord, ProducerRecord};
 use super::revisions::Revisions;
+use super::sessions::{Link, Session};
 use super::topic_logs::Cursor;
 use restante_proto::{Id, IdBase, Time};
 
@@ -65,7 +66,18 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
             records::encode(&consumer)
         }
         Kind::Cursor => records::encode(&Cursor { is_open: false, ..records::decode_all(value)? }),
-        Kind::Annotation
+        Kind::Session => {
+            let mut session = records::decode_all::<Session>(value)?;
+            if let Link::Connected(_) = session.link {
+                session.link = Link::Restored;
+            }
+            // The client has used these packet ids again since the backup.
+            session.received.clear();
+            session.releasing.clear();
+            records::encode(&session)
+        }
+        Kind::LastValue
+        | Kind::Annotation
         | Kind::Chain
         | Kind::Ready
         | Kind::Schedule
@@ -156,7 +168,7 @@ impl IdRenewal {
             Kind::Topic | Kind::Progress | Kind::Disk | Kind::Server | Kind::Retired => return Ok(()),
             Kind::Messages | Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => return Ok(()),
             Kind::Consumer | Kind::Cursor | Kind::Annotation | Kind::Chain | Kind::Ready => return Ok(()),
-            Kind::Schedule | Kind::IdempotencyKey | Kind::Request => return Ok(()),
+            Kind::Schedule | Kind::IdempotencyKey | Kind::Request | Kind::Session | Kind::LastValue => return Ok(()),
             Kind::Access | Kind::Namespace | Kind::Role | Kind::User | Kind::Token => return Ok(()),
         };
         let mut new_key = key.to_vec();

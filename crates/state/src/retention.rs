@@ -13,13 +13,14 @@ use super::capacity::counted_bytes;
 use super::deadline::Deadline;
 use super::log::{Located, LogId};
 use super::messages::RetainedMessage;
+use super::registry::Role;
 use super::store::inconsistent;
 use super::timers::{Timer, TimerKey, TimerKind};
 
 /// Maximum number of retained messages that one entry evicts by age. The next entry continues with the rest.
 const EVICTED_PER_ENTRY_MAX: usize = 16_384;
 
-fn retention_key(until: Time, log: LogId, offset: u64) -> TimerKey {
+pub(super) fn retention_key(until: Time, log: LogId, offset: u64) -> TimerKey {
     TimerKey { kind: TimerKind::Retention, deadline: Deadline::elapsed(until), ids: [log.0, offset] }
 }
 
@@ -81,12 +82,15 @@ impl StateMachine {
         Ok(())
     }
 
-    fn evict_retained(&mut self, key: u32, offset: u64) -> io::Result<()> {
+    pub(super) fn evict_retained(&mut self, key: u32, offset: u64) -> io::Result<()> {
         let log = self.registry.get(key).inbox.log.id();
         let removed = self.messages.retained.remove([log.0, offset])?;
         let RetainedMessage { span, until } = removed.ok_or_else(|| inconsistent("a retained message is missing"))?;
         if let Some(until) = until {
             self.messages.timers.remove(retention_key(until, log, offset))?;
+        }
+        if self.registry.get(key).role == Role::Anonymous {
+            self.forget_last_value(self.registry.get(key).namespace, span)?;
         }
         let bytes = self.messages.update(span.run, |run| {
             run.retained = run.retained.saturating_sub(1);

@@ -23,7 +23,7 @@ use super::servers::{Progress, Servers};
 use super::topic_logs::Cursor;
 use super::topics::{Subscribed, Topic, TopicId};
 use restante_proto::sharing::InboxSettings;
-use restante_proto::{Name, RegistrationId, ReplicaId};
+use restante_proto::{MessageId, Name, NamespaceId, RegistrationId, ReplicaId};
 
 /// The part of a record's key after its kind.
 pub(super) enum Id<'a> {
@@ -191,6 +191,10 @@ fn cursor(log: LogId, name: &str, cursor: &Cursor, to: &mut impl Records) {
     to.put(Kind::Cursor, Id::Bytes(&named_id(log.0, name)), cursor);
 }
 
+fn last_value(namespace: NamespaceId, topic: &str, message: MessageId, to: &mut impl Records) {
+    to.put(Kind::LastValue, Id::Bytes(&named_id(namespace.0.into(), topic)), &message);
+}
+
 /// Passes on a record of access control, if it exists, and returns its key.
 fn access(state: &StateMachine, key: &AccessKey, to: &mut impl Records) -> Vec<u8> {
     fn put(kind: Kind, id: &[u8], record: Option<&impl Serialize>, to: &mut impl Records) -> Vec<u8> {
@@ -266,6 +270,18 @@ pub(super) fn dirty_key(state: &StateMachine, dirty: &DirtyKey, to: &mut Vec<Cha
             state.cursors.get(*log, name).into_iter().for_each(|existing| cursor(*log, name, existing, to));
             named_key(Kind::Cursor, log.0, name)
         }
+        DirtyKey::Session(log) => {
+            if let Some(session) = state.sessions.by_log.get(log) {
+                to.put(Kind::Session, Id::Numbers(&[log.0]), session);
+            }
+            records::key(Kind::Session, &[log.0])
+        }
+        DirtyKey::LastValue(namespace, topic) => {
+            if let Some(message) = state.last_values.get(*namespace, topic) {
+                last_value(*namespace, topic, message, to);
+            }
+            named_key(Kind::LastValue, namespace.0.into(), topic)
+        }
         DirtyKey::Settings(registration) => {
             state.registry.find(*registration).into_iter().for_each(|client| settings(client, to));
             records::key(Kind::Settings, &[registration.0])
@@ -310,6 +326,10 @@ enum DigestCursor {
     /// The first cursor in this log or a later one that follows the name.
     Cursor(LogId, Option<Name>),
     Access(AccessKey),
+    /// The session of this log or a later one.
+    Session(LogId),
+    /// The first last value in this namespace or a later one that follows the topic.
+    LastValue(u64, Option<Name>),
     Done,
 }
 
@@ -416,7 +436,26 @@ impl StateMachine {
             }
             DigestCursor::Access(ref key) => {
                 access(self, key, to);
-                (self.access.next_key(key).map_or(DigestCursor::Done, DigestCursor::Access), 1)
+                (self.access.next_key(key).map_or(DigestCursor::Session(LogId(0)), DigestCursor::Access), 1)
+            }
+            DigestCursor::Session(log) => {
+                let Some((log, session)) = self.sessions.by_log.range(log..).next() else {
+                    return (DigestCursor::LastValue(0, None), 0);
+                };
+                to.put(Kind::Session, Id::Numbers(&[log.0]), session);
+                (DigestCursor::Session(LogId(log.0 + 1)), 1 + session.subscriptions.len())
+            }
+            DigestCursor::LastValue(namespace, ref after) => {
+                let first = |id| self.last_values.by_namespace.range(NamespaceId(id)..).next();
+                let Some((namespace, topics)) = u32::try_from(namespace).ok().and_then(first) else {
+                    return (DigestCursor::Done, 0);
+                };
+                let after = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+                let Some((topic, message)) = topics.range::<Name, _>((after, Bound::Unbounded)).next() else {
+                    return (DigestCursor::LastValue(u64::from(namespace.0) + 1, None), 0);
+                };
+                last_value(*namespace, topic, *message, to);
+                (DigestCursor::LastValue(namespace.0.into(), Some(topic.clone())), 1)
             }
             DigestCursor::Done => (DigestCursor::Done, 0),
         }

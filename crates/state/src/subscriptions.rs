@@ -152,12 +152,7 @@ impl StateMachine {
                 self.topics.subscribe(context.namespace(), filter.clone(), subscriber, key, subscribed(when_full));
                 self.changes.touch(DirtyKey::Subscription(subscriber, filter));
             }
-            ClientUpdate::UnsubscribeFilter(filter) => {
-                if let Some((filter, _)) = self.config_mut(key).filters.remove_entry(filter) {
-                    self.topics.unsubscribe(context.namespace(), &filter, subscriber);
-                    self.changes.touch(DirtyKey::Subscription(subscriber, filter));
-                }
-            }
+            ClientUpdate::UnsubscribeFilter(filter) => self.remove_filter(key, filter),
             ClientUpdate::SetInbox(settings) => {
                 let limit = RETAINED_MESSAGES_MAX;
                 if settings.retain_messages > limit {
@@ -171,6 +166,15 @@ impl StateMachine {
             }
         }
         Ok(())
+    }
+
+    /// Removes a filter subscription of a client or a queue, if it exists.
+    pub(super) fn remove_filter(&mut self, key: u32, filter: &str) {
+        let subscriber = self.registry.get_mut(key);
+        if let Some((filter, _)) = subscriber.config.as_mut().and_then(|config| config.filters.remove_entry(filter)) {
+            self.topics.unsubscribe(subscriber.namespace, &filter, subscriber.id);
+            self.changes.touch(DirtyKey::Subscription(subscriber.id, filter));
+        }
     }
 
     /// Removes the subscriptions, inbox settings and retained acked messages of a destination that is being deleted.

@@ -3,7 +3,8 @@
 use restante_proto::command::{self, Command};
 use restante_proto::frame;
 use restante_proto::limits;
-use restante_proto::sharing::{AckAndSend, SendOptions, Target, is_topic};
+use restante_proto::session::{SessionChange, Source};
+use restante_proto::sharing::{AckAndSend, SendOptions, Target, is_filter, is_topic};
 
 /// Maximum number of producers that one tick checks for idleness. If more are due, another tick follows immediately.
 pub(super) const TICK_PRODUCERS_MAX: usize = 1024;
@@ -72,6 +73,13 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
                 below = *to;
             }
         }
+        Command::OpenSession { will: Some(will), .. } => {
+            if !is_topic(&will.topic) || !(1..=limits::CONTENT_BYTES_MAX).contains(&content.len()) {
+                return Err(MalformedCommand("the will has an invalid topic or size"));
+            }
+            return Ok((command, content));
+        }
+        Command::UpdateSession { change, .. } => check_session_change(change)?,
         Command::DenySends { count, .. } if !(1..=limits::RUN_MESSAGES_MAX).contains(&(*count as usize)) => {
             return Err(MalformedCommand("the run is empty or too large"));
         }
@@ -92,6 +100,25 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
     if content.is_empty() { Ok((command, content)) } else { Err(MalformedCommand("trailing bytes after the command")) }
 }
 
+fn check_session_change(change: &SessionChange) -> Result<(), MalformedCommand> {
+    let reason = match change {
+        SessionChange::Subscribe { source: Source::Group { name, .. }, .. } if name.contains('/') => {
+            "the group's name has a slash"
+        }
+        SessionChange::Subscribe { source, .. } if source.filter().is_some_and(|filter| !is_filter(filter)) => {
+            "the topic filter is invalid"
+        }
+        SessionChange::ContinueReplay { filter, .. } if !is_filter(filter) => "the topic filter is invalid",
+        SessionChange::Progress { released, delivered, completed }
+            if released.len().max(delivered.len()).max(completed.len()) > limits::PACKET_IDS_MAX =>
+        {
+            "the progress has too many packet ids"
+        }
+        _ => return Ok(()),
+    };
+    Err(MalformedCommand(reason))
+}
+
 fn check_send(to: &Target<'_>, options: SendOptions) -> Result<(), MalformedCommand> {
     let reason = match to {
         Target::Clients(clients) if clients.is_empty() || clients.len() > limits::RECIPIENTS_MAX => {
@@ -100,6 +127,9 @@ fn check_send(to: &Target<'_>, options: SendOptions) -> Result<(), MalformedComm
         Target::Topic(topic) if !is_topic(topic) => "the topic's name is invalid",
         _ if options.delay_ms > 0 && options.deliver_at.is_some() => {
             "the send has both a delay and a delivery instant; use one"
+        }
+        _ if options.last_value.is_some() && (options.receipt || !matches!(to, Target::Topic(_))) => {
+            "only a publish without a delivery receipt can change a last value"
         }
         _ if options.priority > limits::PRIORITY_MAX => "the priority is too high",
         _ if options.receipt && options.idempotency_key.is_some() => {
@@ -123,6 +153,9 @@ fn check_results(operation: &AckAndSend, options: SendOptions, contents: &[u8]) 
     for result in &operation.results {
         if result.options.receipt || result.options.idempotency_key.is_some() {
             return Err(MalformedCommand("a result can have neither a delivery receipt nor an idempotency key"));
+        }
+        if result.options.uses_sessions() {
+            return Err(MalformedCommand("a result can have neither a last value nor a packet id"));
         }
         check_send(&result.to.target(), result.options)?;
     }

@@ -25,7 +25,7 @@ use super::timers::{Timer, TimerKind};
 /// A relation between records.
 #[derive(Clone, Copy)]
 enum Relation {
-    /// A run counts its pending copies, which are spans and delay timers.
+    /// A run counts its pending copies, which are spans, delay timers and wills.
     PendingCopies,
     /// A run counts its retained copies.
     RetainedCopies,
@@ -216,6 +216,9 @@ impl Verifier {
             let counts = &mut self.found.counts;
             counts.backlog = counts.backlog.saturating_add(inbox.backlog());
             counts.backlog_bytes = counts.backlog_bytes.saturating_add(inbox.backlog_bytes());
+        }
+        for will in state.sessions.by_log.values().filter_map(|session| session.held_will()) {
+            self.subtract(Relation::PendingCopies, will.0, 1);
         }
         if let Some(relation) = self.balances.iter().position(|balance| *balance != 0) {
             return Err(LoadError::Inconsistent(MISMATCHES[relation]));

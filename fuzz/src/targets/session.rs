@@ -451,6 +451,8 @@ impl Run {
             | Command::SetQuotas(_)
             | Command::SetInboxQuota { .. }
             | Command::UpdateQuotas { .. }
+            | Command::OpenSession { .. }
+            | Command::UpdateSession { .. }
             | Command::DeclareFeatureLevel { .. }
             | Command::RaiseFeatureLevel { .. }
             | Command::Tick

@@ -204,6 +204,8 @@ impl FrameInterpreter {
                     namespace.0
                 )
             }
+            Command::OpenSession { name, .. } => format!("Open the session of {name}"),
+            Command::UpdateSession { change, .. } => format!("Session: {change:?}"),
             Command::DenySends { sequence, count, .. } => format!("Deny {count} sends from #{sequence}"),
             Command::SetQuotas(_) => "Set quotas".to_owned(),
             Command::Tick => "Tick".to_owned(),
@@ -346,6 +348,8 @@ impl FrameInterpreter {
             Reply::Redirect { reason } => client(format!("Redirect: {reason}")),
             Reply::Clients { clients, .. } => client(format!("{} clients", clients.len())),
             Reply::Status { .. } => client("Status".to_owned()),
+            Reply::SessionOpened { session, .. } => client(format!("Session opened, epoch {}", session.epoch)),
+            Reply::SessionUpdated { .. } => client("Session updated".to_owned()),
             Reply::Cluster { view, .. } => client(format!("The cluster is {}", view.health.name())),
             Reply::Operated { outcome, .. } => client(format!("{outcome:?}")),
             Reply::Answer { messages, .. } => {

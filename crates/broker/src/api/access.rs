@@ -11,6 +11,7 @@ use restante_proto::operation::Operation;
 use restante_proto::permission::{Action, Kind};
 use restante_proto::query::Query;
 use restante_proto::queue::{QueueSetting, RetrySetting};
+use restante_proto::session::{SessionChange, Source, is_assigned_name, plain_filters};
 use restante_proto::sharing::{Address, ClientUpdate, Delivered, Recipients, Target, WhenFull};
 use restante_proto::{ConsumerId, ErrorCode, Name, ProducerId, RegistrationId};
 
@@ -181,6 +182,15 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
             checker.require(Need::On(Action::Manage, Kind::Topic, topic))
         }
         Command::Operate { operation, .. } => check_operation(checker, operation),
+        Command::OpenSession { name, expected, expiry_ms, will, .. } => {
+            // Such a session is new and ends with its connection, so it gives access to nothing that others own.
+            if !(is_assigned_name(name) && *expected == ProducerId::default() && *expiry_ms == Some(0)) {
+                checker.require(Need::On(Action::Manage, Kind::Client, name))?;
+                checker.require(Need::On(Action::Consume, Kind::Client, name))?;
+            }
+            will.iter().try_for_each(|will| check_send(checker, &Target::Topic(&will.topic), content))
+        }
+        Command::UpdateSession { change, .. } => check_session_change(checker, change),
         Command::ReadClock { .. } => Ok(()),
         // Clients change the server list through `AdminRequest`, which checks the quorum before it proposes.
         Command::AddServer { .. }
@@ -199,6 +209,24 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
         | Command::ReassignClients { .. }
         | Command::ActAs(_)
         | Command::DenySends { .. } => Err(not_for_clients()),
+    }
+}
+
+/// The state machine accepts a change only from the connection that has opened the session.
+fn check_session_change(checker: &mut Checker<'_>, change: &SessionChange) -> Result<(), ErrorCode> {
+    match change {
+        SessionChange::Subscribe { source, subscription, .. } => {
+            if let Some(queue) = Source::queue(source).map_err(|bad| ErrorCode::Malformed(bad.to_string()))? {
+                checker.require(Need::On(Action::Consume, Kind::Queue, &queue))?;
+            }
+            let mut filters =
+                source.filter().into_iter().flat_map(|it| plain_filters(it, subscription.includes_parent));
+            filters.try_for_each(|filter| check_subscription(checker, filter, subscription.when_full))
+        }
+        SessionChange::ContinueReplay { filter, includes_parent, .. } => plain_filters(filter, *includes_parent)
+            .try_for_each(|filter| checker.require(Need::On(Action::Subscribe, Kind::Topic, filter))),
+        SessionChange::Claim { consumer, .. } => checker.require(Need::Consumer(*consumer)),
+        SessionChange::Unsubscribe(_) | SessionChange::Progress { .. } | SessionChange::Close { .. } => Ok(()),
     }
 }
 

@@ -9,6 +9,7 @@ use restante_proto::auth::{Proof, Subject};
 use restante_proto::command::REPLY_TO;
 use restante_proto::internal::{ANONYMOUS, is_reply_name, requester_of};
 use restante_proto::permission::{Action, Grants, Kind, Permission};
+use restante_proto::session::is_assigned_name;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, frame};
 use restante_state::StateMachine;
 
@@ -57,14 +58,15 @@ impl<'a> Checker<'a> {
             Need::Producer(id) => {
                 let principal = self.caller.author().principal();
                 let name = |state: &StateMachine| Some(state.producer(id).filter(|it| it.principal == principal)?.name);
-                self.require_on_id(id, name, |name| self.require_sender(name))?;
+                self.require_on_id(id, name, |name| unless_assigned(name, || self.require_sender(name)))?;
                 self.last_producer = Some(id);
                 Ok(())
             }
             Need::Inbox(id) => {
                 let namespace = grants.namespace();
                 let name = |state: &StateMachine| Some(state.consumer(id).filter(|it| it.namespace == namespace)?.name);
-                self.require_on_id(id, name, |name| self.require_on_client(Action::Consume, name))
+                let check = |name: &str| unless_assigned(name, || self.require_on_client(Action::Consume, name));
+                self.require_on_id(id, name, check)
             }
             Need::Consumer(id) => {
                 let principal = self.caller.author().principal();
@@ -193,6 +195,12 @@ impl<'a> Checker<'a> {
             _ => self.grants.denial(permission),
         }
     }
+}
+
+/// Skips `check` for a client with an assigned name. The state machine keeps its producer and its acks to the user who
+/// has opened its session.
+fn unless_assigned(name: &str, check: impl FnOnce() -> Result<(), ErrorCode>) -> Result<(), ErrorCode> {
+    if is_assigned_name(name) { Ok(()) } else { check() }
 }
 
 /// The values of all `reply-to` headers at the front of `content`. Case is ignored, as an HTTP library would.

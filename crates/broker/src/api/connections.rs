@@ -33,6 +33,8 @@ pub enum Port {
     Clients,
     /// The port for other servers.
     Peers,
+    /// A further port for MQTT clients.
+    Mqtt,
 }
 
 /// Counts one inbound connection until it is dropped.
@@ -100,6 +102,11 @@ impl Broker {
             tracing::info!(address = listener.address(), "accepting other servers on the peer port");
             ports.push((Port::Peers, listener));
         }
+        for address in &settings.mqtt.listen {
+            let listener = bind(&*host.network, address).await?;
+            tracing::info!(address = listener.address(), "accepting MQTT clients");
+            ports.push((Port::Mqtt, listener));
+        }
         tracing::info!(name = %settings.name, address = port.address(), data = disk.describe(), "listening");
         if settings.resolves_to_loopback(&port.address()) {
             tracing::warn!(
@@ -119,10 +126,10 @@ impl Broker {
         let (shared, holder) = (&self.0, Holder::new(peer));
         let admission = if self.settings().auth.is_some() {
             let pool = match port {
-                Port::Clients => &shared.unauthenticated_slots,
+                Port::Clients | Port::Mqtt => &shared.unauthenticated_slots,
                 Port::Peers => &shared.unauthenticated_peer_slots,
             };
-            let over_limit = port == Port::Clients && !shared.connection_slots.has_slot_for(&holder);
+            let over_limit = port != Port::Peers && !shared.connection_slots.has_slot_for(&holder);
             pool.displace_oldest(&holder).map(|slot| Admission::new(slot, over_limit, false))
         } else {
             let slot = shared.connection_slots.try_acquire_slot(&holder);

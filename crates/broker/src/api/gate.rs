@@ -50,7 +50,9 @@ fn validate_encoded<'a>(encoded: &'a [u8], this_server: &str) -> Result<(Command
     match command {
         // Reject an attach that names another server: our disconnect notice would not match it, so the consumer would
         // stay online.
-        Command::Attach { server, .. } | Command::Consume { server, .. } if server != this_server => {
+        Command::Attach { server, .. } | Command::Consume { server, .. } | Command::OpenSession { server, .. }
+            if server != this_server =>
+        {
             Err(ErrorCode::Malformed(format!(
                 "a consumer must attach to the server it is connected to, which is {this_server}, not {server}"
             )))

@@ -204,13 +204,22 @@ impl Pipeline {
     ///
     /// Call it whenever the connection can take more. Once it returns no events, wait with [`Self::woken`].
     pub fn take_events(&self) -> EventBatch<'_> {
+        let (node, caller) = (&self.session.node, &self.session.caller);
+        match caller.is_revocable() && caller.standing(Some(node)).is_err() {
+            true => self.take_replies(),
+            false => self.batch(node.dispatcher.collect(self.id)),
+        }
+    }
+
+    /// Like [`Self::take_events`], but selects no further deliveries. Use it while the client cannot take any. Nothing
+    /// wakes the pipeline for those that are left, so call `take_events` once it can.
+    pub fn take_replies(&self) -> EventBatch<'_> {
+        let drained = self.session.node.registry.lock().drain(self.id);
+        self.batch(drained)
+    }
+
+    fn batch(&self, Drained { events, ending, reads_paused, permits }: Drained) -> EventBatch<'_> {
         let node = &self.session.node;
-        let caller = &self.session.caller;
-        let Drained { events, ending, reads_paused, permits } =
-            match caller.is_revocable() && caller.standing(Some(node)).is_err() {
-                true => node.registry.lock().drain(self.id),
-                false => node.dispatcher.collect(self.id),
-            };
         self.audit_replies(&events);
         EventBatch {
             events,

@@ -3,6 +3,7 @@
 use restante_proto::access::{AccessChange, ListChange, TokenKind};
 use restante_proto::command::Command;
 use restante_proto::operation::Operation;
+use restante_proto::session::{ASSIGNED_PREFIX, is_assigned_name};
 use restante_proto::sharing::{ClientUpdate, Target};
 use restante_proto::{AccessKind, ErrorCode, NameKind, command, frame, limits};
 use restante_state::check_command;
@@ -26,6 +27,12 @@ pub(crate) fn validate_command(command: &Command<'_>, content: &[u8]) -> Result<
         Command::SendWithOptions { to, .. } => validate_target(to).and_then(|()| validate_content(content)),
         Command::SendBatch { to, sizes, .. } => {
             validate_target(to).and_then(|()| validate_run(sizes.iter().copied(), content))
+        }
+        Command::Register { name, .. } if is_assigned_name(name) => Err(ErrorCode::InvalidSetting(format!(
+            "names that start with {ASSIGNED_PREFIX} are reserved for MQTT clients without an id; choose another name"
+        ))),
+        Command::OpenSession { name, will, .. } => {
+            validate_name(name).and_then(|()| will.iter().try_for_each(|_| validate_content(content)))
         }
         Command::Register { name, server, .. }
         | Command::Attach { name, server, .. }

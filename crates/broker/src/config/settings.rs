@@ -10,6 +10,7 @@ use restante_storage::CheckpointSettings;
 
 use crate::auth::settings::AuthSettings;
 use crate::config::batch_limits::BatchLimits;
+use crate::config::mqtt::MqttSettings;
 use crate::config::proxy::{AllowLists, BasePath, TrustedProxies};
 use crate::config::security::PeerPort;
 
@@ -46,6 +47,8 @@ pub struct Settings {
     pub base_path: BasePath,
     /// The proxies that may state a client's address.
     pub trusted_proxies: TrustedProxies,
+    /// The settings for MQTT clients.
+    pub mqtt: MqttSettings,
     /// A separate port for other servers. The listen address then refuses them.
     pub peer_port: Option<PeerPort>,
     /// Whether anyone may use the peer protocol if `tls` has no certificate for it. Otherwise no one may.
@@ -188,6 +191,7 @@ impl Settings {
             allow_lists: AllowLists::default(),
             base_path: BasePath::default(),
             trusted_proxies: TrustedProxies::default(),
+            mqtt: MqttSettings::default(),
             peer_port: None,
             accepts_plain_peers: true,
             auth: None,

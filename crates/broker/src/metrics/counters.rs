@@ -70,6 +70,7 @@ impl Counters {
                     SendRejection::QueueFull => metrics.hit(Limit::Queue),
                     SendRejection::SubscriberFull => metrics.hit(Limit::Subscriber),
                     SendRejection::TooManyKeys { .. } => metrics.hit(Limit::Keys),
+                    SendRejection::TooManyLastValues { .. } => metrics.hit(Limit::Topics),
                     SendRejection::StorageQuota { .. } => metrics.hit(Limit::NamespaceStorage),
                     SendRejection::NoSuchClient
                     | SendRejection::PermissionDenied

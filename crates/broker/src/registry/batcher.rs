@@ -354,6 +354,7 @@ pub(crate) fn is_replay_unsafe(command: &Command<'_>) -> bool {
             | Command::DeleteTopic { .. }
             | Command::Attach { .. }
             | Command::AttachSessionless { .. }
+            | Command::OpenSession { .. }
             | Command::Receive { .. }
             | Command::Join { .. }
             | Command::AddServer { .. }

@@ -184,10 +184,13 @@ impl RegistryState {
         if !self.sessions.contains_key(&id) {
             // The session closed while its attach was in flight, so report the consumer as lost. Skip that if it has
             // reattached here. If it reattached elsewhere, the state machine ignores the report.
-            if let Response::Attached { registration, epoch, .. } = answer
-                && self.session_of(*registration, Attachment::Inbox(*epoch)).is_none()
-            {
-                self.report_lost(*registration, Attachment::Inbox(*epoch), false);
+            let attached = match answer {
+                Response::Attached { registration, epoch, .. } => Some((*registration, Attachment::Inbox(*epoch))),
+                Response::SessionOpened(session) => Some((session.registration, Attachment::Inbox(session.epoch))),
+                _ => None,
+            };
+            if let Some((key, attachment)) = attached.filter(|(key, to)| self.session_of(*key, *to).is_none()) {
+                self.report_lost(key, attachment, false);
             }
             return;
         }
@@ -206,6 +209,13 @@ impl RegistryState {
                 self.add_consumer(*registration, LocalConsumer::new(id, Attachment::Inbox(*epoch), acked.0 + 1));
                 Reply::Attached { request_id, registration: *registration, epoch: *epoch, acked: *acked }
             }
+            Response::SessionOpened(session) => {
+                self.route_producer((principal, session.producer), id);
+                let consumer = LocalConsumer::new(id, Attachment::Inbox(session.epoch), session.acked.0 + 1);
+                self.add_consumer(session.registration, consumer);
+                Reply::SessionOpened { request_id, session: session.clone() }
+            }
+            Response::SessionUpdated(copied) => Reply::SessionUpdated { request_id, copied: copied.clone() },
             Response::Detached => Reply::Detached { request_id },
             Response::Clock(time) => Reply::Clock { request_id, time: *time },
             Response::Done => Reply::Done { request_id },

@@ -6,6 +6,7 @@
 
 use restante_proto::command::Command;
 use restante_proto::operation::Operation;
+use restante_proto::session::SessionChange;
 use restante_proto::{ProducerId, limits};
 
 use crate::registry::author::Author;
@@ -18,6 +19,7 @@ pub(crate) fn may_overtake(command: &Command<'_>) -> bool {
     match command {
         Command::Attach { .. } | Command::Ack { .. } | Command::Detach { .. } => true,
         Command::Consume { .. } | Command::Settle { .. } | Command::CloseConsumer { .. } => true,
+        Command::UpdateSession { change, .. } => matches!(change, SessionChange::Progress { .. }),
         Command::Operate { operation, .. } => matches!(
             operation,
             Operation::NackInbox { .. }

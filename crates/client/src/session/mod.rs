@@ -398,6 +398,8 @@ impl Session {
                 let current = self.link.server_name().clone();
                 self.link.servers.learn(&current, &servers);
             }
+            // This client keeps its own state, so it opens no session in the cluster.
+            Reply::SessionOpened { .. } | Reply::SessionUpdated { .. } => {}
         }
         Ok(())
     }

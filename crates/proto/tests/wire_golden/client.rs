@@ -15,6 +15,8 @@ use restante_proto::query::{Answer, Query};
 use restante_proto::queue::{DeadLetter, History, LeaseStatus, Tags};
 use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::Bookmark;
+use restante_proto::session::{Copied, Copies, SessionState, SessionSubscription, Source};
+use restante_proto::sharing::WhenFull;
 use restante_proto::sharing::{Address, DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Unreached};
 use restante_proto::{
     AccessKind, ClusterId, Epoch, ErrorCode, ExceededQuota, FeatureLevel, InboxQuota, Offset, SendOutcome,
@@ -125,8 +127,24 @@ mod replies {
         Deliver, Acked, Fenced, Rejected, Redirect, Clients, Status, Done, Servers,
         BackupStarted, BackupPart, DeliveryReceipt, Withdrawn, Topics, Subscribers,
         Retained, Inbox, Presence, Peeked, Clock, Operated, Answer, Consuming, Leased, Settled, LeasesExpired,
-        ConsumerDetached, TokenCreated, SendDenied, AckDenied, Cluster,
+        ConsumerDetached, TokenCreated, SendDenied, AckDenied, Cluster, SessionOpened, SessionUpdated,
     );
+
+    fn session_state() -> SessionState {
+        let source = Source::Topics(name("a.>"));
+        let subscription = SessionSubscription { includes_parent: true, when_full: WhenFull::Skip, options: 300 };
+        SessionState {
+            is_resumed: true,
+            registration: ID,
+            epoch: Epoch(2),
+            acked: Offset(3),
+            producer: ID,
+            subscriptions: vec![(source.clone(), subscription)],
+            received: vec![300],
+            releasing: vec![7],
+            copies: vec![Copies { first: Offset(4), last: Offset(5), source }],
+        }
+    }
 
     fn delivery(offset: u64, redelivered: bool, content_bytes: u32) -> Delivery {
         Delivery {
@@ -387,6 +405,15 @@ mod replies {
             ("", Reply::Detached { request_id }, b""),
             ("", Reply::Deliver { registration, epoch, deliveries }, b"\x00x\x00\x00w\x00yz"),
             ("", Reply::Acked { registration, epoch, up_to: Offset(200) }, b""),
+            ("", Reply::SessionOpened { request_id, session: Box::new(session_state()) }, b""),
+            (
+                "",
+                Reply::SessionUpdated {
+                    request_id,
+                    copied: Box::new(Copied { copies: session_state().copies.pop(), next: Some(name("a.b")) }),
+                },
+                b"",
+            ),
             ("", Reply::AckDenied { registration, epoch, user: "alice".to_owned() }, b""),
             (".by-newer", Reply::Fenced { registration, epoch, by: Some(Epoch(3)) }, b""),
             (".by-end", Reply::Fenced { registration, epoch, by: None }, b""),
@@ -525,7 +552,7 @@ mod outcomes {
         use super::*;
         variants!(SendRejection: NoSuchClient, InboxFull, Recipients, NoSubscribers, TooManyInboxes, NoCapacityForReceipt,
             TooManyScheduled, NoSuchQueue, QueueFull, SubscriberFull, KeyReused, TooManyKeys, DeliveryEnded,
-            PermissionDenied, StorageQuota);
+            PermissionDenied, StorageQuota, TooManyLastValues);
         pub const ALL: &[&str] = VARIANTS;
         pub fn name(value: SendRejection) -> &'static str {
             variant(&value)
@@ -560,6 +587,7 @@ mod outcomes {
             SendRejection::DeliveryEnded(LeaseStatus::Expired),
             SendRejection::PermissionDenied,
             SendRejection::StorageQuota { limit: 300 },
+            SendRejection::TooManyLastValues { limit: 300 },
         ] {
             all.push(rejections::name(error_code));
             let value = SendOutcome::Rejected(error_code);

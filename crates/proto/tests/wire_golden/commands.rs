@@ -7,8 +7,10 @@ use restante_proto::command::{Command, decode_content, encode_content};
 use restante_proto::operation::Operation;
 use restante_proto::queue::{Nack, Settlement, Tags};
 use restante_proto::quota::ClusterQuota;
+use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source, Will};
 use restante_proto::sharing::{
-    AckAndSend, Address, ClientUpdate, Delivered, InboxSettings, Overflow, ResultHeader, SendOptions, Target, WhenFull,
+    AckAndSend, Address, ClientUpdate, Delivered, InboxSettings, LastValue, Overflow, ResultHeader, SendOptions,
+    Target, WhenFull,
 };
 use restante_proto::{Epoch, FeatureLevel, Offset, Quotas, Sequence, Tag, Time, Timestamp, frame};
 
@@ -19,7 +21,7 @@ variants!(Command:
         ConsumerLost, AddServer, RemoveServer, AssignServer, ReassignClients, AttachSessionless, AckSessionless, SetDrained,
         SendWithOptions, CollectReceipts, CreateTopic, DeleteTopic, UpdateClient, StreamOpened, ReadClock, SendBatch,
         DeclareFeatureLevel, RaiseFeatureLevel, SetInboxQuota, Operate, Consume, Receive, Settle, CloseConsumer,
-        QueueConsumerLost, ActAs, DenySends, UpdateQuotas,
+        QueueConsumerLost, ActAs, DenySends, UpdateQuotas, OpenSession, UpdateSession,
 );
 
 fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
@@ -81,6 +83,27 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         (Tag(4).into(), Settlement::Extend { lease_ms: Some(300) }),
     ];
     let (request_id, queue, lease_ms) = (REQUEST_ID, "jobs", Some(5000));
+    let will = Some(Will { topic: name("status"), last_value: Some(LastValue::Clear), ttl_ms: 300, delay_ms: 7 });
+    let open_session = Command::OpenSession {
+        request_id,
+        name: "bob",
+        server: "a",
+        expected: ID,
+        is_clean: true,
+        expiry_ms: Some(300),
+        prefetch: 64,
+        will,
+    };
+    let update = |change| Command::UpdateSession { request_id, producer: ID, change };
+    let group = Source::Group { name: name("workers"), filter: name("a.>") };
+    let subscription = SessionSubscription { includes_parent: true, when_full: WhenFull::Reject, options: 300 };
+    let retained_publish = Command::SendWithOptions {
+        producer: ID,
+        sequence: Sequence(2),
+        confirmed: Sequence(1),
+        to: Target::Topic("lamp"),
+        options: SendOptions { last_value: Some(LastValue::Set), packet_id: Some(300), ..SendOptions::default() },
+    };
     vec![
         ("", send, b"\x00hello"),
         (
@@ -203,6 +226,30 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("", Command::ActAs(access::actor()), b""),
         ("", Command::DenySends { producer: ID, sequence: Sequence(300), confirmed: Sequence(2), count: 3 }, b""),
         ("", Command::UpdateQuotas { request_id, changes: vec![ClusterQuota::Clients(300)] }, b""),
+        ("", open_session, b"\0gone"),
+        (".subscribe", update(SessionChange::Subscribe { source: group, subscription, replay: Replay::IfNew }), b""),
+        (
+            ".replay",
+            update(SessionChange::ContinueReplay { filter: name("a.>"), includes_parent: true, from: name("a.b") }),
+            b"",
+        ),
+        (".unsubscribe", update(SessionChange::Unsubscribe(Source::Topics(name("a.>")))), b""),
+        (
+            ".progress",
+            update(SessionChange::Progress {
+                released: vec![1],
+                delivered: vec![(Offset(300), 2)],
+                completed: vec![3],
+            }),
+            b"",
+        ),
+        (
+            ".claim",
+            update(SessionChange::Claim { source: Source::Queue(name("jobs")), consumer: ID, tag: Tag(300) }),
+            b"",
+        ),
+        (".close", update(SessionChange::Close { expiry_ms: None, publishes_will: true, delivered: Offset(300) }), b""),
+        (".last-value", retained_publish, b"\0on"),
     ]
 }
 

@@ -325,6 +325,7 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
                 priority: 0,
                 idempotency_key,
                 mandatory,
+                ..SendOptions::default()
             };
             return Some((Command::SendWithOptions { producer, sequence, confirmed, to, options }, CONTENTS[content]));
         }

@@ -289,6 +289,7 @@ fn random_options(random: &mut SeededRng) -> SendOptions {
         priority: if random.random_bool(0.3) { random.random_range(1..=PRIORITY_MAX) } else { 0 },
         idempotency_key: (!receipt && random.random_bool(0.5)).then(|| random.random_range(1..=4)),
         mandatory: random.random_bool(0.2),
+        ..SendOptions::default()
     }
 }
 

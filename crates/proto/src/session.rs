@@ -1,0 +1,229 @@
+//! Client sessions: the state that the cluster keeps for a client that keeps none itself, such as an MQTT client.
+//!
+//! A session belongs to a client and its inbox. [`Command::OpenSession`] registers the client if necessary, attaches to
+//! the inbox and opens a producer, all at once, and fences the session's previous connection. The producer then
+//! identifies the connection in every [`SessionChange`].
+//!
+//! When the connection ends, the session publishes its will and waits for its expiry. An expired session is removed with
+//! its subscriptions, and with the client's registration if it created that.
+//!
+//! [`Command::OpenSession`]: crate::command::Command::OpenSession
+
+use serde::{Deserialize, Serialize};
+
+use crate::sharing::{LastValue, WhenFull};
+use crate::topic::{Levels, Spelling, matches_filter};
+use crate::types::{BadName, ConsumerId, Epoch, Name, Offset, ProducerId, RegistrationId, Tag};
+
+/// The start of the names that servers assign to clients that have none.
+pub const ASSIGNED_PREFIX: &str = "$auto-";
+
+/// Whether `name` is reserved for servers to assign. Any user may open a new session under such a name, if the session
+/// ends with its connection.
+pub fn is_assigned_name(name: &str) -> bool {
+    name.starts_with(ASSIGNED_PREFIX)
+}
+
+/// What a session subscribes to. Filters are in the native spelling.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Source {
+    /// The topics that match a filter. They feed the client's inbox.
+    Topics(Name),
+    /// The topics that match a filter, shared with the other members of a group. They feed a queue, which the first
+    /// member creates. When the last member leaves, the queue is unsubscribed, and deleted if it is empty.
+    Group {
+        /// The group's name, which has no slash.
+        name: Name,
+        /// The filter.
+        filter: Name,
+    },
+    /// An existing queue.
+    Queue(Name),
+}
+
+impl Source {
+    /// The topic filter, unless the source is a plain queue.
+    pub fn filter(&self) -> Option<&Name> {
+        match self {
+            Self::Topics(filter) | Self::Group { filter, .. } => Some(filter),
+            Self::Queue(_) => None,
+        }
+    }
+
+    /// The queue to consume from, unless the source feeds the inbox. That of a group is called `$share/GROUP/FILTER`,
+    /// with the filter in the MQTT spelling.
+    ///
+    /// # Errors
+    /// [`BadName`] if the filter is invalid or the queue's name would be too long.
+    pub fn queue(&self) -> Result<Option<Name>, BadName> {
+        match self {
+            Self::Topics(_) => Ok(None),
+            Self::Group { name, filter } => {
+                let filter = Levels::parse(filter, Spelling::Native)?.spell(Spelling::Mqtt);
+                Name::new(&format!("$share/{name}/{filter}")).map(Some)
+            }
+            Self::Queue(name) => Ok(Some(name.clone())),
+        }
+    }
+}
+
+/// The settings of one subscription of a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionSubscription {
+    /// Whether a filter such as `a.>` also matches `a`.
+    pub includes_parent: bool,
+    /// What a publish does if the inbox or the group's queue is full.
+    pub when_full: WhenFull,
+    /// Stored for the protocol adapter, which defines their meaning.
+    pub options: u64,
+}
+
+/// The plain filters that stand for `filter`: itself, and if `includes_parent` is set, itself without a final `.>`.
+pub fn plain_filters(filter: &str, includes_parent: bool) -> impl Iterator<Item = &str> {
+    std::iter::once(filter).chain(filter.strip_suffix(".>").filter(|parent| includes_parent && !parent.is_empty()))
+}
+
+/// Whether `topic` matches one of the [`plain_filters`].
+pub fn matches_subscription(topic: &str, filter: &str, includes_parent: bool) -> bool {
+    plain_filters(filter, includes_parent).any(|filter| matches_filter(topic, filter))
+}
+
+/// A message that the cluster publishes when a session's connection ends. Its content follows the command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Will {
+    /// The topic.
+    pub topic: Name,
+    /// How it changes the topic's last value.
+    pub last_value: Option<LastValue>,
+    /// Time to live in milliseconds, counted from its publication. 0 means no TTL.
+    pub ttl_ms: u64,
+    /// How long the client has to resume the session, which cancels the will. It is published at the latest when the
+    /// session ends.
+    pub delay_ms: u64,
+}
+
+/// Whether a subscription starts with the last values of the topics that it matches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Replay {
+    /// It starts with the next publish.
+    Never,
+    /// Only if the session had no subscription to that source.
+    IfNew,
+    /// Also if it replaces a subscription.
+    Always,
+}
+
+/// A change to a session. Each is answered with [`Reply::SessionUpdated`](crate::client::Reply::SessionUpdated).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SessionChange {
+    /// Adds or replaces a subscription.
+    Subscribe {
+        /// What to subscribe to.
+        source: Source,
+        /// The settings.
+        subscription: SessionSubscription,
+        /// Whether to copy last values into the inbox. Only [`Source::Topics`] has them.
+        replay: Replay,
+    },
+    /// Continues to copy the last values for a subscription to [`Source::Topics`]. Does nothing if that has ended.
+    ContinueReplay {
+        /// The subscription's filter.
+        filter: Name,
+        /// As in the subscription.
+        includes_parent: bool,
+        /// The [`Copied::next`] of the previous step.
+        from: Name,
+    },
+    /// Removes a subscription, if it exists.
+    Unsubscribe(Source),
+    /// Records the progress of exactly-once exchanges with the client. Each list has at most
+    /// [`PACKET_IDS_MAX`](crate::limits::PACKET_IDS_MAX) items.
+    Progress {
+        /// The client will not resend these publishes, so their ids leave [`SessionState::received`].
+        released: Vec<u16>,
+        /// The client has these messages. They are acked, and their ids join [`SessionState::releasing`].
+        delivered: Vec<(Offset, u16)>,
+        /// The client has forgotten these ids, so they leave [`SessionState::releasing`].
+        completed: Vec<u16>,
+    },
+    /// Moves a leased message into the inbox, so that no other consumer can get it. Does nothing if the lease has ended.
+    Claim {
+        /// The subscription that the message is for.
+        source: Source,
+        /// The consumer that holds the lease.
+        consumer: ConsumerId,
+        /// The lease.
+        tag: Tag,
+    },
+    /// Ends the connection.
+    Close {
+        /// Replaces the session's expiry, unless that is 0.
+        expiry_ms: Option<u64>,
+        /// Whether the will is published or discarded.
+        publishes_will: bool,
+        /// The last offset that was sent to the client.
+        delivered: Offset,
+    },
+}
+
+/// Messages that were copied into the inbox for one subscription: last values, or a claimed message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Copies {
+    /// The first of their offsets.
+    pub first: Offset,
+    /// The last of their offsets.
+    pub last: Offset,
+    /// The subscription.
+    pub source: Source,
+}
+
+/// What a [`SessionChange`] has copied into the inbox.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Copied {
+    /// The messages, if there are any.
+    pub copies: Option<Copies>,
+    /// Set if a replay has reached its limit of work. Continue it with [`SessionChange::ContinueReplay`].
+    pub next: Option<Name>,
+}
+
+/// A session as its new connection finds it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionState {
+    /// Whether the session existed before.
+    pub is_resumed: bool,
+    /// The client's inbox.
+    pub registration: RegistrationId,
+    /// The epoch under which the connection consumes it.
+    pub epoch: Epoch,
+    /// Its ack floor.
+    pub acked: Offset,
+    /// The connection's producer. It has no idle timeout, and is closed with the connection.
+    pub producer: ProducerId,
+    /// The subscriptions.
+    pub subscriptions: Vec<(Source, SessionSubscription)>,
+    /// The [packet ids](crate::sharing::SendOptions::packet_id) of the publishes that are stored and not yet released.
+    pub received: Vec<u16>,
+    /// The packet ids of the deliveries that are acked and not yet completed, oldest first.
+    pub releasing: Vec<u16>,
+    /// The copies that may still be in the inbox, in offset order.
+    pub copies: Vec<Copies>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parent_is_matched_only_on_request() {
+        assert!(matches_subscription("a", "a.>", true) && matches_subscription("a.b", "a.>", true));
+        assert!(!matches_subscription("a", "a.>", false) && !matches_subscription("b", "a.>", true));
+        assert_eq!(plain_filters(".>", true).collect::<Vec<_>>(), [".>"], "no topic is empty");
+    }
+
+    #[test]
+    fn queue_of_a_group_is_named_as_in_mqtt() {
+        let name = |text| Name::new(text).unwrap();
+        let group = Source::Group { name: name("workers"), filter: name("jobs.*.v1%2E2.>") };
+        assert_eq!(group.queue(), Ok(Some(name("$share/workers/jobs/+/v1.2/#"))));
+    }
+}

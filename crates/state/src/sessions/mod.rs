@@ -1,0 +1,164 @@
+//! Client sessions. See [`restante_proto::session`].
+//!
+//! A session follows its inbox: whatever ends the attachment that it was opened with also disconnects it. Sessions are
+//! removed only at the end of an entry, so that no command loses the client that it is working on. Ids here are without
+//! the cluster's id base.
+
+mod changes;
+mod lifecycle;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use restante_proto::session::{Copies, SessionSubscription, Source, Will};
+use restante_proto::{Epoch, Id, MessageId, Name, NamespaceId, ProducerId, Time};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::lifecycle::NewSession;
+use crate::StateMachine;
+use crate::checkpoint::DirtyKey;
+use crate::log::LogId;
+
+/// Whether a session has a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Link {
+    /// It consumes the inbox under this epoch.
+    Connected(Epoch),
+    /// It was connected when a backup was taken. The first entry after the restore disconnects it.
+    Restored,
+    /// It ends at this time unless it is resumed.
+    Disconnected { until: Option<Time> },
+}
+
+/// A will whose message is stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoredWill {
+    pub will: Will,
+    pub message: MessageId,
+    /// `None` while the session holds the message. Otherwise that is a delayed publish, which is due at this time.
+    pub due: Option<Time>,
+}
+
+/// The session of one client.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Session {
+    /// Whether it has registered the client, which then ends with it.
+    pub owns_registration: bool,
+    /// The producer of its latest connection.
+    pub producer: Id,
+    pub link: Link,
+    /// How long it outlives a connection; `None` for ever.
+    pub expiry_ms: Option<u64>,
+    pub will: Option<Box<StoredWill>>,
+    pub subscriptions: BTreeMap<Source, SessionSubscription>,
+    pub received: BTreeSet<u16>,
+    pub releasing: Vec<u16>,
+    pub copies: Vec<Copies>,
+}
+
+impl Session {
+    /// The message of the will, if the session holds a copy of it.
+    pub fn held_will(&self) -> Option<MessageId> {
+        self.will.as_ref().filter(|will| will.due.is_none()).map(|will| will.message)
+    }
+
+    /// When the state machine must next act on the session by itself.
+    fn due(&self) -> Option<Time> {
+        match self.link {
+            Link::Connected(_) => None,
+            Link::Restored => Some(Time(0)),
+            Link::Disconnected { until } => until,
+        }
+    }
+}
+
+/// All sessions, by the log of their client's inbox.
+#[derive(Debug, Default)]
+pub(crate) struct Sessions {
+    pub by_log: BTreeMap<LogId, Box<Session>>,
+    due: BTreeSet<(Time, LogId)>,
+    /// Number of sessions in each [`Source::Group`].
+    members: BTreeMap<(NamespaceId, Name, Name), u64>,
+}
+
+impl Sessions {
+    /// The session with the earliest expiry.
+    pub fn next_due(&self) -> Option<(Time, LogId)> {
+        self.due.first().copied()
+    }
+
+    /// Adds a session that was read from a checkpoint.
+    pub fn load(&mut self, namespace: NamespaceId, log: LogId, session: Box<Session>) {
+        session.subscriptions.keys().for_each(|source| self.join(namespace, source));
+        self.put(log, session);
+    }
+
+    fn put(&mut self, log: LogId, session: Box<Session>) {
+        self.due.extend(session.due().map(|at| (at, log)));
+        self.by_log.insert(log, session);
+    }
+
+    fn take(&mut self, log: LogId) -> Option<Box<Session>> {
+        let session = self.by_log.remove(&log)?;
+        session.due().map(|at| self.due.remove(&(at, log)));
+        Some(session)
+    }
+
+    fn join(&mut self, namespace: NamespaceId, source: &Source) {
+        if let Source::Group { name, filter } = source {
+            *self.members.entry((namespace, name.clone(), filter.clone())).or_default() += 1;
+        }
+    }
+
+    /// Returns whether the last member has left a group.
+    fn leave(&mut self, namespace: NamespaceId, source: &Source) -> bool {
+        let Source::Group { name, filter } = source else { return false };
+        let group = (namespace, name.clone(), filter.clone());
+        match self.members.get_mut(&group) {
+            Some(count @ 2..) => *count -= 1,
+            _ => return self.members.remove(&group).is_some(),
+        }
+        false
+    }
+}
+
+impl StateMachine {
+    fn session(&self, key: u32) -> Option<&Session> {
+        self.sessions.by_log.get(&self.registry.get(key).log_id()).map(|session| &**session)
+    }
+
+    /// Removes the session of the client at `key`. Unless it ends, give it back with [`Self::put_session`].
+    fn take_session(&mut self, key: u32) -> Option<Box<Session>> {
+        let log = self.registry.get(key).log_id();
+        let session = self.sessions.take(log)?;
+        self.changes.touch(DirtyKey::Session(log));
+        Some(session)
+    }
+
+    fn put_session(&mut self, key: u32, session: Box<Session>) {
+        let log = self.registry.get(key).log_id();
+        self.changes.touch(DirtyKey::Session(log));
+        self.sessions.put(log, session);
+    }
+
+    /// Whether the producer at `key` belongs to the connection of a session.
+    pub(crate) fn is_session_producer(&self, key: u32) -> bool {
+        let producer = self.producers.get(key);
+        self.session(producer.owner).is_some_and(|session| self.id_base.apply(session.producer) == producer.id)
+    }
+
+    /// Records that a publish with this packet id is stored, if the producer at `key` belongs to a session.
+    pub(crate) fn record_packet_id(&mut self, key: u32, packet_id: u16) {
+        let client = self.producers.get(key).owner;
+        if self.is_session_producer(key)
+            && let Some(mut session) = self.take_session(client)
+        {
+            session.received.insert(packet_id);
+            self.put_session(client, session);
+        }
+    }
+
+    /// The producer of the latest connection of the session at `key`, or 0 if the client has no session.
+    fn latest_connection(&self, key: Option<u32>) -> ProducerId {
+        key.and_then(|key| self.session(key)).map_or(Id(0), |session| self.id_base.apply(session.producer))
+    }
+}
