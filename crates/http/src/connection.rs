@@ -25,7 +25,7 @@ use crate::transport::forwarded::Forwarded;
 use crate::transport::io::{Io, Timer};
 use crate::transport::link::Link;
 use crate::transport::request_id;
-use crate::{legacy, pages, v1};
+use crate::{legacy, mqtt, pages, v1};
 
 /// Size limit of hyper's buffer for one connection.
 const CONNECTION_BUFFER_BYTES: usize = 4 * limits::HTTP_HEAD_BYTES_MAX;
@@ -42,6 +42,8 @@ static ROUTER: LazyLock<Router> =
 /// `prefix` holds the bytes already read from the connection. If `over_limit` is set, the server has too many
 /// connections: it answers one request, with 503 unless that is a health check or a metrics scrape.
 ///
+/// If a request opens a WebSocket for MQTT, it returns the byte stream inside that.
+///
 /// # Errors
 /// If the connection fails.
 pub async fn serve(
@@ -50,7 +52,7 @@ pub async fn serve(
     connection: Connection,
     over_limit: bool,
     shutdown: WatchReceiver<bool>,
-) -> std::io::Result<()> {
+) -> std::io::Result<Option<Connection>> {
     let io = Io::new(prefix, connection.reader, connection.writer);
     let link = Arc::new(Link::new(connection.peer, connection.tls));
     let base = broker.settings().base_path.clone();
@@ -59,13 +61,19 @@ pub async fn serve(
     tokio::select! {
         biased;
         ended = base_path::scope(base, serve_requests(io, context, shutdown)) => ended,
-        () = link.revoked() => Ok(()),
+        () = link.revoked() => Ok(None),
     }
 }
 
-async fn serve_requests(io: Io, context: Context, mut shutdown: WatchReceiver<bool>) -> std::io::Result<()> {
+async fn serve_requests(
+    io: Io,
+    context: Context,
+    mut shutdown: WatchReceiver<bool>,
+) -> std::io::Result<Option<Connection>> {
     let (upgrade, over_limit) = (context.upgrade.clone(), context.over_limit);
-    let service = service_fn(move |request| handle(context.clone(), request));
+    let handover = mqtt::Handover::default();
+    let shared = handover.clone();
+    let service = service_fn(move |request| handle(context.clone(), shared.clone(), request));
     let head_timeout = if over_limit { limits::HTTP_HEAD_TIMEOUT / 10 } else { limits::HTTP_HEAD_TIMEOUT };
     let serving = http1::Builder::new()
         .timer(Timer)
@@ -90,11 +98,16 @@ async fn serve_requests(io: Io, context: Context, mut shutdown: WatchReceiver<bo
     // Dropping the connection fails a pending upgrade, which lets its WebSocket session clean up.
     drop(serving);
     upgrade.run().await;
-    ended.map_err(std::io::Error::other)
+    ended.map_err(std::io::Error::other)?;
+    handover.take().await
 }
 
 /// Routes one request, and records it in the log and the metrics.
-async fn handle(context: Context, request: Request<Incoming>) -> Result<Response, Infallible> {
+async fn handle(
+    context: Context,
+    handover: mqtt::Handover,
+    request: Request<Incoming>,
+) -> Result<Response, Infallible> {
     let (broker, over_limit) = (context.broker.clone(), context.over_limit);
     let id = request_id::from_headers(request.headers()).unwrap_or_else(|| generate_request_id(&context));
     // The query is never logged, because it may hold a ticket. A path holds a token if that is mistaken for its id.
@@ -102,7 +115,7 @@ async fn handle(context: Context, request: Request<Incoming>) -> Result<Response
     let span = tracing::debug_span!("request", id, method = %request.method(), path);
     context.link.set_recipient(None);
 
-    let mut response = route(context, request).instrument(span.clone()).await?;
+    let mut response = route(context, handover, request).instrument(span.clone()).await?;
 
     let status = response.status();
     span.in_scope(|| tracing::debug!(status = status.as_u16(), "answered"));
@@ -114,21 +127,28 @@ async fn handle(context: Context, request: Request<Incoming>) -> Result<Response
         response.headers_mut().insert(request_id::HEADER, id);
     }
     // An unauthenticated connection is closed soon, which would interrupt a later request.
-    if over_limit || broker.is_unauthenticated() {
+    if (over_limit || broker.is_unauthenticated()) && status != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     Ok(response)
 }
 
 /// Resolves the base path and the headers of proxies, and calls the request's handler.
-async fn route(mut context: Context, mut request: Request<Incoming>) -> Result<Response, Infallible> {
+async fn route(
+    mut context: Context,
+    handover: mqtt::Handover,
+    mut request: Request<Incoming>,
+) -> Result<Response, Infallible> {
     let settings = context.broker.settings();
+    context.forwarded = Forwarded::read(request.headers(), &context.link.remote, &settings.trusted_proxies);
+    if let Some(subprotocol) = mqtt::subprotocol(&request) {
+        return Ok(handover.accept(&context, request, subprotocol).into_response());
+    }
     match base_path::resolve(request.uri(), &settings.base_path) {
         Target::Outside => {}
         Target::Inside(uri) => (*request.uri_mut(), context.is_under_base_path) = (uri, true),
         Target::Redirect(to) => return Ok((StatusCode::TEMPORARY_REDIRECT, [(LOCATION, to)]).into_response()),
     }
-    context.forwarded = Forwarded::read(request.headers(), &context.link.remote, &settings.trusted_proxies);
     request.extensions_mut().insert(context);
     let routing = ROUTER.clone().call(request);
     routing.await

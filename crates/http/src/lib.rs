@@ -8,6 +8,7 @@
 //! * [`auth`]: reads the credentials of a request.
 //! * `v1`: the JSON API, documented in `docs/reference/http-api.md`.
 //! * [`legacy`]: the unversioned routes, documented in `docs/reference/legacy-http.md`.
+//! * `mqtt`: the WebSocket handshake of MQTT clients.
 //! * `pages`: the console, `/metrics` and `/health`.
 //! * `transport`: what all routes share: byte budgets, timeouts, proxies, and the `Host` and `Origin` checks.
 
@@ -17,6 +18,7 @@ pub mod auth;
 mod connection;
 mod error_text;
 pub mod legacy;
+mod mqtt;
 mod pages;
 mod transport;
 mod v1;

@@ -371,9 +371,14 @@ impl Listener for RealListener {
     }
 }
 
+/// How long a connection is silent before the kernel starts to probe it.
+const KEEPALIVE_DELAY: std::time::Duration = std::time::Duration::from_secs(120);
+
 fn connection(stream: TcpStream, peer: String) -> io::Result<Connection> {
     // Callers batch their own writes, so Nagle's algorithm would only add latency.
     stream.set_nodelay(true)?;
+    // Nothing else would ever close the connection of a vanished MQTT client that has turned its Keep Alive off.
+    socket2::SockRef::from(&stream).set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(KEEPALIVE_DELAY))?;
     let (reader, writer) = stream.into_split();
     Ok(Connection { reader: Box::new(reader), writer: Box::new(writer), peer, tls: None })
 }

@@ -33,6 +33,7 @@ pub(crate) enum Protocol {
     Client,
     Peer,
     Http,
+    Mqtt,
     Tls,
 }
 
@@ -44,6 +45,7 @@ impl Protocol {
             proto::CLIENT_MAGIC => Some(Self::Client),
             proto::PEER_MAGIC => Some(Self::Peer),
             _ if tls::is_handshake(&first) => Some(Self::Tls),
+            [byte, ..] if restante_mqtt::is_first_byte(byte) => Some(Self::Mqtt),
             _ => is_http.then_some(Self::Http),
         }
     }
@@ -130,7 +132,7 @@ impl Accepted {
             self.rejections.record(&peer, rejection.text());
             return Box::pin(rejection.send(protocol, reader, writer)).await;
         }
-        if over_limit && matches!(protocol, Protocol::Client | Protocol::Http) {
+        if over_limit && matches!(protocol, Protocol::Client | Protocol::Http | Protocol::Mqtt) {
             broker.metrics().hit(Limit::Connections);
         }
         match protocol {
@@ -142,7 +144,9 @@ impl Accepted {
             // Peers are admitted beyond the connection limit, so that client load cannot break the quorum.
             Protocol::Peer if self.permit.admit_peer() => broker.serve_peer(reader, writer).await,
             Protocol::Peer => Ok(()),
-            Protocol::Http | Protocol::Tls => {
+            // Every MQTT client reconnects after a plain close, but some give up on "server unavailable".
+            Protocol::Mqtt if over_limit => Ok(()),
+            Protocol::Http | Protocol::Mqtt | Protocol::Tls => {
                 // The bytes already read are the start of the request or handshake.
                 let (reader, rest) = reader.into_parts();
                 let prefix = [&first[..], &rest].concat();
@@ -155,10 +159,18 @@ impl Accepted {
                 if let (Protocol::Tls, Some(tls)) = (protocol, &broker.settings().tls) {
                     return self.serve_tls(broker, tls, prefix, connection).await;
                 }
-                self.permit.mark_http();
-                // Boxed, so that native connections do not pay for the size of this future.
-                Box::pin(restante_http::serve(broker.clone(), prefix.into(), connection, over_limit, broker.stopping()))
-                    .await
+                // Boxed, so that other connections do not pay for the size of these futures.
+                let (prefix, connection) = if protocol == Protocol::Mqtt {
+                    (prefix.into(), connection)
+                } else {
+                    self.permit.mark_http();
+                    let http =
+                        restante_http::serve(broker.clone(), prefix.into(), connection, over_limit, broker.stopping());
+                    let Some(websocket) = Box::pin(http).await? else { return Ok(()) };
+                    (bytes::Bytes::new(), websocket)
+                };
+                Box::pin(restante_mqtt::serve(broker, prefix, connection)).await;
+                Ok(())
             }
         }
     }
@@ -198,18 +210,19 @@ impl Accepted {
 /// Decides whether `port` serves `protocol`. `tls` is `None` if it arrived in plain text.
 fn check(settings: &Settings, port: Port, protocol: Protocol, tls: Option<&TlsInfo>) -> Result<(), Rejection> {
     let is_server = tls.and_then(|tls| tls.certificate.as_ref()).is_some_and(|certificate| certificate.is_server);
-    let serves_clients = port == Port::Clients;
-    let serves_peers = port == Port::Peers || settings.peer_port.is_none();
+    let serves_clients = port != Port::Peers;
+    let serves_peers = port == Port::Peers || (port == Port::Clients && settings.peer_port.is_none());
     let (client_tls, peer_tls) = (settings.client_tls().is_some(), settings.peer_tls().is_some());
     match protocol {
         Protocol::Tls if tls.is_none() && ((serves_clients && client_tls) || (serves_peers && peer_tls)) => Ok(()),
         Protocol::Tls => Err(Rejection::TlsNotConfigured),
+        Protocol::Client | Protocol::Http | Protocol::Peer if port == Port::Mqtt => Err(Rejection::OnlyMqtt),
         Protocol::Peer if !serves_peers => Err(Rejection::PeerOnClientPort),
         Protocol::Peer if peer_tls && !is_server => Err(Rejection::PeerCertificateRequired),
         Protocol::Peer if !peer_tls && !settings.accepts_plain_peers => Err(Rejection::PeersDisabled),
         Protocol::Peer => Ok(()),
-        Protocol::Client | Protocol::Http if !serves_clients || is_server => Err(Rejection::ClientOnPeerPort),
-        Protocol::Client | Protocol::Http if client_tls && tls.is_none() => Err(Rejection::TlsRequired),
-        Protocol::Client | Protocol::Http => Ok(()),
+        _ if !serves_clients || is_server => Err(Rejection::ClientOnPeerPort),
+        _ if client_tls && tls.is_none() => Err(Rejection::TlsRequired),
+        Protocol::Client | Protocol::Http | Protocol::Mqtt => Ok(()),
     }
 }

@@ -31,6 +31,7 @@ pub(crate) enum Rejection {
     PeersDisabled,
     PeerOnClientPort,
     ClientOnPeerPort,
+    OnlyMqtt,
 }
 
 impl Rejection {
@@ -45,6 +46,7 @@ impl Rejection {
             Self::PeerOnClientPort => {
                 "the peer protocol is served only on the peer port; give every server the same --peer-port-offset"
             }
+            Self::OnlyMqtt => "this port serves only MQTT over TCP or TLS; use the server's main port",
             Self::ClientOnPeerPort => "this connection is for other servers only; clients must use the client port",
         }
     }
@@ -60,6 +62,8 @@ impl Rejection {
                 };
                 frame::put(&mut buffer, REPLY_KIND, &Reply::Rejected { request_id: None, error_code }, &[]);
             }
+            // The form of a CONNACK depends on the version in the CONNECT, which was not read.
+            Protocol::Mqtt => {}
             Protocol::Peer => frame::put(&mut buffer, peer::UNAVAILABLE, &self.text(), &[]),
             // A TLS client recognizes any plain-text answer as a server without TLS.
             Protocol::Http | Protocol::Tls => {

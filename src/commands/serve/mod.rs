@@ -3,6 +3,7 @@
 mod authentication;
 pub mod location;
 mod members;
+mod mqtt;
 mod proxy;
 mod quotas;
 pub mod reload;
@@ -25,6 +26,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use self::authentication::AuthArgs;
 use self::location::{Location, Resolved, local_address};
 use self::members::Recorder;
+use self::mqtt::MqttArgs;
 use self::proxy::ProxyArgs;
 use self::reload::Reloader;
 use self::transport::TransportArgs;
@@ -37,7 +39,7 @@ use crate::local::parent;
 /// Run a server, alone or as one of a cluster.
 ///
 /// Without flags, it runs a single server on 127.0.0.1:8080, to which `restante server add` can add others later. The same
-/// port serves the native protocol, the HTTP API and the web console. The data directory remembers the server's name and
+/// port serves the native protocol, MQTT, the HTTP API and the web console. The data directory remembers the server's name and
 /// the cluster's addresses.
 ///
 /// To start with several servers, give each the same --cluster list. The cluster bootstraps once all listed servers have
@@ -68,6 +70,8 @@ pub struct Serve {
     auth: AuthArgs,
     #[command(flatten)]
     proxy: ProxyArgs,
+    #[command(flatten)]
+    mqtt: MqttArgs,
 
     /// Interval between the leader's heartbeats
     #[arg(long, value_name = "DURATION", env = "RESTANTE_HEARTBEAT", default_value = "100ms",
@@ -235,6 +239,7 @@ impl Serve {
         settings.auth = self.auth.settings()?;
         self.transport.apply(&mut settings, self.insecure)?;
         self.proxy.apply(&mut settings);
+        self.mqtt.apply(&mut settings);
         settings.heartbeat = self.heartbeat;
         settings.election_timeout = self.election_timeout;
         settings.connections = self.connections;

@@ -1,0 +1,208 @@
+//! Splits the input into packets, and translates MQTT 3 to and from MQTT 5.
+//!
+//! The rest of the crate knows only the packets of MQTT 5, of which those of MQTT 3 are a subset.
+
+use bytes::{Buf as _, BytesMut};
+use mqtt_proto::v5::{self, DisconnectReasonCode as Code, Packet};
+use mqtt_proto::{Protocol, v3};
+use restante_proto::limits;
+
+use crate::failure::Failure;
+
+/// Maximum size of a packet from a client, in bytes. It fits the largest payload with its properties.
+pub const PACKET_BYTES_MAX: usize = limits::PAYLOAD_BYTES_MAX + limits::HEADERS_BYTES_MAX;
+
+/// The sizes of the fixed header and of the whole packet at the start of `input`, once that header is complete.
+fn sizes(input: &[u8]) -> Result<Option<(usize, usize)>, Failure> {
+    let mut remaining = 0;
+    for (index, byte) in input.iter().skip(1).enumerate() {
+        remaining |= usize::from(byte & 0x7f) << (7 * index);
+        match (byte & 0x80, index) {
+            (0, _) => return Ok(Some((index + 2, index + 2 + remaining))),
+            (_, 3) => return Err(malformed("the remaining length has more than four bytes")),
+            _ => {}
+        }
+    }
+    Ok(None)
+}
+
+/// The size of the packet at the start of `input`, in bytes, once its fixed header is complete.
+///
+/// # Errors
+/// The header is malformed, or the packet is larger than [`PACKET_BYTES_MAX`].
+pub fn packet_bytes(input: &[u8]) -> Result<Option<usize>, Failure> {
+    match sizes(input)? {
+        Some((_, bytes)) if bytes > PACKET_BYTES_MAX => Err(Failure::new(
+            Code::PacketTooLarge,
+            format_args!("the packet has {bytes} bytes, but the limit is {PACKET_BYTES_MAX}"),
+        )),
+        sizes => Ok(sizes.map(|(_, bytes)| bytes)),
+    }
+}
+
+/// The protocol of the complete CONNECT at the start of `input`, or `None` if it is none that this server speaks.
+pub fn protocol_of(input: &[u8]) -> Option<Protocol> {
+    let (mut offset, _) = sizes(input).ok()??;
+    Protocol::decode(input, &mut offset).ok()
+}
+
+fn malformed(reason: impl std::fmt::Display) -> Failure {
+    Failure::new(Code::MalformedPacket, format_args!("malformed packet: {reason}"))
+}
+
+/// Removes the next packet from `input`, if it is complete.
+///
+/// # Errors
+/// The packet is malformed or too large, or only servers may send it.
+pub fn decode(protocol: Protocol, input: &mut BytesMut) -> Result<Option<Packet>, Failure> {
+    let Some(bytes) = packet_bytes(input)?.filter(|bytes| *bytes <= input.len()) else { return Ok(None) };
+    let packet = match protocol {
+        Protocol::V500 => Packet::decode(&input[..bytes]).map_err(from_error)?,
+        _ => v3::Packet::decode(&input[..bytes]).map_err(malformed)?.map(upgrade).transpose()?,
+    };
+    input.advance(bytes);
+    packet.map(Some).ok_or_else(|| malformed("its fields are longer than its remaining length"))
+}
+
+fn from_error(error: v5::ErrorV5) -> Failure {
+    match error {
+        v5::ErrorV5::Common(mqtt_proto::Error::InvalidTopicName(_)) => Failure::new(Code::TopicNameInvalid, error),
+        v5::ErrorV5::Common(mqtt_proto::Error::InvalidTopicFilter(_)) => Failure::new(Code::TopicFilterInvalid, error),
+        v5::ErrorV5::InvalidPayloadFormat => Failure::new(Code::PayloadFormatInvalid, error),
+        _ => malformed(error),
+    }
+}
+
+/// Translates a packet from an MQTT 3 client.
+fn upgrade(packet: v3::Packet) -> Result<Packet, Failure> {
+    Ok(match packet {
+        v3::Packet::Connect(connect) => Packet::Connect(v5::Connect {
+            protocol: connect.protocol,
+            clean_start: connect.clean_session,
+            keep_alive: connect.keep_alive,
+            properties: v5::ConnectProperties::default(),
+            client_id: connect.client_id,
+            last_will: connect.last_will.map(|will| v5::LastWill {
+                retain: will.retain,
+                ..v5::LastWill::new(will.qos, will.topic_name, will.message)
+            }),
+            username: connect.username,
+            password: connect.password,
+        }),
+        v3::Packet::Publish(v3::Publish { dup, retain, qos_pid, topic_name, payload }) => {
+            Packet::Publish(v5::Publish { dup, retain, ..v5::Publish::new(qos_pid, topic_name, payload) })
+        }
+        v3::Packet::Puback(id) => v5::Puback::new_success(id).into(),
+        v3::Packet::Pubrec(id) => v5::Pubrec::new_success(id).into(),
+        v3::Packet::Pubrel(id) => v5::Pubrel::new_success(id).into(),
+        v3::Packet::Pubcomp(id) => v5::Pubcomp::new_success(id).into(),
+        v3::Packet::Subscribe(v3::Subscribe { pid, topics }) => {
+            let topics = topics.into_iter().map(|(filter, max_qos)| {
+                let retain_handling = v5::RetainHandling::SendAtSubscribe;
+                (
+                    filter,
+                    v5::SubscriptionOptions { max_qos, no_local: false, retain_as_published: false, retain_handling },
+                )
+            });
+            v5::Subscribe::new(pid, topics.collect()).into()
+        }
+        v3::Packet::Unsubscribe(v3::Unsubscribe { pid, topics }) => v5::Unsubscribe::new(pid, topics).into(),
+        v3::Packet::Pingreq => Packet::Pingreq,
+        v3::Packet::Disconnect => v5::Disconnect::new_normal().into(),
+        v3::Packet::Connack(_) | v3::Packet::Suback(_) | v3::Packet::Unsuback(_) | v3::Packet::Pingresp => {
+            return Err(Failure::violation("only a server may send this packet"));
+        }
+    })
+}
+
+/// Translates a packet for an MQTT 3 client. Returns `None` if that version says it by closing the connection.
+fn downgrade(packet: Packet, protocol: Protocol) -> Option<v3::Packet> {
+    use v3::{ConnectReturnCode as Return, SubscribeReturnCode as Granted};
+    use v5::{ConnectReasonCode as Reason, SubscribeReasonCode as Subscribed};
+    Some(match packet {
+        Packet::Connack(connack) => {
+            let code = match connack.reason_code {
+                Reason::Success => Return::Accepted,
+                Reason::UnsupportedProtocolVersion => Return::UnacceptableProtocolVersion,
+                Reason::ClientIdentifierNotValid => Return::IdentifierRejected,
+                Reason::BadUserNameOrPassword => Return::BadUserNameOrPassword,
+                Reason::NotAuthorized => Return::NotAuthorized,
+                // Not "server unavailable": MQTT.js never reconnects after it.
+                _ => return None,
+            };
+            // MQTT 3.1 has no such flag.
+            v3::Connack::new(connack.session_present && protocol == Protocol::V311, code).into()
+        }
+        Packet::Publish(v5::Publish { dup, retain, qos_pid, topic_name, payload, .. }) => {
+            v3::Publish { dup, retain, qos_pid, topic_name, payload }.into()
+        }
+        Packet::Puback(ack) => v3::Packet::Puback(ack.pid),
+        Packet::Pubrec(ack) => v3::Packet::Pubrec(ack.pid),
+        Packet::Pubrel(ack) => v3::Packet::Pubrel(ack.pid),
+        Packet::Pubcomp(ack) => v3::Packet::Pubcomp(ack.pid),
+        Packet::Suback(ack) => {
+            let codes = ack.topics.into_iter().map(|code| match code {
+                Subscribed::GrantedQoS0 => Granted::MaxLevel0,
+                Subscribed::GrantedQoS1 => Granted::MaxLevel1,
+                Subscribed::GrantedQoS2 => Granted::MaxLevel2,
+                _ => Granted::Failure,
+            });
+            v3::Suback::new(ack.pid, codes.collect()).into()
+        }
+        Packet::Unsuback(ack) => v3::Packet::Unsuback(ack.pid),
+        Packet::Pingresp => v3::Packet::Pingresp,
+        _ => return None,
+    })
+}
+
+/// Removes the reason string of a packet, and returns whether it had one.
+fn remove_reason(packet: &mut Packet) -> bool {
+    let reason = match packet {
+        Packet::Connack(packet) => &mut packet.properties.reason_string,
+        Packet::Puback(packet) => &mut packet.properties.reason_string,
+        Packet::Pubrec(packet) => &mut packet.properties.reason_string,
+        Packet::Suback(packet) => &mut packet.properties.reason_string,
+        Packet::Disconnect(packet) => &mut packet.properties.reason_string,
+        _ => return false,
+    };
+    reason.take().is_some()
+}
+
+/// Encodes the packets for one client, within the limits that its CONNECT has set.
+#[derive(Debug)]
+pub struct Encoder {
+    /// The client's version.
+    pub protocol: Protocol,
+    /// The bytes to send.
+    pub bytes: BytesMut,
+    packet_bytes_max: usize,
+    wants_problems: bool,
+}
+
+impl Encoder {
+    /// An encoder for a client whose CONNECT has these properties.
+    pub fn new(protocol: Protocol, properties: &v5::ConnectProperties) -> Self {
+        Self {
+            protocol,
+            bytes: BytesMut::new(),
+            packet_bytes_max: properties.max_packet_size.map_or(usize::MAX, |bytes| bytes as usize),
+            wants_problems: properties.request_problem_info.unwrap_or(true),
+        }
+    }
+
+    /// Appends a packet. Returns `false` if it is too large for the client, or its version has no such packet.
+    pub fn put(&mut self, packet: impl Into<Packet>) -> bool {
+        let mut packet = packet.into();
+        if !self.wants_problems && !matches!(packet, Packet::Connack(_) | Packet::Disconnect(_)) {
+            remove_reason(&mut packet);
+        }
+        let encoded = match self.protocol {
+            Protocol::V500 => match packet.encode().ok().filter(|it| it.as_ref().len() <= self.packet_bytes_max) {
+                None if remove_reason(&mut packet) => return self.put(packet),
+                encoded => encoded,
+            },
+            protocol => downgrade(packet, protocol).and_then(|packet| packet.encode().ok()),
+        };
+        encoded.map(|encoded| self.bytes.extend_from_slice(encoded.as_ref())).is_some()
+    }
+}

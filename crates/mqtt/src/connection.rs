@@ -1,0 +1,266 @@
+//! Serves one connection: moves bytes and events between the socket, the pipeline and the [`Session`].
+
+use std::pin::{Pin, pin};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mqtt_proto::Protocol;
+use mqtt_proto::v5::{self, DisconnectReasonCode as Code};
+use restante_broker::metrics::limits::Limit;
+use restante_broker::{Broker, Caller, Overtake, Pipeline, PoolPermit, Presented, SubmitError};
+use restante_proto::limits;
+use restante_runtime as runtime;
+use restante_runtime::{BoxFuture, Connection, Instant};
+
+use crate::codec::{self, Encoder};
+use crate::failure::Failure;
+use crate::handshake::{self, Accepted, Refused};
+use crate::session::{Ending, Session};
+use crate::socket::{Input, Output};
+
+/// How long a client may read nothing while there is output for it, or its Keep Alive if that is longer.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long an ending connection waits for the outcomes of its publishes, and then for its last commands.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A connection frees its buffers after this long without traffic.
+const IDLE_DELAY: Duration = Duration::from_secs(1);
+
+/// Serves one MQTT connection until it closes. `prefix` holds the bytes that were already read from it.
+///
+/// A failure concerns only this client, so it is logged at the debug level and not returned.
+pub async fn serve(broker: &Broker, prefix: Bytes, connection: Connection) {
+    let Connection { reader, writer, peer, tls } = connection;
+    let (mut input, mut output) = (Input::new(reader, &prefix), Output::new(writer));
+    drop(prefix);
+    let presented = Presented { certificate: tls.and_then(|tls| tls.certificate), ..Presented::nothing(&peer) };
+    // Boxed, so that idle connections do not pay for the size of these futures.
+    let last = match Box::pin(accept(broker, &mut input, presented)).await {
+        Ok(mut accepted) => {
+            let Accepted { caller, pipeline, session, keep_alive, .. } = &mut *accepted;
+            Driver::new(caller, pipeline, session, *keep_alive).run(&mut input, &mut output).await;
+            let ending = session.ending();
+            tracing::debug!(peer, ?ending, "closed an MQTT connection");
+            if matches!(ending, Some(Ending::Failed(failure)) if matches!(failure.code, Code::MalformedPacket | Code::ProtocolError))
+            {
+                broker.metrics().hit(Limit::Frames);
+            }
+            std::mem::take(session.output())
+        }
+        Err(rejection) => rejection,
+    };
+    Box::pin(output.close(last, input)).await;
+}
+
+/// Performs the handshake. Returns what to send to a client that is not accepted.
+async fn accept(broker: &Broker, input: &mut Input, presented: Presented) -> Result<Box<Accepted>, bytes::BytesMut> {
+    let (peer, mut output) = (presented.remote.clone(), Encoder::new(Protocol::V311, &Default::default()));
+    let accepted = runtime::timeout(handshake::TIMEOUT, handshake::accept(broker, input, &mut output, presented)).await;
+    let reason = match accepted.unwrap_or_else(|_| Err(Refused::Silently("the handshake has timed out".into()))) {
+        Ok(accepted) => return Ok(Box::new(accepted)),
+        Err(Refused::Permanently(reason_code, reason)) => {
+            let properties =
+                v5::ConnackProperties { reason_string: Some(reason.as_str().into()), ..Default::default() };
+            output.put(v5::Connack { session_present: false, reason_code, properties });
+            reason
+        }
+        Err(Refused::Temporarily(error)) => error.to_string(),
+        Err(Refused::Silently(reason)) => reason,
+    };
+    tracing::debug!(peer, reason, "rejected an MQTT connection");
+    Err(output.bytes)
+}
+
+/// The state of an open connection, besides its socket.
+struct Driver<'a> {
+    caller: &'a Caller,
+    pipeline: &'a Pipeline,
+    session: &'a mut Session,
+    keep_alive: Option<Duration>,
+    /// Commands that wait under backpressure, and the acks that could not overtake them.
+    submitting: Option<BoxFuture<'a, Result<(), SubmitError>>>,
+    queued: Vec<Bytes>,
+    /// Memory for a packet that exceeds the connection's share. It is held until the packet is answered.
+    permit: Option<PoolPermit>,
+    reserving: Option<BoxFuture<'a, PoolPermit>>,
+    /// When input last arrived or was held back, and when output last made progress or there was none.
+    last_read: Instant,
+    last_written: Instant,
+    /// When to send a PINGRESP unasked, if input is held back.
+    reassure_at: Option<Instant>,
+    shrink_at: Option<Instant>,
+    drain_until: Option<Instant>,
+    /// Whether writing has failed. The input may still hold publishes and a DISCONNECT.
+    is_output_broken: bool,
+}
+
+impl<'a> Driver<'a> {
+    fn new(caller: &'a Caller, pipeline: &'a Pipeline, session: &'a mut Session, keep_alive: Option<Duration>) -> Self {
+        let now = runtime::now();
+        Self {
+            caller,
+            pipeline,
+            session,
+            keep_alive,
+            submitting: None,
+            queued: Vec::new(),
+            permit: None,
+            reserving: None,
+            last_read: now,
+            last_written: now,
+            reassure_at: None,
+            shrink_at: Some(now + IDLE_DELAY),
+            drain_until: None,
+            is_output_broken: false,
+        }
+    }
+
+    async fn run(&mut self, input: &mut Input, output: &mut Output) {
+        let mut timer = pin!(runtime::sleep(IDLE_DELAY));
+        loop {
+            let now = runtime::now();
+            let may_have_events = self.take_events(now);
+            let reads = self.take_input(input);
+            self.session.advance(now);
+            self.submit();
+            if self.is_output_broken {
+                self.session.output().clear();
+            }
+            let writes = !self.is_output_broken && (output.needs_flush || !self.session.output().is_empty());
+            let deadline = self.check_timeouts(now, reads, writes, input);
+            if self.session.ending().is_some() && self.is_drained(now) {
+                return Box::pin(self.close()).await;
+            }
+            // Moving a timer is costly, so one that fires too early is left alone.
+            if let Some(deadline) = deadline.into_iter().chain(self.drain_until).min()
+                && (deadline < timer.deadline() || timer.deadline() <= now)
+            {
+                timer.as_mut().reset(deadline);
+            }
+            let is_timed = timer.deadline() > now;
+            let has_more = may_have_events && self.session.wants_deliveries();
+            tokio::select! {
+                biased;
+                submitted = finish(&mut self.submitting) => if let Err(SubmitError::Rejected(code)) = submitted {
+                    self.session.end(Ending::Failed(code.into()));
+                },
+                permit = finish(&mut self.reserving) => self.permit = Some(permit),
+                written = output.write(self.session.output()), if writes => {
+                    (self.last_written, self.is_output_broken) = (runtime::now(), written.is_err());
+                    self.shrink_at = Some(now + IDLE_DELAY);
+                }
+                is_open = input.read(), if reads => {
+                    self.last_read = runtime::now();
+                    self.shrink_at = Some(self.last_read + IDLE_DELAY);
+                    if !is_open {
+                        self.pipeline.closed_by_client();
+                        self.session.end(Ending::Lost);
+                    }
+                }
+                () = self.pipeline.woken() => {}
+                () = tokio::task::coop::consume_budget(), if has_more => {}
+                () = timer.as_mut(), if is_timed => {}
+            }
+        }
+    }
+
+    /// Passes the pipeline's events to the session. Returns whether it may have more without being woken.
+    fn take_events(&mut self, now: Instant) -> bool {
+        let pulls = self.session.wants_deliveries();
+        let mut batch = if pulls { self.pipeline.take_events() } else { self.pipeline.take_replies() };
+        let may_have_more = !pulls || !batch.events.is_empty();
+        batch.events.drain(..).for_each(|event| self.session.on_event(event, now));
+        may_have_more
+    }
+
+    /// Passes the complete packets to the session. Returns whether to read more.
+    ///
+    /// Reading goes on while publishes wait, up to the connection's share of memory, so that the acks and pings behind
+    /// them are seen. Beyond that TCP holds the client back, because not all clients honour a Receive Maximum.
+    fn take_input(&mut self, input: &mut Input) -> bool {
+        let share = self.pipeline.read_ahead_bytes().max(limits::FRAME_SMALL_BYTES);
+        self.session.on_input(&mut input.bytes, share, &|| self.caller.grants());
+        let large = codec::packet_bytes(&input.bytes).ok().flatten().filter(|bytes| *bytes > share);
+        match (large, &self.permit) {
+            // The packet now waits for the cluster, which is no fault of the client.
+            (_, Some(permit)) if !self.session.wants_input(share) => permit.pin(),
+            (None, _) => (self.permit, self.reserving) = (None, None),
+            (Some(_), Some(permit)) => permit.unpin(),
+            (Some(_), None) => {
+                let broker = self.caller.broker();
+                self.reserving.get_or_insert_with(|| Box::pin(broker.reserve_frame(codec::PACKET_BYTES_MAX)));
+            }
+        }
+        self.session.wants_input(share) && self.reserving.is_none()
+    }
+
+    /// Starts to submit the session's commands, unless earlier ones still wait.
+    fn submit(&mut self) {
+        let (pipeline, acks) = (self.pipeline, self.session.take_acks());
+        if self.submitting.is_some() {
+            return self.queued.extend(acks.into_iter().filter(|ack| pipeline.overtake(ack) != Overtake::Submitted));
+        }
+        let mut commands = std::mem::take(&mut self.queued);
+        commands.extend(acks.into_iter().chain(self.session.take_commands()));
+        if !commands.is_empty() {
+            self.submitting = Some(Box::pin(async move { pipeline.submit(&commands).await }));
+        }
+    }
+
+    /// Acts on the timeouts that have passed, and returns the next deadline.
+    fn check_timeouts(&mut self, now: Instant, reads: bool, writes: bool, input: &mut Input) -> Option<Instant> {
+        if !reads {
+            self.last_read = now;
+        }
+        if !writes {
+            self.last_written = now;
+        }
+        // The client's pings are not read while its input is held back, and it would take the silence for a failure.
+        let interval = self.keep_alive.filter(|_| !reads && !writes && self.session.ending().is_none());
+        if self.reassure_at.take_if(|at| *at <= now).is_some() && interval.is_some() {
+            self.session.send_pingresp();
+            return Some(now + Duration::from_millis(1));
+        }
+        self.reassure_at = interval.map(|interval| self.reassure_at.unwrap_or(now + interval / 2));
+        if self.shrink_at.take_if(|at| *at <= now).is_some() {
+            self.session.shrink();
+            input.shrink();
+        }
+        let silent_at = self.keep_alive.filter(|_| reads).map(|interval| self.last_read + interval * 3 / 2);
+        let stalled_at = writes.then(|| self.last_written + self.keep_alive.unwrap_or_default().max(WRITE_TIMEOUT));
+        for (deadline, reason) in [
+            (silent_at, "the client has sent nothing for one and a half times its Keep Alive"),
+            (stalled_at, "the client has stopped reading"),
+        ] {
+            if deadline.is_some_and(|at| at <= now) {
+                self.session.end(Ending::Failed(Failure::new(Code::KeepAliveTimeout, reason)));
+            }
+        }
+        let deadlines = [silent_at, stalled_at, self.reassure_at, self.shrink_at, self.session.deadline()];
+        deadlines.into_iter().flatten().filter(|at| *at > now).min()
+    }
+
+    /// Whether an ending connection has no publishes left to wait for.
+    fn is_drained(&mut self, now: Instant) -> bool {
+        *self.drain_until.get_or_insert(now + DRAIN_TIMEOUT) <= now || !self.session.has_unanswered_publishes()
+    }
+
+    /// Submits the last commands. If that fails, dropping the pipeline disconnects the session and publishes its will.
+    async fn close(&mut self) {
+        let commands: Vec<_> = self.queued.drain(..).chain(self.session.close()).collect();
+        let submitted = async {
+            if let Some(earlier) = self.submitting.take() {
+                earlier.await?;
+            }
+            self.pipeline.submit(&commands).await
+        };
+        let _ = runtime::timeout(DRAIN_TIMEOUT, submitted).await;
+    }
+}
+
+/// Completes the future in `slot` and empties that. Never completes if there is none. Cancel-safe.
+async fn finish<T>(slot: &mut Option<Pin<Box<dyn Future<Output = T> + Send + '_>>>) -> T {
+    let Some(future) = slot else { return std::future::pending().await };
+    let output = future.await;
+    *slot = None;
+    output
+}

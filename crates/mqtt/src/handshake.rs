@@ -1,0 +1,310 @@
+//! Reads a CONNECT, authenticates it and opens its session.
+
+use std::time::Duration;
+
+use mqtt_proto::Protocol;
+use mqtt_proto::v5::{self, ConnectReasonCode as Code, Packet};
+use rand::RngExt as _;
+use restante_broker::{Broker, Caller, NamespacePermit, Pipeline, Presented, RequestError, SessionEvent, SubmitError};
+use restante_proto::auth::{AuthFailure, Credentials, Secret};
+use restante_proto::client::Reply;
+use restante_proto::command::Command;
+use restante_proto::permission::{Action, Kind};
+use restante_proto::session::{ASSIGNED_PREFIX, SessionState, Will, is_assigned_name};
+use restante_proto::sharing::{Address, Recipients};
+use restante_proto::{ErrorCode, Id, Name, frame};
+use restante_runtime as runtime;
+
+use crate::codec::{self, Encoder};
+use crate::failure::{Failure, reason_string};
+use crate::message::Message;
+use crate::session::{Session, TOPIC_ALIAS_MAX, Terms, expiry_ms};
+use crate::socket::Input;
+use crate::topic::topic_name;
+
+/// How long a CONNECT may take to arrive and be answered. Within it, a server without a leader waits for one.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(9);
+/// Delay before another attempt to open the session.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Maximum size of a CONNECT, in bytes. A connection may not send more before it is authenticated.
+const CONNECT_BYTES_MAX: usize = 56 << 10;
+/// Maximum number of messages that await an ack from the client, whatever its Receive Maximum.
+const WINDOW_MAX: u16 = 512;
+/// The user property of a CONNECT that chooses a namespace.
+const NAMESPACE_PROPERTY: &str = "namespace";
+
+/// A connection whose session is open.
+pub(crate) struct Accepted {
+    pub caller: Caller,
+    pub pipeline: Pipeline,
+    pub session: Session,
+    /// The client's Keep Alive, unless that is 0.
+    pub keep_alive: Option<Duration>,
+    pub _permit: NamespacePermit,
+}
+
+/// Why a session was not opened.
+#[derive(Debug)]
+pub(crate) enum Refused {
+    /// The client gets a CONNACK with this reason.
+    Permanently(Code, String),
+    /// Another attempt may succeed.
+    Temporarily(ErrorCode),
+    /// The connection is closed without a CONNACK. Every client reconnects after that, but some give up on an error.
+    Silently(String),
+}
+
+fn refuse(code: Code, reason: impl std::fmt::Display) -> Refused {
+    Refused::Permanently(code, reason_string(reason))
+}
+
+impl From<ErrorCode> for Refused {
+    fn from(error: ErrorCode) -> Self {
+        match error {
+            ErrorCode::Unauthenticated(AuthFailure::WrongPassword | AuthFailure::UnknownToken) => {
+                refuse(Code::BadUserNameOrPassword, error)
+            }
+            ErrorCode::Unauthenticated(_) | ErrorCode::PermissionDenied { .. } | ErrorCode::NotFound { .. } => {
+                refuse(Code::NotAuthorized, error)
+            }
+            ErrorCode::ReservedName | ErrorCode::AlreadyRegistered { .. } => {
+                refuse(Code::ClientIdentifierNotValid, error)
+            }
+            ErrorCode::QuotaExceeded(_) | ErrorCode::TooManyClients { .. } => refuse(Code::QuotaExceeded, error),
+            ErrorCode::NoLeader | ErrorCode::Busy | ErrorCode::FeatureLevel { .. } => Self::Temporarily(error),
+            error => Self::Silently(error.to_string()),
+        }
+    }
+}
+
+impl From<RequestError> for Refused {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::Rejected(code) | RequestError::Unavailable(code) => code.into(),
+            _ => Self::Temporarily(ErrorCode::Busy),
+        }
+    }
+}
+
+impl From<Failure> for Refused {
+    fn from(failure: Failure) -> Self {
+        use v5::DisconnectReasonCode as Reason;
+        let code = match failure.code {
+            Reason::MalformedPacket => Code::MalformedPacket,
+            Reason::TopicNameInvalid => Code::TopicNameInvalid,
+            Reason::PacketTooLarge => Code::PacketTooLarge,
+            Reason::PayloadFormatInvalid => Code::PayloadFormatInvalid,
+            _ => Code::ProtocolError,
+        };
+        Self::Permanently(code, failure.reason)
+    }
+}
+
+/// Performs the handshake. `output` is kept up to date with the client's version, so that the caller can encode a
+/// rejection. `presented` holds what the transport knows about the client.
+pub(crate) async fn accept(
+    broker: &Broker,
+    input: &mut Input,
+    output: &mut Encoder,
+    presented: Presented,
+) -> Result<Accepted, Refused> {
+    let connect = read_connect(input, output).await?;
+    *output = Encoder::new(connect.protocol, &connect.properties);
+    let (presented, client) = (present(&connect, presented)?, client_id(&connect)?);
+    let will = connect.last_will.clone().map(will_of).transpose()?;
+    loop {
+        match open(broker, &connect, presented.clone(), &client, will.as_ref()).await {
+            Err(Refused::Temporarily(reason)) => tracing::debug!(%client, %reason, "holding an MQTT CONNECT"),
+            result => return result,
+        }
+        // A client that has given up may have connected elsewhere, and must not be taken over.
+        let is_buffer_full = input.bytes.len() >= CONNECT_BYTES_MAX;
+        tokio::select! {
+            biased;
+            false = input.read(), if !is_buffer_full => return Err(Refused::Silently("the client has closed the connection".into())),
+            () = runtime::sleep(RETRY_DELAY) => {}
+        }
+    }
+}
+
+async fn read_connect(input: &mut Input, output: &mut Encoder) -> Result<v5::Connect, Refused> {
+    loop {
+        match codec::packet_bytes(&input.bytes)? {
+            Some(bytes) if bytes > CONNECT_BYTES_MAX => {
+                return Err(Refused::Silently(format!(
+                    "the CONNECT has {bytes} bytes, but the limit is {CONNECT_BYTES_MAX}"
+                )));
+            }
+            Some(bytes) if bytes <= input.bytes.len() => break,
+            _ if input.read().await => {}
+            _ => return Err(Refused::Silently("the client has closed the connection".into())),
+        }
+    }
+    let unsupported = || refuse(Code::UnsupportedProtocolVersion, "the server speaks MQTT 3.1, 3.1.1 and 5");
+    if !input.bytes.first().copied().is_some_and(crate::is_first_byte) {
+        return Err(Refused::Silently("the first packet is not a CONNECT".into()));
+    }
+    output.protocol = codec::protocol_of(&input.bytes).ok_or_else(unsupported)?;
+    let Some(Packet::Connect(connect)) = codec::decode(output.protocol, &mut input.bytes)? else {
+        return Err(Refused::Silently("the first packet is not a CONNECT".into()));
+    };
+    let properties = &connect.properties;
+    if properties.receive_max == Some(0) || properties.max_packet_size == Some(0) {
+        return Err(refuse(Code::ProtocolError, "Receive Maximum and Maximum Packet Size must not be 0"));
+    }
+    if properties.auth_method.is_some() {
+        return Err(refuse(
+            Code::BadAuthMethod,
+            "there is no enhanced authentication; send a password or a token as the password",
+        ));
+    }
+    Ok(connect)
+}
+
+/// Adds the credentials and the namespace of a CONNECT to what the transport knows.
+fn present(connect: &v5::Connect, presented: Presented) -> Result<Presented, Refused> {
+    let user = connect.username.as_deref().unwrap_or_default();
+    let password = connect.password.as_deref().filter(|password| !password.is_empty());
+    let credentials = password.map(|password| {
+        let password = Secret::new(String::from_utf8_lossy(password));
+        // Most clients cannot send a password without a user name, so that is ignored beside a token.
+        let is_jwt = password.expose().starts_with("eyJ") && password.expose().split('.').count() == 3;
+        match user.is_empty() || password.is_token() || is_jwt {
+            true => Credentials::Token(password),
+            false => Credentials::Password { user: user.to_owned(), password },
+        }
+    });
+    let namespace = connect.properties.user_properties.iter().find(|property| &*property.name == NAMESPACE_PROPERTY);
+    let namespace = namespace.map(|property| Name::new(&property.value)).transpose();
+    Ok(Presented { credentials, namespace: namespace.map_err(|bad| refuse(Code::NotAuthorized, bad))?, ..presented })
+}
+
+fn client_id(connect: &v5::Connect) -> Result<Name, Refused> {
+    let name = match &*connect.client_id {
+        "" if connect.protocol != Protocol::V500 && !connect.clean_start => {
+            return Err(refuse(Code::ClientIdentifierNotValid, "a persistent session needs a client id"));
+        }
+        "" => Name::new(&format!("{ASSIGNED_PREFIX}{:024x}", runtime::rng().random::<u128>() >> 32)),
+        id => Name::new(id),
+    };
+    name.map_err(|bad| refuse(Code::ClientIdentifierNotValid, bad))
+}
+
+/// Converts a will, and returns it with its content.
+fn will_of(will: v5::LastWill) -> Result<(Will, bytes::Bytes), Refused> {
+    let v5::LastWill { qos, retain, topic_name, payload, properties: given } = will;
+    let properties = v5::PublishProperties {
+        payload_is_utf8: given.payload_is_utf8,
+        message_expiry_interval: given.message_expiry_interval,
+        response_topic: given.response_topic,
+        correlation_data: given.correlation_data,
+        user_properties: given.user_properties,
+        content_type: given.content_type,
+        ..Default::default()
+    };
+    let message = Message { qos, retain, properties, payload }.into_outgoing(&topic_name)?;
+    let Recipients::Topic(topic) = message.to else {
+        return Err(refuse(Code::TopicNameInvalid, "a will must be for a topic, not for an inbox or a queue"));
+    };
+    let delay_ms = u64::from(given.delay_interval.unwrap_or(0)) * 1000;
+    Ok((
+        Will { topic, last_value: message.options.last_value, ttl_ms: message.options.ttl_ms, delay_ms },
+        message.content,
+    ))
+}
+
+/// Makes one attempt to authenticate the client and open its session.
+async fn open(
+    broker: &Broker,
+    connect: &v5::Connect,
+    presented: Presented,
+    client: &Name,
+    will: Option<&(Will, bytes::Bytes)>,
+) -> Result<Accepted, Refused> {
+    let caller = broker.authenticate(presented).await?;
+    let permit = caller.count_connection()?;
+    let pipeline = caller.open_pipeline(None)?;
+    let settings = broker.settings();
+    let requested = match connect.protocol {
+        Protocol::V500 => expiry_ms(connect.properties.session_expiry_interval.unwrap_or(0)),
+        _ if connect.clean_start => Some(0),
+        _ => Some(settings.mqtt.session_expiry.as_millis() as u64),
+    };
+    // Any user may connect without an id, but only for as long as the connection lasts.
+    let is_temporary = is_assigned_name(client) && !caller.grants().allows(Action::Manage, Kind::Client, client);
+    let window = connect.properties.receive_max.unwrap_or(u16::MAX).min(WINDOW_MAX);
+    let terms = Terms {
+        client: client.clone(),
+        server: settings.name.clone(),
+        window: window.into(),
+        expiry_ms: if is_temporary { Some(0) } else { requested },
+        denied_filters: settings.mqtt.denied_filters.clone(),
+        request_id: runtime::rng().random::<u128>() >> 2,
+    };
+    let (state, later) = open_session(&pipeline, &terms, connect.clean_start, will).await?;
+
+    let wants_response_info = connect.properties.request_response_info == Some(true);
+    let inbox = topic_name(&Address::Inbox(client.clone())).filter(|_| wants_response_info);
+    let properties = v5::ConnackProperties {
+        session_expiry_interval: (terms.expiry_ms != requested).then_some(0),
+        assigned_client_id: connect.client_id.is_empty().then(|| client.as_str().into()),
+        max_packet_size: Some(codec::PACKET_BYTES_MAX as u32),
+        topic_alias_max: Some(TOPIC_ALIAS_MAX),
+        response_info: inbox.map(|topic| (*topic).into()),
+        ..Default::default()
+    };
+    let mut output = Encoder::new(connect.protocol, &connect.properties);
+    output.put(v5::Connack { session_present: state.is_resumed, reason_code: Code::Success, properties });
+    let mut session = Session::new(terms, &state, output);
+    later.into_iter().for_each(|event| session.on_event(event, runtime::now()));
+    let keep_alive = (connect.keep_alive > 0).then(|| Duration::from_secs(connect.keep_alive.into()));
+    Ok(Accepted { caller, pipeline, session, keep_alive, _permit: permit })
+}
+
+/// Opens the session, and returns it with the events that have followed the reply.
+async fn open_session(
+    pipeline: &Pipeline,
+    terms: &Terms,
+    is_clean: bool,
+    will: Option<&(Will, bytes::Bytes)>,
+) -> Result<(SessionState, Vec<SessionEvent>), Refused> {
+    let (mut expected, mut request_id) = (Id(0), terms.request_id);
+    'attempts: loop {
+        request_id = request_id.wrapping_sub(1);
+        let command = frame::encode(&Command::OpenSession {
+            request_id,
+            name: &terms.client,
+            server: &terms.server,
+            expected,
+            is_clean,
+            expiry_ms: terms.expiry_ms,
+            // An ack takes a commit to free its slot, so the window needs as many again to stay full.
+            prefetch: (2 * terms.window).max(64) as u32,
+            will: will.map(|(will, _)| will.clone()),
+        });
+        let content = will.map_or(&[][..], |(_, content)| content);
+        if let Err(SubmitError::Rejected(code)) = pipeline.submit(&[[&command, content].concat().into()]).await {
+            return Err(code.into());
+        }
+        loop {
+            let mut events = std::mem::take(&mut pipeline.take_replies().events).into_iter();
+            while let Some(SessionEvent { reply, .. }) = events.next() {
+                match reply {
+                    Reply::SessionOpened { session, .. } => return Ok((*session, events.collect())),
+                    Reply::Rejected { error_code: ErrorCode::EpochMismatch { current }, .. } if events.len() == 0 => {
+                        expected = Id(current.0);
+                        continue 'attempts;
+                    }
+                    Reply::Rejected { error_code: ErrorCode::EpochMismatch { .. }, .. } => {
+                        return Err(ErrorCode::Busy.into());
+                    }
+                    Reply::Rejected { error_code, .. } | Reply::Redirect { reason: error_code } => {
+                        return Err(error_code.into());
+                    }
+                    _ => {}
+                }
+            }
+            pipeline.woken().await;
+        }
+    }
+}

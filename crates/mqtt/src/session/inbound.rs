@@ -1,0 +1,232 @@
+//! The messages that a client publishes, from their PUBLISH to their PUBACK or PUBREC.
+//!
+//! They are the sends of the connection's producer. A send that fails without an outcome, such as on a full disk, is sent
+//! again with all later ones, which the producer's sequence deduplicates.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::{Bytes, BytesMut};
+use mqtt_proto::v5::{self, DisconnectReasonCode as Code};
+use mqtt_proto::{Pid, Protocol, QosPid, TopicName};
+use restante_broker::{OutgoingMessage, leading_run};
+use restante_proto::client::OutcomeRun;
+use restante_proto::{ProducerId, SendOutcome, SendRejection, Sequence, frame};
+
+use crate::codec::Encoder;
+use crate::failure::{Failure, reason_string};
+use crate::message::Message;
+
+/// The highest topic alias that a client may use.
+pub(crate) const TOPIC_ALIAS_MAX: u16 = 64;
+/// Maximum number of sends that await their publish ack, unless the cluster's quota is lower.
+const IN_FLIGHT_MAX: usize = 1024;
+/// Memory that a waiting message takes besides its content, in bytes.
+const MESSAGE_OVERHEAD_BYTES: usize = 256;
+
+/// The publishes of one connection.
+#[derive(Debug)]
+pub(super) struct Inbound {
+    producer: ProducerId,
+    /// The last sequence that has an outcome.
+    confirmed: u64,
+    /// The messages after `confirmed`, and the packet id of each.
+    messages: VecDeque<OutgoingMessage>,
+    ids: VecDeque<QosPid>,
+    /// How many of `messages` were submitted.
+    submitted: usize,
+    bytes: usize,
+    in_flight_max: usize,
+    /// Whether a send has failed, so that nothing is submitted until [`Self::resume`].
+    is_paused: bool,
+    /// The QoS 2 packet ids that are not released, and whether each one's message is stored.
+    received: BTreeMap<u16, bool>,
+    aliases: BTreeMap<u16, TopicName>,
+    /// The reason for the latest denial.
+    denial: Option<String>,
+}
+
+impl Inbound {
+    /// `received` are the QoS 2 packet ids of the resumed session.
+    pub fn new(producer: ProducerId, received: &[u16]) -> Self {
+        Self {
+            producer,
+            confirmed: 0,
+            messages: VecDeque::new(),
+            ids: VecDeque::new(),
+            submitted: 0,
+            bytes: 0,
+            in_flight_max: IN_FLIGHT_MAX,
+            is_paused: false,
+            received: received.iter().map(|id| (*id, true)).collect(),
+            aliases: BTreeMap::new(),
+            denial: None,
+        }
+    }
+
+    /// Memory that the messages without an outcome take, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn on_publish(&mut self, publish: v5::Publish, output: &mut Encoder) -> Result<(), Failure> {
+        let v5::Publish { retain, qos_pid, topic_name, payload, properties, .. } = publish;
+        if properties.subscription_id.is_some() {
+            return Err(Failure::violation("only a server may put a subscription identifier in a PUBLISH"));
+        }
+        let topic = self.resolve_alias(topic_name, properties.topic_alias)?;
+        let mut message = Message { qos: qos_pid.qos(), retain, properties, payload }.into_outgoing(&topic)?;
+        // Duplicates are told by their packet id alone, because some clients resend without the DUP flag.
+        if let QosPid::Level2(id) = qos_pid {
+            match self.received.get(&id.value()) {
+                Some(true) => _ = output.put(v5::Pubrec::new_success(id)),
+                Some(false) => {}
+                None => message.options.packet_id = Some(id.value()),
+            }
+            if message.options.packet_id.is_none() {
+                return Ok(());
+            }
+            self.received.insert(id.value(), false);
+        }
+        self.bytes += message.content.len() + MESSAGE_OVERHEAD_BYTES;
+        self.messages.push_back(message);
+        self.ids.push_back(qos_pid);
+        Ok(())
+    }
+
+    fn resolve_alias(&mut self, topic: TopicName, alias: Option<u16>) -> Result<TopicName, Failure> {
+        match alias {
+            None => Ok(topic),
+            Some(alias) if !(1..=TOPIC_ALIAS_MAX).contains(&alias) => {
+                Err(Failure::new(Code::TopicAliasInvalid, format_args!("a topic alias must be 1 to {TOPIC_ALIAS_MAX}")))
+            }
+            Some(alias) if topic.is_empty() => self.aliases.get(&alias).cloned().ok_or_else(|| {
+                Failure::violation(format_args!("the topic alias {alias} was not set on this connection"))
+            }),
+            Some(alias) => {
+                self.aliases.insert(alias, topic.clone());
+                Ok(topic)
+            }
+        }
+    }
+
+    /// Handles a PUBREL. The caller must record it before it sends the PUBCOMP.
+    pub fn on_release(&mut self, id: Pid) -> Result<(), Failure> {
+        match self.received.remove(&id.value()) {
+            Some(false) => Err(Failure::violation("a PUBREL must wait for the PUBREC")),
+            _ => Ok(()),
+        }
+    }
+
+    /// Appends the commands for the messages that may be submitted now.
+    pub fn submit(&mut self, commands: &mut Vec<Bytes>) {
+        let end = self.messages.len().min(self.in_flight_max);
+        while !self.is_paused && self.submitted < end {
+            let numbers =
+                (self.producer, Sequence(self.confirmed + 1 + self.submitted as u64), Sequence(self.confirmed));
+            let Some((run, command)) = leading_run(&self.messages.make_contiguous()[self.submitted..end], numbers)
+            else {
+                return;
+            };
+            let contents: usize = run.iter().map(|message| message.content.len()).sum();
+            let mut encoded = BytesMut::with_capacity(contents + 64);
+            frame::put_postcard(&mut encoded, &command);
+            run.iter().for_each(|message| encoded.extend_from_slice(&message.content));
+            commands.push(encoded.freeze());
+            self.submitted += run.len();
+        }
+    }
+
+    /// Handles the outcomes of the sends from `first` on.
+    pub fn on_outcomes(
+        &mut self,
+        first: Sequence,
+        outcomes: &[OutcomeRun],
+        output: &mut Encoder,
+    ) -> Result<(), Failure> {
+        for (sequence, outcome) in (first.0..).zip(outcomes.iter().flat_map(|run| run.iter())) {
+            // A send that was submitted twice is answered twice.
+            if sequence == self.confirmed + 1
+                && let Some((message, id)) = self.messages.pop_front().zip(self.ids.pop_front())
+            {
+                self.bytes -= message.content.len() + MESSAGE_OVERHEAD_BYTES;
+                (self.confirmed, self.submitted) = (sequence, self.submitted.saturating_sub(1));
+                self.answer(id, outcome, output)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn answer(&mut self, id: QosPid, outcome: SendOutcome, output: &mut Encoder) -> Result<(), Failure> {
+        use v5::{PubackReasonCode as Ack, PubrecReasonCode as Rec};
+        let SendOutcome::Rejected(rejection) = outcome else {
+            // "No matching subscribers" is optional, and MQTT.js reports it as an error for QoS 2.
+            match id {
+                QosPid::Level0 => {}
+                QosPid::Level1(id) => _ = output.put(v5::Puback::new_success(id)),
+                QosPid::Level2(id) => {
+                    self.received.insert(id.value(), true);
+                    output.put(v5::Pubrec::new_success(id));
+                }
+            }
+            return Ok(());
+        };
+        let reason = match (rejection, &self.denial) {
+            (SendRejection::PermissionDenied, Some(denial)) => denial.clone(),
+            _ => reason_string(rejection),
+        };
+        let (ack, rec, code) = match rejection {
+            SendRejection::PermissionDenied => (Ack::NotAuthorized, Rec::NotAuthorized, Code::NotAuthorized),
+            SendRejection::NoSuchClient | SendRejection::NoSuchQueue => {
+                (Ack::TopicNameInvalid, Rec::TopicNameInvalid, Code::TopicNameInvalid)
+            }
+            _ => (Ack::QuotaExceeded, Rec::QuotaExceeded, Code::QuotaExceeded),
+        };
+        let reason_string = Some(reason.as_str().into());
+        match id {
+            QosPid::Level0 if code != Code::NotAuthorized => {}
+            // Many clients take any PUBACK for a success. Closing makes them send the message again, which helps unless
+            // the rejection is permanent. MQTT 3 has no other way to reject one.
+            QosPid::Level0 => return Err(Failure::new(code, reason)),
+            _ if code == Code::QuotaExceeded || output.protocol != Protocol::V500 => {
+                return Err(Failure::new(code, reason));
+            }
+            QosPid::Level1(pid) => {
+                let properties = v5::PubackProperties { reason_string, ..Default::default() };
+                output.put(v5::Puback { pid, reason_code: ack, properties });
+            }
+            QosPid::Level2(pid) => {
+                self.received.remove(&pid.value());
+                let properties = v5::PubrecProperties { reason_string, ..Default::default() };
+                output.put(v5::Pubrec { pid, reason_code: rec, properties });
+            }
+        }
+        Ok(())
+    }
+
+    /// Records why the next sends are denied.
+    pub fn on_denied(&mut self, reason: impl std::fmt::Display) {
+        self.denial = Some(reason_string(reason));
+    }
+
+    /// Handles a send that has failed without an outcome. Returns whether that starts a pause.
+    pub fn on_failed(&mut self, sequence: Sequence, in_flight_max: Option<u32>) -> bool {
+        self.in_flight_max = in_flight_max.map_or(self.in_flight_max, |limit| limit.max(1) as usize);
+        sequence.0 > self.confirmed && !std::mem::replace(&mut self.is_paused, true)
+    }
+
+    /// Ends a pause, so that every message without an outcome is submitted again.
+    pub fn resume(&mut self) {
+        (self.is_paused, self.submitted) = (false, 0);
+    }
+
+    /// Gives up the messages without an outcome. The client has no ack for them.
+    pub fn abandon(&mut self) {
+        (self.messages, self.ids, self.submitted, self.bytes) = (VecDeque::new(), VecDeque::new(), 0, 0);
+    }
+
+    /// Frees the memory of a past burst.
+    pub fn shrink(&mut self) {
+        self.messages.shrink_to_fit();
+        self.ids.shrink_to_fit();
+    }
+}

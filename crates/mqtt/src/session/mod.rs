@@ -1,0 +1,347 @@
+//! The rules of MQTT for one connection, from its CONNACK to its end.
+//!
+//! A [`Session`] is pure: it takes packets and broker events, and yields bytes for the client and commands for the
+//! broker. It answers a packet only once the cluster has committed its effect.
+
+mod inbound;
+mod outbound;
+mod requests;
+mod subscriptions;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use mqtt_proto::v5::{self, DisconnectReasonCode as Code, Packet};
+use restante_broker::SessionEvent;
+use restante_proto::client::{Reply, SendFailure};
+use restante_proto::permission::Grants;
+use restante_proto::session::{Replay, SessionChange, SessionState, Source};
+use restante_proto::{ErrorCode, Name, ProducerId, RequestId, frame, limits};
+use restante_runtime::Instant;
+
+use self::inbound::Inbound;
+pub(crate) use self::inbound::TOPIC_ALIAS_MAX;
+use self::outbound::{OUTPUT_BYTES_MAX, Outbound};
+use self::requests::{Answer, Request};
+use self::subscriptions::Subscriptions;
+use crate::codec::{self, Encoder};
+use crate::failure::Failure;
+
+/// Delay before sends that have failed without an outcome are submitted again.
+const RESEND_DELAY: Duration = Duration::from_millis(100);
+/// No more input is read while this many commands await their replies.
+const REQUESTS_MAX: usize = 256;
+
+/// What the handshake has settled.
+#[derive(Debug, Clone)]
+pub struct Terms {
+    /// The client's id.
+    pub client: Name,
+    /// This server's name.
+    pub server: Name,
+    /// Maximum number of QoS 1 and 2 messages that await an ack from the client.
+    pub window: usize,
+    /// The session's expiry in milliseconds, or `None` if it never expires.
+    pub expiry_ms: Option<u64>,
+    /// The filters that the client may not subscribe to.
+    pub denied_filters: Vec<String>,
+    /// Request ids count up from this one. It must be random, and far enough below the maximum.
+    pub request_id: RequestId,
+}
+
+/// How a connection ends.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Ending {
+    /// The client has sent a DISCONNECT.
+    Disconnected {
+        /// Whether it has asked for its will to be published.
+        publishes_will: bool,
+    },
+    /// The client has closed the connection without a DISCONNECT.
+    Lost,
+    /// The server closes the connection.
+    Failed(Failure),
+}
+
+/// One connection's view of an MQTT session.
+#[derive(Debug)]
+pub struct Session {
+    client: Name,
+    server: Name,
+    producer: ProducerId,
+    expiry_ms: Option<u64>,
+    denied_filters: Vec<String>,
+    output: Encoder,
+    inbound: Inbound,
+    outbound: Outbound,
+    subscriptions: Subscriptions,
+    /// The commands that must be submitted in order.
+    commands: Vec<Bytes>,
+    last_request_id: RequestId,
+    requests: BTreeMap<RequestId, Request>,
+    answers: BTreeMap<RequestId, Answer>,
+    /// The PUBRELs to record.
+    released: Vec<u16>,
+    resend_at: Option<Instant>,
+    ending: Option<Ending>,
+}
+
+/// Converts a Session Expiry Interval to milliseconds.
+pub(crate) fn expiry_ms(seconds: u32) -> Option<u64> {
+    (seconds < u32::MAX).then(|| u64::from(seconds) * 1000)
+}
+
+impl Session {
+    /// Continues from the `state` that the cluster has returned. `output` must hold the CONNACK.
+    pub fn new(terms: Terms, state: &SessionState, mut output: Encoder) -> Self {
+        let mut session = Self {
+            inbound: Inbound::new(state.producer, &state.received),
+            outbound: Outbound::new(terms.client.clone(), state, terms.window, &mut output),
+            client: terms.client,
+            server: terms.server,
+            producer: state.producer,
+            expiry_ms: terms.expiry_ms,
+            denied_filters: terms.denied_filters,
+            output,
+            subscriptions: Subscriptions(state.subscriptions.iter().cloned().collect()),
+            commands: Vec::new(),
+            last_request_id: terms.request_id,
+            requests: BTreeMap::new(),
+            answers: BTreeMap::new(),
+            released: Vec::new(),
+            resend_at: None,
+            ending: None,
+        };
+        // Subscribing again checks the permissions, restores a group's queue that was deleted, and starts a consumer.
+        for (source, subscription) in state.subscriptions.iter().filter(|(it, _)| !matches!(it, Source::Topics(_))) {
+            let (source, subscription) = (source.clone(), *subscription);
+            session.change(SessionChange::Subscribe { source, subscription, replay: Replay::Never }, None);
+        }
+        session
+    }
+
+    fn request_id(&mut self) -> RequestId {
+        self.last_request_id += 1;
+        self.last_request_id
+    }
+
+    /// The bytes to send to the client. The caller removes what it has written.
+    pub fn output(&mut self) -> &mut BytesMut {
+        &mut self.output.bytes
+    }
+
+    /// Whether the session takes more packets, if unanswered publishes may take `budget_bytes` of memory.
+    pub fn wants_input(&self, budget_bytes: usize) -> bool {
+        self.ending.is_none()
+            && self.inbound.bytes() <= budget_bytes
+            && self.requests.len() < REQUESTS_MAX
+            && self.output.bytes.len() < 2 * OUTPUT_BYTES_MAX + codec::PACKET_BYTES_MAX
+    }
+
+    /// Whether the broker should select more messages for the client.
+    pub fn wants_deliveries(&self) -> bool {
+        self.ending.is_none() && self.outbound.waiting_bytes() + self.output.bytes.len() < OUTPUT_BYTES_MAX
+    }
+
+    /// Whether a publish from the client has no outcome yet.
+    pub fn has_unanswered_publishes(&self) -> bool {
+        self.inbound.bytes() > 0
+    }
+
+    /// Removes and handles the complete packets in `input`, while the session [wants them](Self::wants_input).
+    /// `grants` returns the client's current permissions.
+    pub fn on_input(&mut self, input: &mut BytesMut, budget_bytes: usize, grants: &dyn Fn() -> std::sync::Arc<Grants>) {
+        while self.wants_input(budget_bytes) {
+            match codec::decode(self.output.protocol, input).transpose() {
+                None => return,
+                Some(packet) => {
+                    if let Err(failure) = packet.and_then(|packet| self.on_packet(packet, grants)) {
+                        self.end(Ending::Failed(failure));
+                    }
+                }
+            }
+        }
+    }
+
+    fn on_packet(&mut self, packet: Packet, grants: &dyn Fn() -> std::sync::Arc<Grants>) -> Result<(), Failure> {
+        match packet {
+            Packet::Publish(publish) => self.inbound.on_publish(publish, &mut self.output)?,
+            Packet::Pubrel(release) => {
+                self.inbound.on_release(release.pid)?;
+                self.released.push(release.pid.value());
+            }
+            Packet::Puback(ack) => self.outbound.on_puback(&ack),
+            Packet::Pubrec(ack) => self.outbound.on_pubrec(&ack, &mut self.output),
+            Packet::Pubcomp(ack) => self.outbound.on_pubcomp(ack.pid),
+            Packet::Subscribe(subscribe) => self.on_subscribe(subscribe, &grants())?,
+            Packet::Unsubscribe(unsubscribe) => self.on_unsubscribe(unsubscribe.pid, &unsubscribe.topics)?,
+            Packet::Pingreq => self.send_pingresp(),
+            Packet::Disconnect(v5::Disconnect { reason_code, properties }) => {
+                match properties.session_expiry_interval {
+                    Some(1..) if self.expiry_ms == Some(0) => {
+                        return Err(Failure::violation(
+                            "a session whose expiry was 0 cannot get another in DISCONNECT",
+                        ));
+                    }
+                    seconds => self.expiry_ms = seconds.map_or(self.expiry_ms, expiry_ms),
+                }
+                self.end(Ending::Disconnected { publishes_will: reason_code != Code::NormalDisconnect });
+            }
+            Packet::Connect(_) => return Err(Failure::violation("a connection has only one CONNECT")),
+            Packet::Auth(_) => return Err(Failure::violation("the CONNECT had no authentication method")),
+            Packet::Connack(_) | Packet::Suback(_) | Packet::Unsuback(_) | Packet::Pingresp => {
+                return Err(Failure::violation("only a server may send this packet"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues a PINGRESP.
+    pub fn send_pingresp(&mut self) {
+        self.output.put(Packet::Pingresp);
+    }
+
+    /// Handles an event of the pipeline.
+    pub fn on_event(&mut self, event: SessionEvent, now: Instant) {
+        if let Err(failure) = self.handle(event, now) {
+            // An ack for a later publish would tell the client that the earlier ones are stored too.
+            self.inbound.abandon();
+            self.end(Ending::Failed(failure));
+        }
+    }
+
+    fn handle(&mut self, SessionEvent { reply, contents }: SessionEvent, now: Instant) -> Result<(), Failure> {
+        match reply {
+            Reply::PublishAcks { first, outcomes, .. } => {
+                self.inbound.on_outcomes(first, &outcomes, &mut self.output)?
+            }
+            Reply::SendDenied { user, permission, .. } => {
+                self.inbound.on_denied(ErrorCode::PermissionDenied { user, permission });
+            }
+            Reply::SendFailed { reason: SendFailure::ProducerClosed, .. } => {
+                return Err(ErrorCode::AttachedElsewhere.into());
+            }
+            Reply::SendFailed { sequence, reason, .. } => {
+                let limit = if let SendFailure::TooManyInFlight { max_in_flight } = reason {
+                    Some(max_in_flight)
+                } else {
+                    None
+                };
+                if self.inbound.on_failed(sequence, limit) {
+                    self.resend_at = Some(now + RESEND_DELAY);
+                }
+            }
+            Reply::Deliver { deliveries, .. } => {
+                deliveries
+                    .iter()
+                    .zip(&contents)
+                    .for_each(|(run, contents)| self.outbound.on_run(run, contents, None, now));
+            }
+            Reply::Leased { consumer, deliveries, .. } => {
+                for ((tag, run), contents) in deliveries.iter().zip(&contents) {
+                    self.outbound.on_run(run, contents, Some((consumer, *tag)), now);
+                }
+            }
+            Reply::Withdrawn { offset, .. } => self.outbound.on_withdrawn(offset),
+            Reply::LeasesExpired { consumer, tags } => self.outbound.on_leases_ended(consumer, tags),
+            Reply::SessionUpdated { request_id, copied } => self.on_updated(request_id, *copied),
+            Reply::Consuming { request_id, consumer, .. } => self.on_consuming(request_id, consumer),
+            Reply::ConsumerDetached { consumer, .. } if self.outbound.consumers.contains_key(&consumer) => {
+                return Err(Failure::new(
+                    Code::AdministrativeAction,
+                    "the queue of a subscription was deleted; reconnect",
+                ));
+            }
+            Reply::Fenced { .. } => {
+                let reason = "another connection has taken over the client id, or the client was deregistered";
+                return Err(Failure::new(Code::SessionTakenOver, reason));
+            }
+            Reply::Rejected { request_id: Some(request_id), error_code } => self.on_rejected(request_id, error_code)?,
+            Reply::Rejected { error_code, .. } | Reply::Redirect { reason: error_code } => {
+                return Err(error_code.into());
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// When [`Self::advance`] must be called at the latest.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.resend_at
+    }
+
+    /// Encodes the messages that the client can take now. Call it after packets and events, and after writing output.
+    pub fn advance(&mut self, now: Instant) {
+        if self.resend_at.take_if(|at| *at <= now).is_some() {
+            self.inbound.resume();
+        }
+        if self.ending.is_none() {
+            self.outbound.send(&self.subscriptions, &mut self.output, now);
+            while let Some((source, consumer, tag)) = self.outbound.next_claim() {
+                self.change(SessionChange::Claim { source, consumer, tag }, None);
+            }
+        }
+    }
+
+    /// Takes the commands that record acks. They may overtake the others, and so get through under backpressure.
+    pub fn take_acks(&mut self) -> Vec<Bytes> {
+        fn front<T>(list: &mut Vec<T>) -> Vec<T> {
+            let rest = list.split_off(list.len().min(limits::PACKET_IDS_MAX));
+            std::mem::replace(list, rest)
+        }
+        let mut commands = self.take_settlements();
+        commands.extend(self.outbound.take_acks().iter().map(frame::encode));
+        while self.released.len() + self.outbound.delivered.len() + self.outbound.completed.len() > 0 {
+            let (delivered, completed) = (front(&mut self.outbound.delivered), front(&mut self.outbound.completed));
+            let progress = SessionChange::Progress { released: front(&mut self.released), delivered, completed };
+            commands.push(self.encode_change(progress, None));
+        }
+        commands
+    }
+
+    /// Takes the other commands, which must be submitted in order.
+    pub fn take_commands(&mut self) -> Vec<Bytes> {
+        self.inbound.submit(&mut self.commands);
+        std::mem::take(&mut self.commands)
+    }
+
+    /// Stops taking packets and sending messages, unless the session is ending already. The publishes that were
+    /// received go on.
+    pub fn end(&mut self, ending: Ending) {
+        self.ending.get_or_insert(ending);
+    }
+
+    /// How the connection ends, once that is known.
+    pub fn ending(&self) -> Option<&Ending> {
+        self.ending.as_ref()
+    }
+
+    /// Returns the last commands, and queues a DISCONNECT if the server ends the connection.
+    pub fn close(&mut self) -> Vec<Bytes> {
+        let mut commands = self.take_acks();
+        self.outbound.consumers.keys().copied().collect::<Vec<_>>().into_iter().for_each(|it| self.close_consumer(it));
+        let publishes_will = self.ending != Some(Ending::Disconnected { publishes_will: false });
+        let (expiry_ms, delivered) = (self.expiry_ms, self.outbound.last_sent);
+        self.change(SessionChange::Close { expiry_ms, publishes_will, delivered }, None);
+        if let Some(Ending::Failed(failure)) = &self.ending {
+            // Without a property, paho 2.1 reports any DISCONNECT as normal.
+            let properties =
+                v5::DisconnectProperties { reason_string: Some(failure.reason.as_str().into()), ..Default::default() };
+            self.output.put(v5::Disconnect { reason_code: failure.code, properties });
+        }
+        commands.append(&mut self.commands);
+        commands
+    }
+
+    /// Frees the memory of a past burst. Call it when the connection is idle.
+    pub fn shrink(&mut self) {
+        if self.output.bytes.is_empty() {
+            self.output.bytes = BytesMut::new();
+        }
+        self.inbound.shrink();
+        self.outbound.shrink();
+    }
+}

@@ -1,0 +1,442 @@
+//! The messages that a client receives, from their delivery by the broker to their PUBACK or PUBCOMP.
+//!
+//! The packet id of a message from the inbox is a function of its offset. So it is durable before the PUBLISH is sent,
+//! and a resend from any server has the same id and the same order, at no cost in the log.
+//!
+//! A message from a queue is sent under its lease, with an id from another range, and goes to another member if the
+//! connection ends. At QoS 2 that must not happen, so it is first claimed: moved into the inbox.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use mqtt_proto::v5::{self, VarByteInt};
+use mqtt_proto::{Pid, QoS, QosPid};
+use restante_proto::client::{Delivery, DeliveryRun};
+use restante_proto::command::Command;
+use restante_proto::queue::{Nack, Settlement, Tags};
+use restante_proto::session::{Copies, SessionState, Source};
+use restante_proto::sharing::Address;
+use restante_proto::{ConsumerId, Epoch, Name, Offset, RegistrationId, Tag, limits};
+use restante_runtime::Instant;
+
+use super::subscriptions::{Match, Options, Subscriptions};
+use crate::codec::Encoder;
+use crate::message::Message;
+use crate::topic::topic_name;
+
+/// Packet ids up to this one are for the inbox, and the others for leases.
+const INBOX_IDS: u16 = 49_152;
+/// No more messages are encoded while this many bytes wait for the socket.
+pub(super) const OUTPUT_BYTES_MAX: usize = 64 << 10;
+/// A message is claimed only while fewer than this many are on their way to the client.
+const CLAIMS_MAX: usize = 64;
+
+/// Where a message is, and so how it is acked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Place {
+    Inbox(Offset),
+    Lease(ConsumerId, Tag),
+}
+
+/// A message that has not been sent yet.
+#[derive(Debug)]
+struct Waiting {
+    place: Place,
+    delivery: Delivery,
+    content: Bytes,
+    arrived: Instant,
+}
+
+/// The state of a packet id that is in use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Flight {
+    AwaitingPuback(Place),
+    AwaitingPubrec(Offset),
+    /// The PUBREC is being recorded. A PUBREL before that could lead to a second PUBLISH after a failover.
+    Recording(Offset),
+    AwaitingPubcomp,
+}
+
+/// The consumer of a shared subscription.
+#[derive(Debug)]
+pub(super) struct Shared {
+    pub source: Source,
+    /// The last lease that was sent to the client.
+    pub started: Tag,
+    /// The settlements that are not submitted yet.
+    pub settlements: BTreeMap<Tag, Settlement>,
+}
+
+/// The deliveries of one connection.
+#[derive(Debug)]
+pub(super) struct Outbound {
+    client: Name,
+    pub registration: RegistrationId,
+    pub epoch: Epoch,
+    /// The client's Receive Maximum, or our own lower limit.
+    pub window: usize,
+    waiting: VecDeque<Waiting>,
+    waiting_bytes: usize,
+    in_flight: BTreeMap<u16, Flight>,
+    /// Completed ids that the cluster may still list as releasing. Reusing one could draw a stray PUBREL after a failover.
+    completing: BTreeSet<u16>,
+    next_lease_id: u16,
+    copies: VecDeque<Copies>,
+    /// The offsets that the broker has delivered and that must not be acked yet, and the last that it has delivered.
+    unfinished: BTreeSet<Offset>,
+    last_arrived: Offset,
+    /// The offsets to ack.
+    finished: Vec<Offset>,
+    /// The last offset that was sent to the client.
+    pub last_sent: Offset,
+    pub consumers: BTreeMap<ConsumerId, Shared>,
+    to_claim: VecDeque<(ConsumerId, Tag)>,
+    /// Number of claims that await their reply.
+    pub claiming: usize,
+    /// The PUBRECs and PUBCOMPs to record.
+    pub delivered: Vec<(Offset, u16)>,
+    pub completed: Vec<u16>,
+}
+
+fn pid(id: u16) -> Pid {
+    // Only a session that was not opened over MQTT can hold the id 0.
+    Pid::try_from(id).unwrap_or_default()
+}
+
+impl Outbound {
+    /// Resumes the deliveries of a session, and resends its PUBRELs.
+    pub fn new(client: Name, state: &SessionState, window: usize, output: &mut Encoder) -> Self {
+        state.releasing.iter().for_each(|id| _ = output.put(v5::Pubrel::new_success(pid(*id))));
+        Self {
+            client,
+            registration: state.registration,
+            epoch: state.epoch,
+            window,
+            waiting: VecDeque::new(),
+            waiting_bytes: 0,
+            in_flight: state.releasing.iter().map(|id| (*id, Flight::AwaitingPubcomp)).collect(),
+            completing: BTreeSet::new(),
+            // Some clients send the acks of one connection on the next, where they must not match.
+            next_lease_id: (state.producer.index() as u16).wrapping_mul(4099),
+            copies: state.copies.iter().cloned().collect(),
+            unfinished: BTreeSet::new(),
+            last_arrived: state.acked,
+            finished: Vec::new(),
+            last_sent: state.acked,
+            consumers: BTreeMap::new(),
+            to_claim: VecDeque::new(),
+            claiming: 0,
+            delivered: Vec::new(),
+            completed: Vec::new(),
+        }
+    }
+
+    /// Size of the messages that wait to be sent, in bytes.
+    pub fn waiting_bytes(&self) -> usize {
+        self.waiting_bytes
+    }
+
+    /// Records which subscription some messages are for. They are delivered afterwards.
+    pub fn on_copied(&mut self, copies: Copies) {
+        self.copies.push_back(copies);
+    }
+
+    /// Queues a run from the inbox, or with `lease` from a queue.
+    pub fn on_run(&mut self, run: &DeliveryRun, contents: &[u8], lease: Option<(ConsumerId, Tag)>, now: Instant) {
+        // The contents share the buffer of their log entry, which a slow client must not keep in memory.
+        let mut contents = Bytes::copy_from_slice(contents);
+        self.waiting_bytes += contents.len();
+        for (index, delivery) in (0..).zip(run.iter()) {
+            let place =
+                lease.map_or(Place::Inbox(delivery.offset), |(id, first)| Place::Lease(id, Tag(first.0 + index)));
+            if let Place::Inbox(offset) = place {
+                self.unfinished.insert(offset);
+                self.last_arrived = offset;
+            }
+            let content = contents.split_to(delivery.content_bytes as usize);
+            self.waiting.push_back(Waiting { place, delivery, content, arrived: now });
+        }
+    }
+
+    /// Drops a message that has expired or was purged, unless it was sent.
+    pub fn on_withdrawn(&mut self, offset: Offset) {
+        self.drop_waiting(|place| place == Place::Inbox(offset));
+    }
+
+    /// Drops the messages whose leases have ended, unless they were sent.
+    pub fn on_leases_ended(&mut self, consumer: ConsumerId, tags: Tags) {
+        self.drop_waiting(
+            |place| matches!(place, Place::Lease(id, tag) if id == consumer && (tags.first..=tags.last).contains(&tag)),
+        );
+    }
+
+    fn drop_waiting(&mut self, is_dropped: impl Fn(Place) -> bool) {
+        self.waiting.retain(|waiting| {
+            if let Place::Inbox(offset) = waiting.place
+                && is_dropped(waiting.place)
+            {
+                self.unfinished.remove(&offset);
+            }
+            self.waiting_bytes -= if is_dropped(waiting.place) { waiting.content.len() } else { 0 };
+            !is_dropped(waiting.place)
+        });
+    }
+
+    /// Encodes waiting messages in order, until one must wait for an ack or the output is full.
+    pub fn send(&mut self, subscriptions: &Subscriptions, output: &mut Encoder, now: Instant) {
+        while output.bytes.len() < OUTPUT_BYTES_MAX
+            && let Some(waiting) = self.waiting.pop_front()
+        {
+            if !self.try_send(&waiting, subscriptions, output, now) {
+                return self.waiting.push_front(waiting);
+            }
+            self.waiting_bytes -= waiting.content.len();
+        }
+    }
+
+    /// Sends, claims or discards a message. Returns `false` if it must wait.
+    fn try_send(
+        &mut self,
+        waiting: &Waiting,
+        subscriptions: &Subscriptions,
+        output: &mut Encoder,
+        now: Instant,
+    ) -> bool {
+        let Waiting { place, ref delivery, .. } = *waiting;
+        let Message { qos, retain, mut properties, payload } = Message::from_content(&waiting.content);
+        let waited_ms = now.saturating_duration_since(waiting.arrived).as_millis() as u64;
+        let ttl_ms = delivery.ttl_ms.map(|ttl_ms| ttl_ms.saturating_sub(waited_ms));
+        let (found, is_last_value) = self.match_message(waiting, subscriptions);
+        let options = match (found, place) {
+            // The queue expires a message once its lease has ended.
+            (_, Place::Lease(..)) if ttl_ms == Some(0) => return self.finish(place, Some(Nack::Release)),
+            (Match::Wanted(options), _) => options,
+            (Match::Excluded, _) => return self.finish(place, None),
+            (Match::Unknown, Place::Lease(..)) => return self.finish(place, Some(Nack::Release)),
+            // A QoS 2 exchange that was begun before an UNSUBSCRIBE must end as one.
+            (Match::Unknown, _) if delivery.redelivered => Options::plain(QoS::Level2),
+            (Match::Unknown, _) => Options::plain(QoS::Level1),
+        };
+        let qos_pid = match (qos.min(options.qos), place) {
+            // It may have been sent already.
+            (QoS::Level0, Place::Inbox(_)) if delivery.redelivered => return self.finish(place, None),
+            (QoS::Level0, _) => QosPid::Level0,
+            (QoS::Level2, Place::Lease(consumer, tag)) => {
+                self.to_claim.push_back((consumer, tag));
+                return true;
+            }
+            (qos, _) => match self.free_id(place) {
+                None => return false,
+                Some(id) if qos == QoS::Level1 => QosPid::Level1(id),
+                Some(id) => QosPid::Level2(id),
+            },
+        };
+        properties.message_expiry_interval =
+            ttl_ms.map(|it| u32::try_from(it.div_ceil(1000).max(1)).unwrap_or(u32::MAX));
+        properties.subscription_id = VarByteInt::try_from(options.id).ok().filter(|_| options.id > 0);
+        let publish = topic_name(&self.address_of(waiting)).map(|topic_name| v5::Publish {
+            dup: delivery.redelivered && matches!(place, Place::Inbox(_)) && qos_pid != QosPid::Level0,
+            retain: is_last_value || (retain && options.retain_as_published),
+            qos_pid,
+            topic_name,
+            payload,
+            properties,
+        });
+        if !publish.is_some_and(|publish| output.put(publish)) {
+            let reason = "the message exceeds the Maximum Packet Size of the MQTT client".to_owned();
+            return self.finish(place, Some(Nack::DeadLetter { reason }));
+        }
+        self.on_sent(place, qos_pid);
+        true
+    }
+
+    /// The subscriptions that a message is for, and whether it is a last value that a new one starts with.
+    fn match_message(&mut self, waiting: &Waiting, subscriptions: &Subscriptions) -> (Match, bool) {
+        let Delivery { topic, from, receipt, .. } = &waiting.delivery;
+        let source = match waiting.place {
+            Place::Lease(consumer, _) => match self.consumers.get(&consumer) {
+                Some(shared) => Some(&shared.source),
+                None => return (Match::Unknown, false),
+            },
+            Place::Inbox(offset) => {
+                while self.copies.pop_front_if(|copies| copies.last < offset).is_some() {}
+                self.copies.front().filter(|copies| copies.first <= offset).map(|copies| &copies.source)
+            }
+        };
+        let found = match (source, topic) {
+            (Some(source), _) => subscriptions.match_source(source, topic.as_deref()),
+            (None, Some(topic)) => subscriptions.match_published(topic, *from == self.client),
+            // MQTT has no way to show a delivery receipt.
+            (None, None) if receipt.is_some() => Match::Excluded,
+            (None, None) => Match::Wanted(Options::plain(QoS::Level1)),
+        };
+        (found, matches!(source, Some(Source::Topics(_))))
+    }
+
+    /// What the client is shown as the topic of a message that [`Self::match_message`] has seen last.
+    fn address_of(&self, waiting: &Waiting) -> Address {
+        let source = match waiting.place {
+            Place::Lease(consumer, _) => self.consumers.get(&consumer).map(|shared| &shared.source),
+            Place::Inbox(offset) => self.copies.front().filter(|it| it.first <= offset).map(|it| &it.source),
+        };
+        match (source, &waiting.delivery.topic) {
+            // Clients dispatch by topic, so it must match the filter that they have subscribed to.
+            (Some(Source::Queue(queue)), _) => Address::Queue(queue.clone()),
+            (_, Some(topic)) => Address::Topic(topic.clone()),
+            (source, None) => match source.and_then(|source| source.queue().ok()?) {
+                Some(queue) => Address::Queue(queue),
+                None => Address::Inbox(self.client.clone()),
+            },
+        }
+    }
+
+    /// The packet id for the message at `place`, or `None` if it must wait for an ack.
+    fn free_id(&mut self, place: Place) -> Option<Pid> {
+        if self.in_flight.len() >= self.window {
+            return None;
+        }
+        let is_free = |id: &u16| !self.in_flight.contains_key(id) && !self.completing.contains(id);
+        let id = match place {
+            // The registration moves the ids of a new session away from those of the one before.
+            Place::Inbox(offset) => {
+                let position =
+                    offset.0.wrapping_add(self.registration.index().wrapping_mul(4099) % u64::from(INBOX_IDS));
+                Some((position % u64::from(INBOX_IDS)) as u16 + 1).filter(is_free)
+            }
+            Place::Lease(..) => (0..u16::MAX - INBOX_IDS).find_map(|_| {
+                self.next_lease_id = self.next_lease_id.wrapping_add(1) % (u16::MAX - INBOX_IDS);
+                Some(INBOX_IDS + 1 + self.next_lease_id).filter(is_free)
+            }),
+        };
+        id.map(pid)
+    }
+
+    fn on_sent(&mut self, place: Place, qos_pid: QosPid) {
+        match place {
+            Place::Inbox(offset) => self.last_sent = offset,
+            Place::Lease(consumer, tag) => {
+                self.consumers.get_mut(&consumer).into_iter().for_each(|it| it.started = tag)
+            }
+        }
+        match (qos_pid, place) {
+            (QosPid::Level2(id), Place::Inbox(offset)) => {
+                drop(self.in_flight.insert(id.value(), Flight::AwaitingPubrec(offset)))
+            }
+            (QosPid::Level1(id), _) => _ = self.in_flight.insert(id.value(), Flight::AwaitingPuback(place)),
+            _ => _ = self.finish(place, None),
+        }
+    }
+
+    /// Acks a message, or nacks it if it is leased. MQTT does not let a client return a message to its inbox. Returns
+    /// `true`, as [`Self::try_send`] does for a message that is dealt with.
+    fn finish(&mut self, place: Place, nack: Option<Nack>) -> bool {
+        match place {
+            Place::Inbox(offset) => {
+                self.unfinished.remove(&offset);
+                self.finished.push(offset);
+            }
+            Place::Lease(consumer, tag) => {
+                if let Some(shared) = self.consumers.get_mut(&consumer) {
+                    shared.settlements.insert(tag, nack.map_or(Settlement::Ack, Settlement::Nack));
+                }
+            }
+        }
+        true
+    }
+
+    /// Handles a PUBACK. Like the other acks it is ignored unless it is expected, because it may be from an earlier
+    /// connection.
+    pub fn on_puback(&mut self, ack: &v5::Puback) {
+        let Some(&Flight::AwaitingPuback(place)) = self.in_flight.get(&ack.pid.value()) else { return };
+        self.in_flight.remove(&ack.pid.value());
+        let is_plain_queue =
+            |consumer| self.consumers.get(&consumer).is_some_and(|it| matches!(it.source, Source::Queue(_)));
+        let reason = || match &ack.properties.reason_string {
+            Some(reason) => reason[..reason.floor_char_boundary(limits::ERROR_BYTES_MAX)].to_owned(),
+            None => format!("the MQTT client answered with reason code {:#04x}", ack.reason_code as u8),
+        };
+        let nack = match place {
+            _ if (ack.reason_code as u8) < 0x80 => None,
+            Place::Lease(consumer, _) if is_plain_queue(consumer) => {
+                Some(Nack::Retry { delay_ms: None, error: Some(reason()) })
+            }
+            // MQTT forbids giving it to another member of the group.
+            _ => Some(Nack::DeadLetter { reason: reason() }),
+        };
+        self.finish(place, nack);
+    }
+
+    pub fn on_pubrec(&mut self, ack: &v5::Pubrec, output: &mut Encoder) {
+        let id = ack.pid.value();
+        match self.in_flight.get(&id) {
+            Some(&Flight::AwaitingPubrec(offset)) if ack.reason_code as u8 >= 0x80 => {
+                self.in_flight.remove(&id);
+                self.finish(Place::Inbox(offset), None);
+            }
+            Some(&Flight::AwaitingPubrec(offset)) => {
+                self.in_flight.insert(id, Flight::Recording(offset));
+                self.delivered.push((offset, id));
+            }
+            Some(Flight::AwaitingPubcomp) => _ = output.put(v5::Pubrel::new_success(ack.pid)),
+            _ => {}
+        }
+    }
+
+    pub fn on_pubcomp(&mut self, id: Pid) {
+        if self.in_flight.get(&id.value()) == Some(&Flight::AwaitingPubcomp) {
+            self.in_flight.remove(&id.value());
+            self.completing.insert(id.value());
+            self.completed.push(id.value());
+        }
+    }
+
+    /// Continues the exchanges whose PUBRECs and PUBCOMPs the cluster has recorded.
+    pub fn on_recorded(&mut self, delivered: &[(Offset, u16)], completed: &[u16], output: &mut Encoder) {
+        for (offset, id) in delivered {
+            // Only now may a cumulative ack cover it: that could succeed although recording the PUBREC fails.
+            self.unfinished.remove(offset);
+            self.in_flight.insert(*id, Flight::AwaitingPubcomp);
+            output.put(v5::Pubrel::new_success(pid(*id)));
+        }
+        completed.iter().for_each(|id| _ = self.completing.remove(id));
+    }
+
+    /// The next message to claim, if the client has room for it. Claiming frees the lease, so without this limit a
+    /// member would move the whole queue into its inbox.
+    pub fn next_claim(&mut self) -> Option<(Source, ConsumerId, Tag)> {
+        while self.in_flight.len() + self.waiting.len() + self.claiming < self.window.min(CLAIMS_MAX) {
+            let (consumer, tag) = self.to_claim.pop_front()?;
+            if let Some(shared) = self.consumers.get(&consumer) {
+                self.claiming += 1;
+                return Some((shared.source.clone(), consumer, tag));
+            }
+        }
+        None
+    }
+
+    /// The commands that ack the finished messages of the inbox.
+    pub fn take_acks(&mut self) -> Vec<Command<'static>> {
+        if self.finished.is_empty() {
+            return Vec::new();
+        }
+        let up_to = self.unfinished.first().map_or(self.last_arrived, |first| Offset(first.0 - 1));
+        self.finished.sort_unstable();
+        let mut ranges = Vec::<(Offset, Offset)>::new();
+        for offset in self.finished.drain(..).filter(|offset| *offset > up_to) {
+            match ranges.last_mut() {
+                Some((_, last)) if last.0 + 1 == offset.0 => *last = offset,
+                _ => ranges.push((offset, offset)),
+            }
+        }
+        let (registration, epoch) = (self.registration, self.epoch);
+        let ack = |ranges: &[_]| Command::Ack { registration, epoch, up_to, ranges: ranges.to_vec() };
+        if ranges.is_empty() { vec![ack(&[])] } else { ranges.chunks(limits::ACK_RANGES_MAX).map(ack).collect() }
+    }
+
+    /// Frees the memory of a past burst.
+    pub fn shrink(&mut self) {
+        self.waiting.shrink_to_fit();
+        self.finished.shrink_to_fit();
+        self.to_claim.shrink_to_fit();
+    }
+}

@@ -1,0 +1,287 @@
+//! SUBSCRIBE and UNSUBSCRIBE, and the replies to the commands that change the session.
+
+use std::collections::BTreeMap;
+
+use mqtt_proto::v5::{self, RetainHandling, SubscribeReasonCode as Subscribed, UnsubscribeReasonCode as Unsubscribed};
+use mqtt_proto::{Pid, QoS, TopicFilter};
+use restante_proto::command::Command;
+use restante_proto::permission::{Action, Grants, Kind};
+use restante_proto::session::{Copied, Replay, SessionChange, SessionSubscription, Source, plain_filters};
+use restante_proto::sharing::WhenFull;
+use restante_proto::{ConsumerId, ErrorCode, RequestId, Tag, frame, limits};
+
+use super::Session;
+use super::outbound::Shared;
+use super::subscriptions::Options;
+use crate::failure::{Failure, reason_string};
+use crate::topic::source_of;
+
+/// Maximum number of filters in one SUBSCRIBE or UNSUBSCRIBE.
+const FILTERS_MAX: usize = 2 * limits::SESSION_SUBSCRIPTIONS_MAX;
+/// Maximum number of leases of one shared subscription.
+const SHARED_PREFETCH_MAX: usize = 64;
+
+/// One filter of a SUBSCRIBE or UNSUBSCRIBE: the packet's key in [`Session::answers`], and the filter's index.
+type Slot = (RequestId, usize);
+
+/// A command that awaits its reply.
+#[derive(Debug)]
+pub(super) enum Request {
+    /// A change to the session. It has a slot if it is for a filter of a packet.
+    Change(SessionChange, Option<Slot>),
+    Consume(Source),
+}
+
+/// A SUBACK or UNSUBACK that waits for the replies to some of its filters.
+#[derive(Debug)]
+pub(super) struct Answer {
+    packet: v5::Packet,
+    missing: usize,
+}
+
+fn granted(qos: QoS) -> Subscribed {
+    [Subscribed::GrantedQoS0, Subscribed::GrantedQoS1, Subscribed::GrantedQoS2][qos as usize]
+}
+
+/// The settings of a subscription to `source`, as far as `grants` allow them.
+fn settings(source: &Source, options: Options, grants: &Grants) -> SessionSubscription {
+    let filter = source.filter().map_or("", |filter| filter.as_str());
+    let allows = |action, includes_parent| {
+        plain_filters(filter, includes_parent).all(|filter| grants.allows(action, Kind::Topic, filter))
+    };
+    let includes_parent = allows(Action::Subscribe, true);
+    // A publish that a full subscriber would miss must not be acked. But rejecting it also keeps it from the other
+    // subscribers, so that needs the permission to manage the topics.
+    let rejects = options.qos > QoS::Level0 && allows(Action::Manage, includes_parent);
+    let when_full = if rejects { WhenFull::Reject } else { WhenFull::Skip };
+    SessionSubscription { includes_parent, when_full, options: options.encode() }
+}
+
+impl Session {
+    /// Queues a change to the session, after the publishes that came before it.
+    pub(super) fn change(&mut self, change: SessionChange, slot: Option<Slot>) {
+        self.inbound.submit(&mut self.commands);
+        let command = self.encode_change(change, slot);
+        self.commands.push(command);
+    }
+
+    pub(super) fn encode_change(&mut self, change: SessionChange, slot: Option<Slot>) -> bytes::Bytes {
+        let request_id = self.request_id();
+        self.requests.insert(request_id, Request::Change(change.clone(), slot));
+        frame::encode(&Command::UpdateSession { request_id, producer: self.producer, change })
+    }
+
+    pub(super) fn on_subscribe(&mut self, packet: v5::Subscribe, grants: &Grants) -> Result<(), Failure> {
+        let id = packet.properties.subscription_id.map(|id| id.value());
+        check_count(packet.topics.len())?;
+        if id == Some(0) || packet.topics.iter().any(|(filter, options)| filter.is_shared() && options.no_local) {
+            return Err(Failure::violation("a subscription identifier is 0, or a shared subscription has No Local"));
+        }
+        let (key, mut missing) = (self.request_id(), 0);
+        let mut suback = v5::Suback::new(packet.pid, packet.topics.iter().map(|(_, it)| granted(it.max_qos)).collect());
+        for (index, (filter, wanted)) in packet.topics.iter().enumerate() {
+            let v5::SubscriptionOptions { max_qos: qos, no_local, retain_as_published, retain_handling } = *wanted;
+            match self.check_filter(filter) {
+                Ok(Some(source)) => {
+                    let options = Options { qos, no_local, retain_as_published, id: id.unwrap_or(0) };
+                    let replay = match retain_handling {
+                        RetainHandling::SendAtSubscribe => Replay::Always,
+                        RetainHandling::SendAtSubscribeIfNotExist => Replay::IfNew,
+                        RetainHandling::DoNotSend => Replay::Never,
+                    };
+                    let subscription = settings(&source, options, grants);
+                    self.change(SessionChange::Subscribe { source, subscription, replay }, Some((key, index)));
+                    missing += 1;
+                }
+                Ok(None) => suback.topics[index] = granted(qos.min(QoS::Level1)),
+                Err((code, reason)) => reject(&mut suback, index, code, reason),
+            }
+        }
+        self.answer_when_complete(key, Answer { packet: suback.into(), missing });
+        Ok(())
+    }
+
+    /// The source of a filter, or `None` for the client's own inbox.
+    fn check_filter(&self, filter: &TopicFilter) -> Result<Option<Source>, (Subscribed, String)> {
+        let plain = filter.shared_filter().unwrap_or(filter);
+        if self.denied_filters.iter().any(|denied| denied == plain) {
+            return Err((Subscribed::NotAuthorized, format!("the server's --mqtt-deny-filters forbids {plain}")));
+        }
+        let source = source_of(filter).map_err(|bad| (Subscribed::TopicFilterInvalid, bad.to_string()))?;
+        let inbox = restante_proto::sharing::Address::Inbox(self.client.clone());
+        if source.is_none() && !matches!(plain, "$inbox/#" | "$inbox/+") && crate::topic::address_of(plain) != Ok(inbox)
+        {
+            return Err((Subscribed::NotAuthorized, "a client can only receive from its own inbox".to_owned()));
+        }
+        Ok(source)
+    }
+
+    pub(super) fn on_unsubscribe(&mut self, pid: Pid, filters: &[TopicFilter]) -> Result<(), Failure> {
+        check_count(filters.len())?;
+        let (key, mut missing) = (self.request_id(), 0);
+        for (index, filter) in filters.iter().enumerate() {
+            if let Ok(Some(source)) = source_of(filter) {
+                self.stop_consuming(&source);
+                self.change(SessionChange::Unsubscribe(source), Some((key, index)));
+                missing += 1;
+            }
+        }
+        let unsuback = v5::Unsuback::new(pid, vec![Unsubscribed::NoSubscriptionExisted; filters.len()]);
+        self.answer_when_complete(key, Answer { packet: unsuback.into(), missing });
+        Ok(())
+    }
+
+    fn answer_when_complete(&mut self, key: RequestId, answer: Answer) {
+        match answer.missing {
+            0 => _ = self.output.put(answer.packet),
+            _ => _ = self.answers.insert(key, answer),
+        }
+    }
+
+    /// Records the result for one filter of a packet.
+    fn fill(&mut self, slot: Option<Slot>, set: impl FnOnce(&mut v5::Packet, usize)) {
+        let Some((key, index)) = slot else { return };
+        let Some(mut answer) = self.answers.remove(&key) else { return };
+        set(&mut answer.packet, index);
+        answer.missing -= 1;
+        self.answer_when_complete(key, answer);
+    }
+
+    pub(super) fn on_updated(&mut self, request_id: RequestId, Copied { copies, next }: Copied) {
+        let Some(Request::Change(change, slot)) = self.requests.remove(&request_id) else { return };
+        copies.into_iter().for_each(|copies| self.outbound.on_copied(copies));
+        match change {
+            SessionChange::Subscribe { source, subscription, .. } => {
+                self.subscriptions.0.insert(source.clone(), subscription);
+                self.fill(slot, |_, _| {});
+                if let (Source::Topics(filter), Some(from)) = (source.clone(), next) {
+                    let includes_parent = subscription.includes_parent;
+                    self.change(SessionChange::ContinueReplay { filter, includes_parent, from }, None);
+                }
+                self.consume(source);
+            }
+            SessionChange::ContinueReplay { filter, includes_parent, .. } => {
+                if let Some(from) = next {
+                    self.change(SessionChange::ContinueReplay { filter, includes_parent, from }, None);
+                }
+            }
+            SessionChange::Unsubscribe(source) => {
+                self.stop_consuming(&source);
+                let existed = self.subscriptions.0.remove(&source).is_some();
+                self.fill(slot, |packet, index| match packet {
+                    v5::Packet::Unsuback(unsuback) if existed => unsuback.topics[index] = Unsubscribed::Success,
+                    _ => {}
+                });
+            }
+            SessionChange::Progress { released, delivered, completed } => {
+                for id in released.into_iter().filter_map(|id| Pid::try_from(id).ok()) {
+                    self.output.put(v5::Pubcomp::new_success(id));
+                }
+                self.outbound.on_recorded(&delivered, &completed, &mut self.output);
+            }
+            SessionChange::Claim { .. } => self.outbound.claiming -= 1,
+            SessionChange::Close { .. } => {}
+        }
+    }
+
+    pub(super) fn on_rejected(&mut self, request_id: RequestId, error: ErrorCode) -> Result<(), Failure> {
+        match (self.requests.remove(&request_id), &error) {
+            (Some(Request::Change(change, slot)), ErrorCode::Busy) => self.change(change, slot),
+            (Some(Request::Change(SessionChange::Subscribe { .. }, slot)), _)
+                if error != ErrorCode::AttachedElsewhere =>
+            {
+                let code = match Failure::from(error.clone()).code {
+                    v5::DisconnectReasonCode::NotAuthorized => Subscribed::NotAuthorized,
+                    v5::DisconnectReasonCode::QuotaExceeded => Subscribed::QuotaExceeded,
+                    _ => Subscribed::TopicFilterInvalid,
+                };
+                self.fill(slot, |packet, index| {
+                    if let v5::Packet::Suback(suback) = packet {
+                        reject(suback, index, code, &error);
+                    }
+                });
+            }
+            // An UNSUBSCRIBE has overtaken it and deleted the group's queue.
+            (Some(Request::Consume(source)), _) if !self.subscriptions.0.contains_key(&source) => {}
+            _ => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    /// Starts a consumer for a shared subscription, unless it has one.
+    fn consume(&mut self, source: Source) {
+        let Ok(Some(queue)) = source.queue() else { return };
+        if self.consumer_of(&source).is_some() {
+            return;
+        }
+        let request_id = self.request_id();
+        self.commands.push(frame::encode(&Command::Consume {
+            request_id,
+            queue: &queue,
+            server: &self.server,
+            connection: 1,
+            resumes: None,
+            prefetch: self.outbound.window.min(SHARED_PREFETCH_MAX) as u32,
+            // MQTT redelivers only after a disconnect. A plain queue keeps its own rules.
+            lease_ms: matches!(source, Source::Group { .. }).then_some(limits::LEASE_MS_MAX),
+            reports_starts: true,
+        }));
+        self.requests.insert(request_id, Request::Consume(source));
+    }
+
+    fn consumer_of(&self, source: &Source) -> Option<ConsumerId> {
+        self.outbound.consumers.iter().find(|(_, shared)| shared.source == *source).map(|(id, _)| *id)
+    }
+
+    pub(super) fn on_consuming(&mut self, request_id: RequestId, consumer: ConsumerId) {
+        let Some(Request::Consume(source)) = self.requests.remove(&request_id) else { return };
+        let is_wanted = self.subscriptions.0.contains_key(&source) && self.consumer_of(&source).is_none();
+        self.outbound.consumers.insert(consumer, Shared { source, started: Tag(0), settlements: BTreeMap::new() });
+        if !is_wanted {
+            self.close_consumer(consumer);
+        }
+    }
+
+    fn stop_consuming(&mut self, source: &Source) {
+        self.consumer_of(source).into_iter().for_each(|consumer| self.close_consumer(consumer));
+    }
+
+    /// Closes a consumer, which returns its unacked messages to the queue.
+    pub(super) fn close_consumer(&mut self, consumer: ConsumerId) {
+        let settlements = self.take_settlements();
+        self.commands.extend(settlements);
+        let Some(Shared { started, .. }) = self.outbound.consumers.remove(&consumer) else { return };
+        let request_id = self.request_id();
+        self.commands.push(frame::encode(&Command::CloseConsumer { request_id, consumer, started }));
+    }
+
+    /// The commands that ack and nack the finished leases. Their replies are of no interest.
+    pub(super) fn take_settlements(&mut self) -> Vec<bytes::Bytes> {
+        let mut commands = Vec::new();
+        for (consumer, shared) in self.outbound.consumers.iter_mut().filter(|(_, it)| !it.settlements.is_empty()) {
+            self.last_request_id += 1;
+            // Single tags are never rejected as too much work, and the prefetch bounds their number.
+            let settlements = std::mem::take(&mut shared.settlements).into_iter().map(|(tag, it)| (tag.into(), it));
+            commands.push(frame::encode(&Command::Settle {
+                request_id: self.last_request_id,
+                consumer: *consumer,
+                started: shared.started,
+                settlements: settlements.collect(),
+            }));
+        }
+        commands
+    }
+}
+
+fn check_count(filters: usize) -> Result<(), Failure> {
+    if filters > FILTERS_MAX {
+        let reason = format_args!("the packet has {filters} topic filters, but the limit is {FILTERS_MAX}");
+        return Err(Failure::new(v5::DisconnectReasonCode::QuotaExceeded, reason));
+    }
+    Ok(())
+}
+
+fn reject(suback: &mut v5::Suback, index: usize, code: Subscribed, reason: impl std::fmt::Display) {
+    suback.topics[index] = code;
+    suback.properties.reason_string.get_or_insert_with(|| reason_string(reason).into());
+}

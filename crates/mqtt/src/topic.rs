@@ -1,0 +1,93 @@
+//! Maps MQTT topic names and filters to the broker's addresses and sources.
+//!
+//! Two prefixes name something other than a topic: `$inbox/NAME` is a client's inbox, and `$queue/NAME` is a queue.
+
+use mqtt_proto::{TopicFilter, TopicName};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+use restante_proto::session::Source;
+use restante_proto::sharing::Address;
+use restante_proto::topic::{Levels, Spelling};
+use restante_proto::{BadName, Name};
+
+const INBOX_PREFIX: &str = "$inbox/";
+const QUEUE_PREFIX: &str = "$queue/";
+
+/// The characters of a name that a topic name cannot hold, and the one that escapes them.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'+').add(b'#').add(b'%');
+
+fn parse_name(escaped: &str) -> Result<Name, BadName> {
+    Name::new(&percent_decode_str(escaped).decode_utf8_lossy())
+}
+
+/// Converts a topic or filter to the other spelling.
+fn respell(text: &str, from: Spelling) -> Result<String, BadName> {
+    let (separator, to, replacement) = match from {
+        Spelling::Mqtt => ('/', Spelling::Native, "."),
+        Spelling::Native => ('.', Spelling::Mqtt, "/"),
+    };
+    // This runs for every message, and most topics have nothing to escape.
+    if text.chars().all(|it| it == separator || !matches!(it, '/' | '+' | '#' | '.' | '*' | '>' | '%')) {
+        return Ok(text.replace(separator, replacement));
+    }
+    Levels::parse(text, from).map(|levels| levels.spell(to))
+}
+
+/// The destination of a PUBLISH to `topic`.
+pub(crate) fn address_of(topic: &str) -> Result<Address, BadName> {
+    match (topic.strip_prefix(INBOX_PREFIX), topic.strip_prefix(QUEUE_PREFIX)) {
+        (Some(client), _) => parse_name(client).map(Address::Inbox),
+        (_, Some(queue)) => parse_name(queue).map(Address::Queue),
+        _ => Name::topic(&respell(topic, Spelling::Mqtt)?).map(Address::Topic),
+    }
+}
+
+/// The inverse of [`address_of`]. `None` for an address that MQTT cannot name.
+pub(crate) fn topic_name(address: &Address) -> Option<TopicName> {
+    let text = match address {
+        Address::Inbox(client) => format!("{INBOX_PREFIX}{}", utf8_percent_encode(client, ESCAPED)),
+        Address::Queue(queue) => format!("{QUEUE_PREFIX}{}", utf8_percent_encode(queue, ESCAPED)),
+        Address::Topic(topic) => respell(topic, Spelling::Native).ok()?,
+        Address::Broadcast => return None,
+    };
+    TopicName::try_from(text.as_str()).ok()
+}
+
+/// What a SUBSCRIBE to `filter` subscribes to. `None` for an inbox, which its client receives without subscribing.
+pub(crate) fn source_of(filter: &TopicFilter) -> Result<Option<Source>, BadName> {
+    let native = |filter| Name::new(&Levels::parse(filter, Spelling::Mqtt)?.spell(Spelling::Native));
+    let source = match (filter.shared_info(), filter.strip_prefix(QUEUE_PREFIX)) {
+        (Some((group, filter)), _) => Source::Group { name: Name::new(group)?, filter: native(filter)? },
+        (_, Some(queue)) => Source::Queue(parse_name(queue)?),
+        _ if filter.starts_with(INBOX_PREFIX) => return Ok(None),
+        _ => Source::Topics(native(filter)?),
+    };
+    source.queue().map(|_| Some(source))
+}
+
+/// Whether MQTT keeps `topic` from a `filter` that matches it: a leading wildcard never matches a leading `$`.
+pub(crate) fn is_hidden(topic: &str, filter: &str) -> bool {
+    topic.starts_with('$') && filter.starts_with(['*', '>'])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn topic_names_survive_the_round_trip() {
+        let name = |text| Name::new(text).unwrap();
+        for (topic, address) in [
+            ("sensors/7/temperature", Address::Topic(name("sensors.7.temperature"))),
+            ("/v1.2//a*b", Address::Topic(name(".v1%2E2..a%2Ab"))),
+            ("a%2Fb/100%", Address::Topic(name("a/b.100%"))),
+            ("$inbox/a/b%2B%25", Address::Inbox(name("a/b+%"))),
+            ("$queue/jobs.dlq", Address::Queue(name("jobs.dlq"))),
+        ] {
+            assert_eq!(address_of(topic), Ok(address.clone()));
+            assert_eq!(topic_name(&address).as_deref(), Some(topic));
+        }
+        for invalid in ["", "$inbox/", "a\u{1}b", "1/2/3/4/5/6/7/8/9/10/11/12/13"] {
+            assert!(address_of(invalid).is_err(), "{invalid:?}");
+        }
+    }
+}

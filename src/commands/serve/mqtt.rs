@@ -1,0 +1,36 @@
+//! The flags of `restante serve` for MQTT clients.
+
+use std::time::Duration;
+
+use clap::Args;
+use restante_broker::{MqttSettings, Settings};
+
+use crate::common::values::{self, Ports};
+
+/// Further ports, and the rules that MQTT leaves to the server.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "MQTT")]
+pub struct MqttArgs {
+    /// Further ports for MQTT on the host of --listen, e.g. 1883, or 8883 with --tls-cert. The main port always serves MQTT
+    #[arg(long, value_name = "PORTS", env = "RESTANTE_MQTT_PORTS")]
+    mqtt_ports: Option<Ports>,
+    /// How long the persistent session of an MQTT 3.1 or 3.1.1 client outlives its connection
+    #[arg(long, value_name = "DURATION", env = "RESTANTE_MQTT_SESSION_EXPIRY", default_value = "7d",
+          value_parser = values::duration)]
+    mqtt_session_expiry: Duration,
+    /// Topic filters that no MQTT client may subscribe to, as FILTER,… They are compared as text, e.g. '#'
+    #[arg(long, value_name = "FILTERS", env = "RESTANTE_MQTT_DENY_FILTERS")]
+    mqtt_deny_filters: Option<String>,
+}
+
+impl MqttArgs {
+    pub fn apply(&self, settings: &mut Settings) {
+        let host = settings.listen.rsplit_once(':').map_or(settings.listen.as_str(), |(host, _)| host);
+        let ports = self.mqtt_ports.iter().flat_map(|ports| &ports.0);
+        settings.mqtt = MqttSettings {
+            listen: ports.map(|port| format!("{host}:{port}")).collect(),
+            session_expiry: self.mqtt_session_expiry,
+            denied_filters: self.mqtt_deny_filters.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect(),
+        };
+    }
+}
