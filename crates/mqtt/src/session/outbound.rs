@@ -320,7 +320,7 @@ impl Outbound {
         }
         match (qos_pid, place) {
             (QosPid::Level2(id), Place::Inbox(offset)) => {
-                drop(self.in_flight.insert(id.value(), Flight::AwaitingPubrec(offset)))
+                self.in_flight.insert(id.value(), Flight::AwaitingPubrec(offset));
             }
             (QosPid::Level1(id), _) => _ = self.in_flight.insert(id.value(), Flight::AwaitingPuback(place)),
             _ => _ = self.finish(place, None),
