@@ -1,6 +1,8 @@
 //! `restante serve` as a service: defaults, growth, settings, SIGHUP, health probes and `sd_notify`.
 
 use std::fs::{self, File};
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -170,15 +172,23 @@ fn sighup_reloads_settings_keys_and_the_audit_log() {
     assert!(here.join("audit.jsonl").exists());
     log_in(&old).ok();
 
-    configure("heartbeat = '50ms'\nlog = 'info,openraft=off,restante_server=debug'");
+    configure("heartbeat = '50ms'\nallow-host = 'mq.test'\nlog = 'info,openraft=off,restante_server=debug'");
     signal(server.child.id(), "HUP");
     server.wait_for_log("only after a restart setting=\"heartbeat\"");
-    server.wait_for_log("reloaded the settings changed=\"log, JWT keys\"");
+    server.wait_for_log("reloaded the settings changed=\"allow-host, log, JWT keys\"");
     log_in(&new).ok();
     log_in(&old).fails(11, "signature");
     let audit = fs::read_to_string(here.join("audit.jsonl")).unwrap();
     assert!(audit.lines().any(|line| serde_json::from_str::<Value>(line).unwrap()["user"] == "new"), "{audit}");
-    std::io::Write::write_all(&mut std::net::TcpStream::connect(&address).unwrap(), &[0; 4]).unwrap();
+    let send = |bytes: &[u8]| {
+        let (mut stream, mut answer) = (TcpStream::connect(&address).unwrap(), Vec::new());
+        stream.write_all(bytes).unwrap();
+        drop(stream.read_to_end(&mut answer));
+        String::from_utf8_lossy(&answer).into_owned()
+    };
+    let get = |host: &str| send(format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").as_bytes());
+    assert!(get("mq.test").starts_with("HTTP/1.1 200") && get("other.test").starts_with("HTTP/1.1 403"));
+    send(&[0; 4]);
     server.wait_for_log("unknown protocol");
 }
 
@@ -226,4 +236,17 @@ fn service_manager_is_notified_before_bootstrap() {
     signal(server.child.id(), "TERM");
     expect("STOPPING=1");
     assert!(wait_for("the server to stop", || server.child.try_wait().unwrap()).success());
+}
+
+#[test]
+fn local_cluster_passes_sighup_on_to_its_servers() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("cluster.log");
+    let mut cluster = command(directory.path(), &format!("cluster --ports {}", free_ports(1)[0]));
+    let mut cluster = Server { child: cluster.stdout(File::create(&log).unwrap()).spawn().unwrap(), log };
+    cluster.wait_for_log("the web console is at");
+    signal(cluster.child.id(), "HUP");
+    cluster.wait_for_log("reloaded the settings");
+    signal(cluster.child.id(), "TERM");
+    assert!(wait_for("the cluster to stop", || cluster.child.try_wait().unwrap()).success());
 }

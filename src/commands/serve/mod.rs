@@ -214,7 +214,8 @@ impl Serve {
         let scheme = if settings.client_tls().is_some() { "https" } else { "http" };
         let is_local = values::is_loopback(settings.address());
         let address = if is_local { local_address(&settings.listen) } else { settings.address().to_owned() };
-        tracing::info!("the data is in {}, and the web console is at {scheme}://{address}/", data.display());
+        let url = format!("{scheme}://{address}{}/", settings.base_path);
+        tracing::info!("the data is in {}, and the web console is at {url}", data.display());
         if settings.disk_reserve_bytes < limits::DISK_RESERVE_BYTES_DEFAULT && self.disk_reserve.is_none() {
             tracing::info!(
                 segment = %Size(settings.segment_bytes),

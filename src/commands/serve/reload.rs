@@ -60,25 +60,27 @@ impl Reloader {
             Ok::<_, Failure>((configuration.values, settings, filter, has_new_tls))
         });
         let (values, settings, filter, has_new_tls) = loaded.await?;
-        let auth = settings.auth.filter(|_| broker.settings().auth.is_some());
+        // An origin that is meant to need a token must not get full access to a server that still runs without them.
+        let keeps_auth = settings.auth.is_some() == broker.settings().auth.is_some();
         let names: BTreeSet<_> = self.values.keys().chain(values.keys()).cloned().collect();
         let differing = names.into_iter().filter(|name| self.values.get(name) != values.get(name));
-        let (mut changed, postponed): (Vec<_>, Vec<_>) =
-            differing.partition(|name| is_reloadable(name, auth.is_some()));
+        let (mut changed, postponed): (Vec<_>, Vec<_>) = differing.partition(|name| is_reloadable(name, keeps_auth));
         for name in &changed {
             match values.get(name) {
                 Some(value) => self.values.insert(name.clone(), value.clone()),
                 None => self.values.remove(name),
             };
         }
-        let has_new_jwt = auth.is_some_and(|auth| broker.set_jwt(auth.jwt));
+        if keeps_auth {
+            broker.set_allow_lists(settings.allow_lists);
+        }
+        let has_new_jwt = keeps_auth && broker.set_jwt(settings.auth.and_then(|auth| auth.jwt));
         if has_new_jwt && !changed.iter().any(|name| name.starts_with("jwt-")) {
             changed.push("JWT keys".to_owned());
         }
         if has_new_tls {
             changed.push("TLS files".to_owned());
         }
-        broker.set_allow_lists(settings.allow_lists);
         self.logs.set_filter(filter);
         for setting in postponed {
             tracing::warn!(setting, "a setting has changed, but takes effect only after a restart");
@@ -89,9 +91,12 @@ impl Reloader {
     }
 }
 
-/// Whether a reload applies the setting `name`. `has_auth` says that authentication is on, and is to stay on.
-fn is_reloadable(name: &str, has_auth: bool) -> bool {
-    // The connection to the identity provider keeps its CA file, and rereads it by itself.
-    matches!(name, "log" | "allow-host" | "allow-origin")
-        || (has_auth && name.starts_with("jwt-") && name != "jwt-jwks-ca")
+/// Whether a reload applies the setting `name`. Those that depend on `auth` wait for a restart if that changes too.
+fn is_reloadable(name: &str, keeps_auth: bool) -> bool {
+    match name {
+        "log" => true,
+        // The connection to the identity provider keeps its CA file, and rereads it by itself.
+        "jwt-jwks-ca" => false,
+        _ => keeps_auth && (name.starts_with("jwt-") || matches!(name, "allow-host" | "allow-origin")),
+    }
 }

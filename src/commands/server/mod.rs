@@ -301,6 +301,14 @@ fn join_progress(view: &ClusterView, row: Option<&ServerView>, server: &ServerAd
         Some(_) if view.leader.is_none() => format!("{name} was added; waiting for a leader"),
         Some(row) if row.state == ServerState::Starting => format!("{name} is starting"),
         Some(row) if row.replica_id.is_none() => {
+            let is_hidden = |member: &&ServerView| member.voter && values::is_loopback(&member.address);
+            if let Some(member) = view.servers.iter().find(is_hidden).filter(|_| !values::is_loopback(address)) {
+                return format!(
+                    "{name} was added, but cannot reach {0} at {1} from another machine; first restart {0} with a \
+                     reachable address in --listen or --advertise",
+                    member.name, member.address
+                );
+            }
             // List every reachable voter, since any one may be down when the new server connects.
             let members = view.servers.iter().filter(|row| row.voter && row.state.is_reachable());
             let members = members.map(|m| format!("{}={},", m.name, m.address));
