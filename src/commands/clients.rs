@@ -1,12 +1,14 @@
 //! `restante clients`.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
+use restante_client::overview::{Details, Listing, OverviewQuery, Sort};
 use restante_client::{Client, Error, ErrorCode, Presence, PresenceChange};
-use restante_proto::Time;
 use restante_proto::client::ClientInfo;
+use restante_proto::{Name, Time, limits};
 use restante_runtime as runtime;
 use serde::Serialize;
 
@@ -14,12 +16,15 @@ use crate::common::connection::Connection;
 use crate::common::failure::Failure;
 use crate::common::interrupt::Interrupt;
 use crate::common::output::{self, Output, grouped, human_duration, human_size};
+use crate::common::stats::per_second;
 use crate::common::table::{Align, render};
 
 /// Delay before `--watch` retries an unreachable cluster.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// List registered clients with their server, presence and backlog.
+/// List registered clients with their server, presence, send rate and backlog.
+///
+/// A client is online while its consumer is connected. Otherwise it is sending if it has sent in the last few seconds.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Examples:
@@ -53,6 +58,8 @@ struct Row {
     last_seen_ms: u64,
     /// Time since `last_seen_ms`, by the cluster's clock.
     idle_ms: u64,
+    /// The recent rate of its sends. `None` if the server is too old to tell.
+    sent_per_minute: Option<u64>,
     backlog: u64,
     backlog_bytes: u64,
     producers: u32,
@@ -70,16 +77,43 @@ impl Clients {
             Err(Error::Rejected(ErrorCode::PermissionDenied { .. })) => client.elapsed_time().await?,
             status => status?.time,
         };
+        let rates = send_rates(&client).await?;
         client.close().await;
         if self.backlog {
             keep_backlogged(&mut rows);
         }
-        let clients = ClientList { clients: rows.into_iter().map(|row| Row::new(row, now)).collect() };
+        let row = |row: ClientInfo| {
+            let sent_per_minute = rates.as_ref().map(|rates| rates.get(&row.name).copied().unwrap_or(0));
+            Row::new(row, now, sent_per_minute)
+        };
+        let clients = ClientList { clients: rows.into_iter().map(row).collect() };
         self.output.print(&clients, |clients| match self.backlog && clients.clients.is_empty() {
             true => "no client has pending messages\n".to_owned(),
             false => text(clients),
         })
     }
+}
+
+/// The messages per minute that each active client sends, or `None` if the server is too old to tell.
+async fn send_rates(client: &Client) -> Result<Option<BTreeMap<Name, u64>>, Error> {
+    let (mut rates, limit) = (BTreeMap::new(), limits::QUERY_RESULTS_MAX as u32);
+    for offset in (0..=limits::OVERVIEW_OFFSET_MAX).step_by(limits::QUERY_RESULTS_MAX) {
+        let query = OverviewQuery { offset, limit, ..OverviewQuery::new(Listing::Clients, Sort::Rate) };
+        let page = match client.overview(query).await {
+            Err(Error::Rejected(ErrorCode::Version { .. })) => return Ok(None),
+            page => page?,
+        };
+        let mut is_active = false;
+        for item in page.items {
+            let Details::Client(details) = item.details else { continue };
+            is_active = details.sent_per_minute > 0 || item.stats.rates != Default::default();
+            rates.insert(item.name, details.sent_per_minute);
+        }
+        if !is_active || u64::from(offset + limit) >= page.total {
+            break;
+        }
+    }
+    Ok(Some(rates))
 }
 
 /// A presence change, as printed by `--json`.
@@ -139,7 +173,7 @@ async fn next_change(presence: &mut Presence) -> Result<PresenceChange, Error> {
 }
 
 impl Row {
-    fn new(row: ClientInfo, now: Time) -> Self {
+    fn new(row: ClientInfo, now: Time, sent_per_minute: Option<u64>) -> Self {
         Self {
             name: row.name.to_string(),
             registration: row.registration.to_string(),
@@ -147,6 +181,7 @@ impl Row {
             online: row.online,
             last_seen_ms: row.last_seen.0,
             idle_ms: now.0.saturating_sub(row.last_seen.0),
+            sent_per_minute,
             backlog: row.backlog,
             backlog_bytes: row.backlog_bytes,
             producers: row.producers,
@@ -170,10 +205,12 @@ fn text(clients: &ClientList) -> String {
         .map(|row| {
             let seen = match row.online {
                 true => "online".to_owned(),
+                false if row.sent_per_minute > Some(0) => "sending".to_owned(),
                 false => format!("seen {} ago", human_duration(Duration::from_millis(row.idle_ms))),
             };
             let (backlog, bytes) = (grouped(row.backlog), human_size(row.backlog_bytes));
-            [row.name.clone(), row.server.clone(), seen, backlog, bytes, row.producers.to_string()]
+            let sent = row.sent_per_minute.map_or_else(|| "-".to_owned(), per_second);
+            [row.name.clone(), row.server.clone(), seen, backlog, bytes, row.producers.to_string(), sent]
         })
         .collect();
     let columns = [
@@ -183,13 +220,14 @@ fn text(clients: &ClientList) -> String {
         ("BACKLOG", Align::Right),
         ("SIZE", Align::Right),
         ("PRODUCERS", Align::Right),
+        ("SENT/S", Align::Right),
     ];
     render(columns, &rows)
 }
 
 #[cfg(test)]
 mod tests {
-    use restante_proto::{Id, Name};
+    use restante_proto::Id;
 
     use super::*;
 
@@ -216,7 +254,9 @@ mod tests {
 
     #[test]
     fn shows_online_or_last_seen() {
-        let shown = |row| text(&ClientList { clients: vec![Row::new(row, Time(10_000))] });
+        let shown = |row| text(&ClientList { clients: vec![Row::new(row, Time(10_000), Some(0))] });
+        let sender = text(&ClientList { clients: vec![Row::new(row(false, 0), Time(40), Some(1500))] });
+        assert!(sender.contains("  sending  ") && sender.ends_with(" 25\n"), "{sender}");
         assert!(
             shown(row(true, 0)).contains("alice   a       online    1,500  2.0 KiB          1"),
             "{}",

@@ -7,7 +7,6 @@ pub mod connection;
 pub mod contexts;
 pub mod failure;
 pub mod files;
-pub mod http;
 pub mod interrupt;
 pub mod logging;
 pub mod memory;

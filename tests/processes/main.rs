@@ -38,6 +38,7 @@ mod membership;
 mod misbehaving_clients;
 mod observability;
 mod offline_backup;
+mod overview;
 mod permissions;
 mod proxies;
 mod queue_failover;

@@ -56,10 +56,12 @@ fn register(address: &str, name: &str) {
 fn metrics_documentation_matches_endpoint() {
     let cluster = ready_cluster(3, &[]);
     let leader = cluster.wait_for_leader();
-    // The series of queues and of storage quotas appear only once there is one.
+    // The series of queues, topics, cursors and storage quotas appear only once there is one.
     let quota = Some(r#"{"storage_bytes": 1000000}"#);
     assert_eq!(ask(&cluster.address(leader), "PATCH", "/v1/namespaces/default/quotas", quota).status, 204);
     ask(&cluster.address(leader), "PUT", "/v1/queues/jobs", Some("{}")).expect_status(201);
+    ask(&cluster.address(leader), "PUT", "/v1/topics/orders/retention", Some("{}")).expect_status(200);
+    ask(&cluster.address(leader), "PUT", "/v1/topics/orders/cursors/billing", Some("{}")).expect_status(200);
     let declared = families(&metrics_page(&cluster.address(leader)));
     assert!(declared.len() > 30, "{declared:?}");
     let document =
@@ -216,9 +218,11 @@ fn console_assets_are_embedded() {
 #[test]
 fn top_shows_the_cluster_without_a_terminal() {
     let cluster = ready_cluster(3, &[]);
-    let leader = cluster.wait_for_leader();
-    let shown = cluster.run(&["top", "--once", "--interval", "100ms"]).ok();
-    assert!(shown.contains(&format!("{} is the leader in term", cluster.name(leader))), "{shown}");
+    let shown = wait_for("the whole cluster through one address", || {
+        let arguments = ["top", "--once", "--interval", "100ms", "--servers", &cluster.address(1)];
+        let shown = support::run(support::restante().args(arguments)).ok();
+        (shown.contains("healthy") && shown.contains("BUSIEST QUEUES")).then_some(shown)
+    });
     for index in 0..3 {
         assert!(shown.contains(&cluster.address(index)), "{shown}");
     }

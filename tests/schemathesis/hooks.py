@@ -55,6 +55,8 @@ def before_call(_context, case, _kwargs):
     keep_first(query, ("delay_ms", "deliver_at"))
     keep_first(query, DESTINATIONS)
     keep_first(query, STARTS)
+    if case.path == "/v1/history":
+        keep_first(query, ("scope", "queue", "topic", "client"))
     case.query = query
     if case.path.endswith("}/messages"):
         return

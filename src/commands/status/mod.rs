@@ -80,11 +80,3 @@ impl Status {
         }
     }
 }
-
-/// Fails if the servers that respond do not let this client read their status.
-pub async fn check_access(connection: &Connection) -> Result<(), Failure> {
-    match fetch_view(connection, false).await {
-        Err(failure) if failure.exit != Exit::Unavailable => Err(failure),
-        _ => Ok(()),
-    }
-}

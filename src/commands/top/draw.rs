@@ -1,273 +1,408 @@
-//! Renders the `restante top` screen.
+//! Lays out the `restante top` screen.
 
 use std::time::Duration;
 
-use ratatui::Frame;
-use ratatui::layout::{Constraint, Layout, Rect};
-use ratatui::style::{Color, Modifier, Style, Stylize as _};
+use ratatui::style::{Color, Stylize as _};
 use ratatui::text::{Line, Span};
-use ratatui::widgets::{Block, Borders, Cell, Paragraph, Row, Sparkline, Table, Wrap};
+use restante_client::cluster::{ClusterView, Health, ServerState, ServerView, Severity};
+use restante_client::history::{INTERVAL_MS, Point};
+use restante_client::overview::{Details, Item, QueueDetails};
 
-use super::view::{Server, View};
+use super::fetch::{Snapshot, Traffic};
+use super::layout::{line, share, shorten, table};
+use crate::commands::status;
 use crate::common::output::{grouped, human_duration, human_size, printable};
+use crate::common::stats::{age, per_second};
+use crate::common::table::Align::{Left, Right};
 
-/// Highlights the leader and the throughput graph.
+/// Highlights the leader and the graph.
 const ACCENT: Color = Color::Cyan;
-/// Height of the throughput graph, in lines.
-const SPARKLINE_HEIGHT: u16 = 4;
+/// A consumer that has held leases this long without an ack is named as stalled, in milliseconds.
+const STALLED_MS: u64 = 5000;
+/// The latency is that of the newest interval with sends, among this many.
+const LATENCY_POINTS: usize = 6;
 
-/// Returns the number of lines needed to show the whole view.
-pub fn height(view: &View) -> u16 {
-    let problems = view.problems().len();
-    let problems_area = if problems > 0 { problems + 2 } else { 0 };
-    2 + 3 + SPARKLINE_HEIGHT + 2 + 2 + (view.servers.len() + problems_area) as u16
-}
+type Lines = Vec<Line<'static>>;
 
-pub fn draw(frame: &mut Frame<'_>, view: &View) {
-    let servers = view.servers.len() as u16;
-    let [head, numbers, spark, table, problems_area] = Layout::vertical([
-        Constraint::Length(2),
-        Constraint::Length(3),
-        Constraint::Length(SPARKLINE_HEIGHT + 1),
-        Constraint::Length(servers + 2),
-        Constraint::Min(0),
-    ])
-    .areas(frame.area());
-    draw_header(frame, head, view);
-    draw_totals(frame, numbers, view);
-    let block = Block::new().borders(Borders::TOP).title(" accepted per second ".dim());
-    let width = usize::from(spark.width);
-    let shown = &view.history[view.history.len().saturating_sub(width)..];
-    frame.render_widget(Sparkline::default().block(block).data(shown).style(Style::new().fg(ACCENT)), spark);
-    draw_servers(frame, table, view);
-    let problems = view.problems();
-    if !problems.is_empty() {
-        let lines: Vec<Line<'_>> = problems.iter().map(|problem| Line::from(printable(problem))).collect();
-        let block = Block::new().borders(Borders::TOP).title(" problems ".red());
-        frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: true }).block(block), problems_area);
+/// The lines of a screen of this size. None is wider than `width`.
+pub fn screen(snapshot: &Snapshot, width: usize, height: usize) -> Lines {
+    let Snapshot { cluster, traffic } = snapshot;
+    let mut lines = vec![headline(cluster, width)];
+    let empty = Traffic::default();
+    let known = traffic.as_ref().unwrap_or(&empty);
+    lines.extend(totals(cluster, known, width));
+    lines.push(match traffic {
+        Ok(traffic) => graph(&traffic.history, width),
+        Err(why) => line([text(&format!("rates and queues are unknown: {why}")).yellow()], width),
+    });
+    let queues = |queues: &[Item]| if traffic.is_ok() { queues.len().max(1) } else { 0 };
+    let wanted = [cluster.problems.len(), queues(&known.stuck), queues(&known.busiest), cluster.servers.len()];
+    // Each section has an empty line before it, and each but the problems has a heading.
+    let frame = 2 * wanted.iter().filter(|rows| **rows > 0).count() - usize::from(wanted[0] > 0);
+    let [problem_rows, stuck_rows, busiest_rows, server_rows] =
+        share(height.saturating_sub(lines.len() + frame), wanted);
+    for (rows, section) in [
+        (problem_rows, problems(cluster, problem_rows, width)),
+        (server_rows, servers(cluster, server_rows, width)),
+        (stuck_rows, stuck(&known.stuck, stuck_rows, width)),
+        (busiest_rows, busiest(&known.busiest, busiest_rows, width)),
+    ] {
+        if rows > 0 {
+            lines.push(Line::default());
+            lines.extend(section);
+        }
     }
+    lines.truncate(height);
+    lines
 }
 
-fn draw_header(frame: &mut Frame<'_>, area: Rect, view: &View) {
-    let best = view.best();
-    let headline = match best.map(|status| (status.leader.as_deref(), status.term)) {
-        None => Span::from("no server is reachable").red().bold(),
-        Some((None, term)) => Span::from(format!("no leader since term {term}: not accepting messages")).red().bold(),
-        Some((Some(leader), term)) => Span::from(format!("{leader} is the leader in term {term}")).bold(),
-    };
-    let of = format!("   {} of {} servers reachable", view.reachable_count(), view.servers.len());
-    let line = Line::from(vec![Span::from("Restante  ").fg(ACCENT).bold(), headline, Span::from(of).dim()]);
-    frame.render_widget(Paragraph::new(line), area);
-    let keys = Line::from("q to quit ").dim().right_aligned();
-    frame.render_widget(Paragraph::new(keys), area);
+/// The screen while no server answers.
+pub fn failure(reason: &str, width: usize) -> Lines {
+    vec![line([title(), text(reason).red().bold()], width)]
 }
 
-fn draw_totals(frame: &mut Frame<'_>, area: Rect, view: &View) {
-    let total = view.total();
-    let best = view.best();
-    let boxes = [
-        ("accepted", format!("{}/s", rate(total.accepted))),
-        ("delivered", format!("{}/s", rate(total.delivered))),
-        ("acked", format!("{}/s", rate(total.acked))),
-        (
-            "backlog",
-            best.map_or("-".to_owned(), |s| format!("{} ({})", grouped(s.backlog), human_size(s.backlog_bytes))),
-        ),
-        ("clients", best.map_or("-".to_owned(), |s| grouped(s.clients))),
-        ("traffic", format!("{}/s", human_size(total.bytes as u64))),
-    ];
-    let areas = Layout::horizontal([Constraint::Fill(1); 6]).split(area);
-    for ((what, value), area) in boxes.into_iter().zip(areas.iter()) {
-        let lines = vec![Line::from(what).dim(), Line::from(value).bold()];
-        frame.render_widget(Paragraph::new(lines), *area);
+fn title() -> Span<'static> {
+    Span::from("Restante  ").fg(ACCENT).bold()
+}
+
+/// Text from a server, on one line and without control characters.
+fn text(text: &str) -> Span<'static> {
+    Span::from(printable(&text.replace(['\n', '\t'], " ")))
+}
+
+/// A number in at most five cells: `9,999`, `12.3k`, `123M`.
+fn compact(number: u64) -> String {
+    if number < 10_000 {
+        return grouped(number);
     }
+    let exponent = number.ilog10() / 3;
+    let (tenths, unit) = (number / 10_u64.pow(3 * exponent - 1), char::from(b" kMGTPE"[exponent as usize]));
+    if tenths < 1000 { format!("{}.{}{unit}", tenths / 10, tenths % 10) } else { format!("{}{unit}", tenths / 10) }
 }
 
-fn draw_servers(frame: &mut Frame<'_>, area: Rect, view: &View) {
-    let columns: [(&str, u16); 14] = [
-        ("SERVER", 6),
-        ("ADDRESS", 16),
-        ("ROLE", 17),
-        ("CLIENTS", 7),
-        ("APPLIED", 9),
-        ("LAG", 5),
-        ("ACC/S", 7),
-        ("DEL/S", 7),
-        ("TRAFFIC", 9),
-        ("LOG", 8),
-        ("FREE", 8),
-        ("DISK", 6),
-        ("UP", 7),
-        ("VERSION", 7),
+fn count(number: u64) -> Span<'static> {
+    Span::from(compact(number))
+}
+
+fn rate(per_minute: u64) -> Span<'static> {
+    Span::from(if per_minute < 600 { per_second(per_minute) } else { compact(per_minute / 60) })
+}
+
+fn or_dash(cell: Option<impl Into<Span<'static>>>) -> Span<'static> {
+    cell.map_or_else(|| Span::from("-"), Into::into)
+}
+
+fn headline(cluster: &ClusterView, width: usize) -> Line<'static> {
+    let color = match cluster.health {
+        Health::Healthy => Color::Green,
+        Health::Degraded => Color::Yellow,
+        Health::Unavailable => Color::Red,
+    };
+    line([title(), Span::from(cluster.health.name()).fg(color).bold(), ": ".into(), text(&cluster.headline)], width)
+}
+
+fn totals(cluster: &ClusterView, traffic: &Traffic, width: usize) -> Lines {
+    let latency = traffic.history.iter().rev().take(LATENCY_POINTS).find_map(|point| point.latency);
+    let millis = |micros: u64| match micros {
+        0..100_000 => format!("{:.1} ms", micros as f64 / 1000.0),
+        _ => human_duration(Duration::from_micros(micros)),
+    };
+    let figures = [
+        ("BACKLOG", count(cluster.backlog)),
+        ("IN/S", or_dash(traffic.rates.map(|rates| rate(rates.received)))),
+        ("ACKED/S", or_dash(traffic.rates.map(|rates| rate(rates.acked)))),
+        ("FAILED/S", or_dash(traffic.rates.map(|rates| rate(rates.failed)))),
+        ("SEND P50", or_dash(latency.map(|latency| millis(latency.p50_us)))),
+        ("SEND P99", or_dash(latency.map(|latency| millis(latency.p99_us)))),
+        ("QUEUES", or_dash(cluster.totals.map(|totals| count(totals.queues)))),
+        ("CLIENTS", count(cluster.clients)),
     ];
-    let head = Row::new(columns.map(|(head, _)| Cell::from(head).style(Style::new().add_modifier(Modifier::DIM))));
-    // Omit the last two columns on a narrow terminal.
-    let fits = columns.iter().map(|(_, width)| width + 1).sum::<u16>() <= area.width;
-    let shown = if fits { columns.len() } else { columns.len() - 2 };
-    let widths = columns[..shown].iter().map(|(_, width)| Constraint::Min(*width));
-    let table = Table::new(view.servers.iter().map(|server| row(view, server)), widths).header(head).column_spacing(1);
-    frame.render_widget(table.block(Block::new().borders(Borders::TOP).title(" servers ".dim())), area);
+    let (columns, row): (Vec<_>, Vec<_>) =
+        figures.into_iter().map(|(title, value)| ((title, Left), value.bold())).unzip();
+    table(&columns, vec![row], width)
 }
 
-fn row<'a>(view: &View, server: &'a Server) -> Row<'a> {
-    let name = server.name.clone().unwrap_or_else(|| "?".to_owned());
-    let listed = view.best().and_then(|best| best.servers.iter().find(|row| Some(&row.name) == server.name.as_ref()));
-    let lag = listed.and_then(|row| row.lag).map_or("-".to_owned(), |lag| lag.to_string());
-    let Ok(status) = &server.status else {
-        let cells = [name, server.address.clone(), "unreachable".to_owned(), "-".to_owned(), "-".to_owned(), lag];
-        return Row::new(cells).style(Style::new().fg(Color::Red));
-    };
-    let drained = listed.is_some_and(|row| row.drained);
-    let role = match status.role.as_str() {
-        "leader" if status.leader.is_none() => "isolated".to_owned(),
-        role if drained => format!("{role}, drained"),
-        role => role.to_owned(),
-    };
-    let disk = status.disk.as_ref();
-    let condition = disk.map_or("-", |disk| disk.condition.as_str());
-    let style =
-        if status.role == "leader" { Style::new().fg(ACCENT).add_modifier(Modifier::BOLD) } else { Style::new() };
-    let condition_style = if matches!(condition, "healthy" | "-") { Style::new() } else { Style::new().fg(Color::Red) };
-    Row::new([
-        Cell::from(name),
-        Cell::from(server.address.clone()),
-        Cell::from(role).style(style),
-        Cell::from(status.sessions.to_string()),
-        Cell::from(status.applied_index.to_string()),
-        Cell::from(lag),
-        Cell::from(rate(server.rates.accepted)),
-        Cell::from(rate(server.rates.delivered)),
-        Cell::from(format!("{}/s", human_size(server.rates.bytes as u64))),
-        Cell::from(human_size(status.log_bytes + disk.map_or(0, |disk| disk.checkpoint_bytes))),
-        Cell::from(disk.and_then(|disk| disk.free_bytes).map_or("-".to_owned(), human_size)),
-        Cell::from(condition.to_owned()).style(condition_style),
-        Cell::from(human_duration(Duration::from_millis(status.counts.uptime_ms))),
-        Cell::from(status.version.clone()),
-    ])
+/// The received messages of as many intervals as fit.
+fn graph(history: &[Point], width: usize) -> Line<'static> {
+    const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+    const CAPTION_WIDTH: usize = " last 60 min, peak 9,999/s".len();
+    let shown = &history[history.len().saturating_sub(width.saturating_sub(CAPTION_WIDTH))..];
+    let received = || shown.iter().map(|point| point.counts.map(|counts| u64::from(counts.received)));
+    let peak = received().flatten().max().unwrap_or(0);
+    let bar = |messages: u64| BARS[(messages * 7).div_ceil(peak.max(1)) as usize];
+    let bars: String = received().map(|messages| messages.map_or('·', bar)).collect();
+    let minutes = shown.len() as u64 * INTERVAL_MS / 60_000;
+    let caption = format!(" last {minutes} min, peak {}/s", rate(peak * 60_000 / INTERVAL_MS));
+    line([Span::from(bars).fg(ACCENT), Span::from(caption).dim()], width)
 }
 
-fn rate(value: f64) -> String {
-    if value < 10.0 { format!("{value:.1}") } else { grouped(value.round() as u64) }
+fn problems(cluster: &ClusterView, rows: usize, width: usize) -> Lines {
+    let lines = cluster.problems.iter().take(rows).enumerate().map(|(index, problem)| {
+        let severity = Span::from(format!("{:8}  ", problem.severity.name())).fg(match problem.severity {
+            Severity::Critical => Color::Red,
+            Severity::Warning => Color::Yellow,
+            Severity::Info => Color::Reset,
+        });
+        let hidden = cluster.problems.len() - rows;
+        let more =
+            Span::from(if hidden > 0 && index + 1 == rows { format!(" (+{hidden} more)") } else { String::new() });
+        let message = shorten(text(&problem.message), width.saturating_sub(severity.width() + more.width()), 0);
+        line([severity, message, more.dim()], width)
+    });
+    lines.collect()
+}
+
+fn servers(cluster: &ClusterView, rows: usize, width: usize) -> Lines {
+    let is_leader = |server: &ServerView| cluster.leader.as_ref() == Some(&server.name);
+    let mut shown: Vec<&ServerView> = cluster.servers.iter().collect();
+    let mut title = "SERVER".to_owned();
+    if shown.len() > rows {
+        shown.sort_by_key(|server| (server.state == ServerState::Serving, !is_leader(server)));
+        title = format!("{rows} OF {} SERVERS", shown.len());
+    }
+    let row = |server: &ServerView| {
+        let (own, role, state) = (server.details.as_ref(), text(&status::role(server)), text(&status::state(server)));
+        vec![
+            text(&server.name),
+            match server.state {
+                ServerState::Serving | ServerState::Up => state,
+                ServerState::DiskFull | ServerState::NotServing | ServerState::Unreachable => state.red(),
+                _ => state.yellow(),
+            },
+            if is_leader(server) { role.fg(ACCENT).bold() } else { role },
+            or_dash(own.map(|own| count(own.sessions))),
+            or_dash(server.lag.map(count)),
+            or_dash(own.and_then(|own| own.disk.as_ref()?.free_bytes).map(human_size)),
+            text(&server.address),
+            Span::from(age(own.and_then(|own| own.uptime_ms))),
+            or_dash(own.and_then(|own| own.version.as_deref()).map(text)),
+        ]
+    };
+    let columns = [
+        (title.as_str(), Left),
+        ("STATE", Left),
+        ("ROLE", Left),
+        ("CLIENTS", Right),
+        ("LAG", Right),
+        ("DISK FREE", Right),
+        ("ADDRESS", Left),
+        ("UP", Right),
+        ("VERSION", Left),
+    ];
+    table(&columns, shown.into_iter().take(rows).map(row).collect(), width)
+}
+
+/// One row for each of the first `rows` queues, or one that says `none`.
+fn queue_rows(
+    queues: &[Item],
+    rows: usize,
+    row: impl Fn(&Item, &QueueDetails) -> Vec<Span<'static>>,
+) -> Vec<Vec<Span<'static>>> {
+    if queues.is_empty() {
+        return vec![vec![Span::from("none").dim()]];
+    }
+    let row = |item: &Item| if let Details::Queue(queue) = &item.details { Some(row(item, queue)) } else { None };
+    queues.iter().take(rows).filter_map(row).collect()
+}
+
+fn busiest(queues: &[Item], rows: usize, width: usize) -> Lines {
+    let rows = queue_rows(queues, rows, |Item { name, stats, .. }, queue| {
+        vec![
+            text(name),
+            rate(stats.rates.received_per_minute),
+            rate(stats.rates.acked_per_minute),
+            count(stats.held()),
+            count(stats.in_flight),
+            count(stats.consumers.into()),
+            count(queue.dead_letters.messages),
+        ]
+    });
+    let numbers = ["IN/S", "ACKED/S", "DEPTH", "LEASED", "CONSUMERS", "DEAD"].map(|title| (title, Right));
+    table(&[&[("BUSIEST QUEUES", Left)], &numbers[..]].concat(), rows, width)
+}
+
+fn stuck(queues: &[Item], rows: usize, width: usize) -> Lines {
+    let rows = queue_rows(queues, rows, |item, queue| {
+        let (stats, age) = (&item.stats, Span::from(age(item.stats.oldest_age_ms)));
+        vec![text(&item.name), count(stats.held()), age, cause(item, queue), count(stats.consumers.into())]
+    });
+    let columns = [("STUCK QUEUES", Left), ("DEPTH", Right), ("OLDEST", Right), ("WHY", Left), ("CONSUMERS", Right)];
+    table(&columns, rows, width)
+}
+
+/// The likely reason why a queue's messages wait.
+fn cause(Item { stats, .. }: &Item, queue: &QueueDetails) -> Span<'static> {
+    let is_acking = stats.rates.acked_per_minute > 0;
+    match &queue.stalled_consumer {
+        _ if queue.paused => "paused".yellow(),
+        Some(consumer) if consumer.stalled_ms >= STALLED_MS => {
+            let on = consumer.server.as_ref().map(|server| format!(" on {}", shorten(text(server), 10, 3)));
+            Span::from(format!("consumer{} stalled {}", on.unwrap_or_default(), age(Some(consumer.stalled_ms)))).red()
+        }
+        _ if queue.is_dead_letter_queue && !is_acking => "dead letters".yellow(),
+        _ if stats.retrying > 0 && stats.ready == 0 => "retrying".yellow(),
+        None if stats.consumers == 0 && !is_acking => "no consumer".red(),
+        _ if stats.rates.acked_per_minute > stats.rates.received_per_minute => "catching up".into(),
+        _ => "consumers are behind".yellow(),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use ratatui::Terminal;
     use ratatui::backend::TestBackend;
+    use ratatui::widgets::Paragraph;
+    use restante_client::cluster::Problem;
+    use restante_client::history::{Counts, Latency};
+    use restante_client::overview::DeadLetters;
+    use restante_proto::query::{self, ConsumerInfo, Stats};
+    use restante_proto::{Id, Name};
 
-    use super::super::fetch::{FetchResult, Status};
+    use super::super::fetch::Rates;
     use super::*;
 
-    fn status(name: &str, role: &str, accepted: u64, uptime_ms: u64) -> FetchResult {
-        let servers: Vec<_> = ["a", "b", "c"]
-            .into_iter()
-            .zip(1u64..)
-            .map(|(name, n)| serde_json::json!({ "name": name, "address": format!("127.0.0.1:{n}"), "lag": n - 1, "drained": name == "b" }))
-            .collect();
-        let status: Status = serde_json::from_value(serde_json::json!({
-            "server": name, "version": "1.2.3", "role": role, "leader": "a", "term": 7, "applied_index": 41, "clients": 12_000, "backlog": 1234,
-            "backlog_bytes": 2048, "sessions": 5, "log_bytes": 1 << 20,
-            "disk": { "condition": if name == "b" { "full" } else { "healthy" }, "free_bytes": 3_u64 << 30, "checkpoint_bytes": 1 << 20 },
-            "servers": servers, "problems": [],
-            "counts": { "uptime_ms": uptime_ms, "accepted": accepted, "delivered": accepted / 2, "acked": 0, "received_bytes": 0, "sent_bytes": 2048 },
-        })).expect("a status");
-        Ok(status)
+    fn name(text: &str) -> Name {
+        Name::new(text).unwrap()
     }
 
-    fn render(view: &View, width: u16, height: u16) -> String {
-        let mut terminal = Terminal::new(TestBackend::new(width, height)).expect("a terminal");
-        terminal.draw(|frame| draw(frame, view)).expect("a frame");
-        terminal.backend().to_string()
+    /// A queue in which every figure is `n`.
+    fn queue(queue: &str, n: u64, stalled_on: Option<&str>) -> Item {
+        let rates = query::Rates { received_per_minute: n, acked_per_minute: 0 };
+        let consumer = |server| ConsumerInfo {
+            id: Id(1),
+            server: Some(name(server)),
+            prefetch: 1,
+            in_flight: 1,
+            delivered: 1,
+            stalled_ms: n,
+        };
+        let details = Details::Queue(QueueDetails {
+            paused: false,
+            is_dead_letter_queue: queue.ends_with(".dlq"),
+            dead_letters: DeadLetters { queue: name("x.dlq"), messages: n },
+            stalled_consumer: stalled_on.map(consumer),
+            max_messages: n,
+            max_bytes: n,
+            fullness_ppm: 0,
+        });
+        let stats = Stats { ready: n, oldest_age_ms: Some(n), rates, ..Stats::default() };
+        Item { name: name(queue), id: Id(1), stats, details }
     }
 
-    fn view() -> View {
-        // The third server is discovered from the others' member lists.
-        let mut view = View::new(vec!["127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned()]);
-        let begin = restante_runtime::now();
-        for (second, accepted) in [(0_u64, 1000_u64), (1, 3000), (2, 7000)] {
-            let mut answers = vec![
-                ("127.0.0.1:1".to_owned(), status("a", "leader", accepted, 1000 + 1000 * second)),
-                ("127.0.0.1:2".to_owned(), status("b", "follower", 0, 500 + 1000 * second)),
-            ];
-            if second > 0 {
-                answers.push(("127.0.0.1:3".to_owned(), Err("timed out".to_owned())));
-            }
-            view.update(answers, begin + Duration::from_secs(second));
-        }
-        view
+    /// A cluster whose last server is unreachable, and in which every figure is `n`.
+    fn snapshot(servers: &[String], queues: Vec<Item>, n: u64) -> Snapshot {
+        let server = |(index, server): (usize, &String)| ServerView {
+            name: name(server),
+            address: format!("{server}:8080"),
+            state: if index + 1 == servers.len() { ServerState::Unreachable } else { ServerState::Serving },
+            replica_id: None,
+            voter: true,
+            drained: false,
+            lag: Some(n),
+            clock_skew_ms: None,
+            last_seen: None,
+            supported_feature_level: None,
+            details: None,
+        };
+        let problem = |server: &String| Problem {
+            severity: Severity::Warning,
+            code: "server_unreachable".to_owned(),
+            server: None,
+            message: format!("{server} is unreachable:\n\u{1b}[2J{}", "refused ".repeat(n.min(20) as usize)),
+            action: String::new(),
+        };
+        let cluster = ClusterView {
+            health: Health::Degraded,
+            headline: format!("{} is unreachable", servers[servers.len() - 1]),
+            problems: servers[2..].iter().map(problem).collect(),
+            answered_by: name(&servers[0]),
+            cluster: None,
+            leader: Some(name(&servers[0])),
+            term: n,
+            feature_level: None,
+            voters: 3,
+            voters_reachable: 2,
+            clients: n,
+            backlog: n,
+            totals: None,
+            inbox_quota: None,
+            servers: servers.iter().enumerate().map(server).collect(),
+            events: Vec::new(),
+        };
+        let counts = Some(Counts { received: n as u32, ..Counts::default() });
+        let point = Point { counts, backlog: Some(n), latency: Some(Latency { p50_us: n, p99_us: n }) };
+        let history = [vec![Point::default(); 340], vec![point; 20]].concat();
+        let rates = Some(Rates { received: n, acked: n, failed: n });
+        Snapshot { cluster, traffic: Ok(Traffic { rates, history, busiest: queues.clone(), stuck: queues }) }
+    }
+
+    fn rows(snapshot: &Snapshot, width: usize, height: usize) -> Vec<String> {
+        screen(snapshot, width, height).iter().map(|line| line.to_string().trim_end().to_owned()).collect()
+    }
+
+    fn extreme() -> Snapshot {
+        let servers: Vec<String> = (0..9).map(|n| format!("{}-{n}", "s".repeat(62))).collect();
+        let names = ["x".repeat(250), "東京".repeat(40), "👩‍👩‍👧e\u{301}".repeat(11)];
+        let queues = (0..30).map(|n| queue(&format!("{}.{n}", names[n % 3]), u64::MAX, Some(&servers[0])));
+        snapshot(&servers, queues.collect(), u64::MAX)
     }
 
     #[test]
-    fn screen_shows_key_figures() {
-        let view = view();
-        assert_eq!(view.history, [2000, 4000]);
-        let screen = render(&view, 120, height(&view));
-        for text in [
-            "a is the leader in term 7",
-            "2 of 3 servers reachable",
-            "4,000/s",
-            "2,000/s",
-            "1,234 (2.0 KiB)",
-            "12,000",
-            "leader",
-            "follower, drained",
-            "unreachable",
-            "full",
-            "c at 127.0.0.1:3: timed out",
+    fn screen_names_the_stuck_queues_and_why() {
+        let queues = vec![queue("video", 90_000, Some("b")), queue("mail", 6000, None), queue("mail.dlq", 3, None)];
+        let rows = rows(&snapshot(&["a", "b", "c"].map(str::to_owned), queues, 1200), 80, 24);
+        for expected in [
+            "Restante  degraded: c is unreachable",
+            "BACKLOG  IN/S  ACKED/S  FAILED/S  SEND P50  SEND P99  QUEUES  CLIENTS",
+            "1,200    20    20       20        1.2 ms    1.2 ms    -       1,200",
+            "STUCK QUEUES  DEPTH  OLDEST  WHY                         CONSUMERS",
+            "video         90.0k    90 s  consumer on b stalled 90 s          0",
+            "mail          6,000  6.00 s  no consumer                         0",
+            "mail.dlq          3  0.00 s  dead letters                        0",
+            "BUSIEST QUEUES   IN/S  ACKED/S  DEPTH  LEASED  CONSUMERS   DEAD",
+            "video           1,500        0  90.0k       0          0  90.0k",
         ] {
-            assert!(screen.contains(text), "{text:?} is not on the screen\n{screen}");
+            assert!(rows.iter().any(|row| row == expected), "{expected:?} is not in\n{}", rows.join("\n"));
         }
-        assert!(!screen.contains("VERSION"), "the column does not fit");
-        let screen = render(&view, 140, height(&view));
-        assert!(screen.contains("VERSION") && screen.contains("3.00 s") && screen.contains("1.2.3"), "{screen}");
+        assert!(rows[3].ends_with("·████████████████████ last 9 min, peak 120/s"), "{}", rows[3]);
     }
 
     #[test]
-    fn draws_small_terminal_and_unreachable_cluster() {
-        render(&view(), 40, 5);
-        render(&view(), 1, 1);
-        let unreachable = View::new(vec!["127.0.0.1:1".to_owned()]);
-        let screen = render(&unreachable, 80, 20);
-        assert!(screen.contains("no server is reachable") && screen.contains("not queried yet"), "{screen}");
-    }
-
-    #[test]
-    fn follows_moved_servers_and_drops_removed_ones() {
-        let at = |port: u16| format!("127.0.0.1:{port}");
-        let mut view = View::new(vec![at(1), at(8), at(9)]);
-        // The member lists have b at port 2 and do not include d.
-        let here = vec![
-            (at(1), status("a", "leader", 0, 1000)),
-            (at(8), status("b", "follower", 0, 1000)),
-            (at(9), status("d", "follower", 0, 1000)),
-        ];
-        view.update(here, restante_runtime::now());
-        assert_eq!(view.addresses(), [at(1), at(8), at(3), at(9)], "reachable addresses are kept");
-        let refused = || Err("connection refused".to_owned());
-        // Server c has no leader and still lists an outdated address for b.
-        let mut c = status("c", "follower", 0, 2000);
-        if let Ok(c) = &mut c {
-            (c.leader, c.servers[1].address) = (None, at(7));
+    fn long_names_and_huge_numbers_fit_80_by_24() {
+        let rows = rows(&extreme(), 80, 24);
+        let all = rows.join("\n");
+        assert_eq!(rows.len(), 24, "{all}");
+        for expected in ["OF 9 SERVERS", "s-8  unreachable", "more)", "STUCK QUEUES", "BUSIEST QUEUES", "DEAD"] {
+            assert!(all.contains(expected), "{expected:?} is not in\n{all}");
         }
-        let gone = vec![(at(1), status("a", "leader", 0, 2000)), (at(8), refused()), (at(9), refused()), (at(3), c)];
-        view.update(gone, restante_runtime::now());
-        assert_eq!(view.addresses(), [at(1), at(2), at(3)]);
+        // Two spaces separate cells, so each row of the last table must have all seven.
+        let table = rows.iter().skip_while(|row| !row.starts_with("BUSIEST")).skip(1);
+        let cells: Vec<Vec<&str>> =
+            table.map(|row| row.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect()).collect();
+        assert!(cells.len() >= 3, "{all}");
+        for (index, cells) in cells.iter().enumerate() {
+            assert!(cells[0].contains('…') && cells[0].ends_with(&format!(".{index}")), "{all}");
+            assert_eq!(cells[1..], ["307P", "0", "18.4E", "0", "0", "18.4E"], "{all}");
+        }
+        assert!(!all.contains('\u{1b}'));
     }
 
     #[test]
-    fn non_member_address_is_dropped() {
-        let at = |port: u16| format!("127.0.0.1:{port}");
-        let mut view = View::new(vec![at(1), at(9)]);
-        let answers = vec![(at(1), status("a", "leader", 0, 1000)), (at(9), Err("connection refused".to_owned()))];
-        view.update(answers, restante_runtime::now());
-        assert_eq!(view.addresses(), [at(1), at(2), at(3)]);
+    fn no_size_is_exceeded() {
+        let leaderless = Snapshot { traffic: Err("there is no leader".to_owned()), ..extreme() };
+        for snapshot in [extreme(), leaderless] {
+            for (width, height) in [(0, 0), (1, 1), (7, 40), (21, 9), (40, 12), (79, 23), (80, 24), (400, 90)] {
+                let lines = screen(&snapshot, width, height);
+                assert!(lines.len() <= height && lines.iter().all(|line| line.width() <= width), "{width}x{height}");
+                let mut terminal = Terminal::new(TestBackend::new(width as u16, height as u16)).unwrap();
+                terminal.draw(|frame| frame.render_widget(Paragraph::new(lines), frame.area())).unwrap();
+            }
+        }
     }
 
     #[test]
-    fn restart_resets_rates() {
-        let mut view = view();
-        let later = restante_runtime::now() + Duration::from_secs(60);
-        view.update(vec![("127.0.0.1:1".to_owned(), status("a", "leader", 10, 100))], later);
-        assert_eq!(view.total().accepted, 0.0);
+    fn numbers_take_at_most_five_cells() {
+        let numbers = [9999, 10_000, 99_999, 999_999, 1_000_000, u64::MAX];
+        assert_eq!(numbers.map(compact), ["9,999", "10.0k", "99.9k", "999k", "1.0M", "18.4E"]);
     }
 }

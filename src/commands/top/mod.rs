@@ -2,35 +2,43 @@
 
 mod draw;
 mod fetch;
-mod view;
+mod layout;
 
 use std::io::{self, IsTerminal as _};
+use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
-use ratatui::Terminal;
-use ratatui::backend::TestBackend;
+use futures::StreamExt as _;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
+use ratatui::widgets::Paragraph;
 
-use self::view::View;
-use crate::commands::status;
+use self::fetch::{Snapshot, Source};
 use crate::common::connection::Connection;
 use crate::common::failure::{Exit, Failure};
 use crate::common::interrupt::Interrupt;
 use crate::common::output;
 use restante_runtime as runtime;
 
-/// Connecting and the request take one round trip each.
-const STATUS_ROUND_TRIPS: u32 = 2;
-/// Width in columns of the plain-text output.
-const TEXT_WIDTH: u16 = 140;
+/// Columns and lines of the plain-text output.
+const TEXT_SIZE: (usize, usize) = (120, 50);
+/// How long one wait for a key blocks a thread, which delays the exit.
+const KEY_WAIT: Duration = Duration::from_millis(100);
 
-/// Show a live dashboard: message rates, leader, replication lag and problems.
+/// Show a live dashboard: health, rates, servers, and the queues that are stuck or busiest.
 ///
-/// This is the terminal counterpart of the web console. Rates are summed over the reachable servers.
+/// This is the terminal counterpart of the web console. One reachable address is enough, such as that of a load
+/// balancer. The figures at the top cover the whole cluster, and the queues are those of the namespace.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Press q, Esc or Ctrl-C to quit.
+
+Columns:
+  IN/S       messages that came into inboxes and queues; the graph shows them in steps of 10 s
+  FAILED/S   messages that were dead-lettered, expired, dropped or skipped
+  SEND P50   the median time until a publish ack
+  WHY        the likely reason why a queue's oldest message has waited for 5 s or more
+  DEAD       messages in a queue's dead-letter queue
 
 Examples:
   restante top
@@ -49,90 +57,71 @@ impl Top {
     /// Runs the dashboard until the user quits. Prints a single frame with `--once`, or if stdout is not a terminal.
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let interval = self.interval.max(Duration::from_millis(100));
-        let mut view = View::new(connection.servers.clone());
-        refresh(connection, &mut view).await;
-        if view.reachable_count() == 0 {
-            status::check_access(connection).await?;
-        }
-        if self.once || !io::stdout().is_terminal() {
-            if view.reachable_count() == 0 {
-                return Err(Failure::new(Exit::Unavailable, "no server is reachable")
-                    .hint("Check that the cluster is running, or choose other servers with --servers."));
-            }
+        let mut source = Source::new(connection);
+        let is_live = !self.once && io::stdout().is_terminal();
+        let first = match source.snapshot().await {
+            // A cluster that is unreachable may come back, but a denial lasts.
+            Err(failure) if !is_live || failure.exit != Exit::Unavailable => return Err(failure),
+            first => first,
+        };
+        if !is_live {
             runtime::sleep(interval).await;
-            refresh(connection, &mut view).await;
-            return output::print(&as_text(&view)?);
+            let lines = draw::screen(&source.snapshot().await?, TEXT_SIZE.0, TEXT_SIZE.1);
+            let lines: Vec<String> = lines.iter().map(|line| line.to_string().trim_end().to_owned() + "\n").collect();
+            return output::print(&lines.concat());
         }
         let mut interrupt = Interrupt::new()?;
         let mut terminal = ratatui::try_init().map_err(|error| terminal_failure(&error))?;
         let ended = tokio::select! {
             biased;
             _ = interrupt.next() => Ok(()),
-            ended = self.show(connection, &mut terminal, &mut view, interval) => ended,
+            ended = show(&mut terminal, source, first, interval) => ended,
         };
         ratatui::restore();
-        ended
+        ended.map_err(|error| terminal_failure(&error))
     }
+}
 
-    async fn show(
-        &self,
-        connection: &Connection,
-        terminal: &mut ratatui::DefaultTerminal,
-        view: &mut View,
-        interval: Duration,
-    ) -> Result<(), Failure> {
-        loop {
-            let next = runtime::now() + interval;
-            refresh(connection, view).await;
-            terminal.draw(|frame| draw::draw(frame, view)).map_err(|error| terminal_failure(&error))?;
-            loop {
-                let left = next.saturating_duration_since(runtime::now());
-                // Poll on a blocking thread, so signals are still handled while waiting for a key.
-                let pressed = runtime::blocking(move || event::poll(left)).await;
-                if !pressed.map_err(|error| terminal_failure(&error))? {
-                    break;
-                }
-                match event::read().map_err(|error| terminal_failure(&error))? {
-                    Event::Key(key) if key.kind == KeyEventKind::Press => {
-                        let interrupted =
-                            key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
-                        if interrupted || matches!(key.code, KeyCode::Char('q') | KeyCode::Esc) {
-                            return Ok(());
-                        }
-                    }
-                    Event::Resize(..) => {
-                        terminal.draw(|frame| draw::draw(frame, view)).map_err(|error| terminal_failure(&error))?;
-                    }
-                    _ => {}
-                }
-            }
+/// Draws snapshots until the user quits. Keys work while a snapshot is being taken, which is slow during an outage.
+async fn show(
+    terminal: &mut ratatui::DefaultTerminal,
+    source: Source<'_>,
+    mut shown: Result<Snapshot, Failure>,
+    interval: Duration,
+) -> io::Result<()> {
+    let mut snapshots = pin!(futures::stream::unfold(source, |mut source| async move {
+        runtime::sleep(interval).await;
+        Some((source.snapshot().await, source))
+    }));
+    loop {
+        terminal.draw(|frame| {
+            let (width, height) = (frame.area().width.into(), frame.area().height.into());
+            let lines = match &shown {
+                Ok(snapshot) => draw::screen(snapshot, width, height),
+                Err(failure) => draw::failure(&failure.text, width),
+            };
+            frame.render_widget(Paragraph::new(lines), frame.area());
+        })?;
+        tokio::select! {
+            biased;
+            Some(snapshot) = snapshots.next() => shown = snapshot,
+            event = next_event() => if is_quit(&event?) {
+                return Ok(());
+            },
         }
     }
 }
 
-async fn refresh(connection: &Connection, view: &mut View) {
-    let timeout = connection.round_trips(STATUS_ROUND_TRIPS);
-    let answers = fetch::fetch_all(&connection.security, &view.addresses(), timeout).await;
-    view.update(answers, runtime::now());
+/// Waits for a key or a resize. Cancel-safe: the blocking thread only polls.
+async fn next_event() -> io::Result<Event> {
+    while !runtime::blocking(|| event::poll(KEY_WAIT)).await? {}
+    event::read()
 }
 
-/// Renders one frame as plain text.
-fn as_text(view: &View) -> Result<String, Failure> {
-    let size = (TEXT_WIDTH, draw::height(view));
-    let mut terminal = Terminal::new(TestBackend::new(size.0, size.1)).map_err(|_| render_failure())?;
-    terminal.draw(|frame| draw::draw(frame, view)).map_err(|_| render_failure())?;
-    let buffer = terminal.backend().buffer();
-    let mut text = String::new();
-    for row in buffer.content().chunks(usize::from(size.0)) {
-        let line: String = row.iter().map(ratatui::buffer::Cell::symbol).collect();
-        text.push_str(line.trim_end());
-        text.push('\n');
-    }
-    Ok(text)
-}
-
-fn render_failure() -> Failure {
-    Failure::new(Exit::Failed, "cannot render the dashboard")
+fn is_quit(event: &Event) -> bool {
+    let Event::Key(key) = event else { return false };
+    let is_interrupt = key.code == KeyCode::Char('c') && key.modifiers.contains(KeyModifiers::CONTROL);
+    key.kind == KeyEventKind::Press && (is_interrupt || matches!(key.code, KeyCode::Char('q') | KeyCode::Esc))
 }
 
 fn terminal_failure(error: &io::Error) -> Failure {

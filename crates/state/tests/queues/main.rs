@@ -8,6 +8,7 @@ mod fixture;
 mod history;
 mod hostile;
 mod model;
+mod monitoring;
 mod rules;
 mod run;
 mod work;

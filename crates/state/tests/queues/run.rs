@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use restante_proto::client::OutcomeRun;
 use restante_proto::command::Command;
+use restante_proto::history::Subject;
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::operation::Operation;
 use restante_proto::query::{Answer, MessageState, Query, Stats};
@@ -189,6 +190,7 @@ impl Run {
         };
         assert_eq!((counters, idempotency_keys), (model.totals, model.keys.len() as u64));
         assert_eq!(counters.received, counters.ended() + held);
+        assert_eq!(state.open_sample(NamespaceId::DEFAULT, &Subject::Cluster).map(|(_, it)| it.backlog), Ok(held));
         let queues = model.logs.keys().filter(|address| matches!(address, Address::Queue(_))).count();
         assert_eq!(state.totals().queues, queues as u64);
         self.compare_consumers();
