@@ -36,6 +36,7 @@ mod isolation;
 mod log_cost;
 mod membership;
 mod misbehaving_clients;
+mod mqtt;
 mod observability;
 mod offline_backup;
 mod overview;

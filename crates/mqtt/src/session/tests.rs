@@ -1,1 +1,147 @@
-//! Tests of the pure session.
+//! Tests of the orderings that keep QoS 2 exactly once. `tests/processes/mqtt` covers the rest over real connections.
+
+use std::sync::Arc;
+
+use mqtt_proto::{Pid, Protocol, QosPid};
+use restante_proto::client::{Delivery, OutcomeRun};
+use restante_proto::command::{Command, encode_content};
+use restante_proto::session::SessionSubscription;
+use restante_proto::sharing::WhenFull;
+use restante_proto::{Epoch, Id, NamespaceId, Offset, SendOutcome, Sequence, Timestamp};
+
+use super::*;
+
+fn name(text: &str) -> Name {
+    Name::new(text).unwrap()
+}
+
+/// A session that subscribes to everything at QoS 2.
+fn session() -> Session {
+    let terms = Terms {
+        client: name("c"),
+        server: name("a"),
+        window: 8,
+        expiry_ms: None,
+        denied_filters: Vec::new(),
+        request_id: 0,
+    };
+    let subscription = SessionSubscription { includes_parent: true, when_full: WhenFull::Skip, options: 2 };
+    let state = SessionState {
+        is_resumed: true,
+        registration: Id(1),
+        epoch: Epoch(1),
+        acked: Offset(0),
+        producer: Id(2),
+        subscriptions: vec![(Source::Topics(name(">")), subscription)],
+        received: Vec::new(),
+        releasing: Vec::new(),
+        copies: Vec::new(),
+    };
+    Session::new(terms, &state, Encoder::new(Protocol::V500, &Default::default()))
+}
+
+impl Session {
+    fn receive(&mut self, packet: impl Into<Packet>) {
+        let mut input = packet.into().encode().unwrap().as_ref().into();
+        self.on_input(&mut input, usize::MAX, &|| Arc::new(Grants::unrestricted(NamespaceId::DEFAULT)));
+    }
+
+    fn reply(&mut self, reply: Reply) {
+        self.on_event(SessionEvent { reply, contents: Vec::new() }, restante_runtime::now());
+    }
+
+    fn deliver(&mut self, offset: u64, qos: &str) {
+        let content = encode_content(&vec![("mqtt-qos".to_owned(), qos.to_owned())], b"x");
+        let delivery = Delivery {
+            offset: Offset(offset),
+            message: Id(offset),
+            from: name("other"),
+            producer: Id(3),
+            sequence: Sequence(offset),
+            timestamp: Timestamp(0),
+            redelivered: false,
+            content_bytes: content.len() as u32,
+            topic: Some(name("t")),
+            receipt: None,
+            ttl_ms: None,
+            priority: 0,
+            history: None,
+        };
+        let reply = Reply::Deliver { registration: Id(1), epoch: Epoch(1), deliveries: vec![delivery.into()] };
+        self.on_event(SessionEvent { reply, contents: vec![content] }, restante_runtime::now());
+    }
+
+    fn sent(&mut self) -> Vec<Packet> {
+        self.advance(restante_runtime::now());
+        std::iter::from_fn(|| codec::decode(Protocol::V500, self.output()).unwrap()).collect()
+    }
+
+    fn sent_id(&mut self) -> Pid {
+        let [Packet::Publish(publish)] = &self.sent()[..] else { panic!("expected one PUBLISH") };
+        publish.qos_pid.pid().unwrap()
+    }
+
+    /// Confirms the only command among the acks.
+    fn confirm_progress(&mut self) {
+        let [command] = &self.take_acks()[..] else { panic!("expected one command") };
+        let request_id = Command::decode(command).unwrap().0.request_id().unwrap();
+        self.reply(Reply::SessionUpdated { request_id, copied: Box::default() });
+    }
+}
+
+#[test]
+fn pubrel_and_cumulative_ack_wait_until_the_pubrec_is_recorded() {
+    let mut session = session();
+    let [exactly_once, at_least_once] = [(1, "2"), (2, "1")].map(|(offset, qos)| {
+        session.deliver(offset, qos);
+        session.sent_id()
+    });
+    session.receive(v5::Pubrec::new_success(exactly_once));
+    session.receive(v5::Puback::new_success(at_least_once));
+    let [ack, progress] = &session.take_acks()[..] else { panic!("expected two commands") };
+    let expected =
+        Command::Ack { registration: Id(1), epoch: Epoch(1), up_to: Offset(0), ranges: vec![(Offset(2), Offset(2))] };
+    assert_eq!((Command::decode(ack).unwrap().0, session.sent()), (expected, Vec::new()));
+    let request_id = Command::decode(progress).unwrap().0.request_id().unwrap();
+    session.reply(Reply::SessionUpdated { request_id, copied: Box::default() });
+    assert_eq!(session.sent(), [v5::Pubrel::new_success(exactly_once).into()]);
+}
+
+#[test]
+fn packet_id_is_not_reused_until_its_completion_is_recorded() {
+    let mut session = session();
+    session.deliver(1, "2");
+    let id = session.sent_id();
+    session.receive(v5::Pubrec::new_success(id));
+    session.confirm_progress();
+    session.receive(v5::Pubcomp::new_success(id));
+    session.deliver(1 + 49_152, "2");
+    assert_eq!(session.sent(), [v5::Pubrel::new_success(id).into()]);
+    session.confirm_progress();
+    assert_eq!(session.sent_id(), id);
+}
+
+#[test]
+fn failed_send_is_resent_under_its_sequence_and_a_duplicate_is_not() {
+    let (mut session, id) = (session(), Pid::default());
+    let publish = v5::Publish::new(QosPid::Level2(id), "t".try_into().unwrap(), Bytes::new());
+    session.receive(publish.clone());
+    let first = session.take_commands();
+    session.reply(Reply::SendFailed {
+        producer: Id(2),
+        sequence: Sequence(1),
+        reason: SendFailure::Unavailable(ErrorCode::DiskFull),
+    });
+    session.receive(publish);
+    assert_eq!((session.take_commands(), session.sent()), (Vec::new(), Vec::new()));
+    session.advance(session.deadline().unwrap());
+    assert_eq!((first.len(), session.take_commands()), (1, first));
+
+    let outcomes = vec![OutcomeRun::from(SendOutcome::Reached { inboxes: 1, full: 0 })];
+    session.reply(Reply::PublishAcks { producer: Id(2), first: Sequence(1), outcomes });
+    assert_eq!(session.sent(), [v5::Pubrec::new_success(id).into()]);
+    session.receive(v5::Pubrel::new_success(id));
+    assert_eq!(session.sent(), [], "after an early PUBCOMP, a failover would drop the next message with this id");
+    session.confirm_progress();
+    assert_eq!(session.sent(), [v5::Pubcomp::new_success(id).into()]);
+}

@@ -94,7 +94,7 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         prefetch: 64,
         will,
     };
-    let update = |change| Command::UpdateSession { request_id, producer: ID, change };
+    let update_session = |change| Command::UpdateSession { request_id, producer: ID, change };
     let group = Source::Group { name: name("workers"), filter: name("a.>") };
     let subscription = SessionSubscription { includes_parent: true, when_full: WhenFull::Reject, options: 300 };
     let retained_publish = Command::SendWithOptions {
@@ -227,16 +227,24 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("", Command::DenySends { producer: ID, sequence: Sequence(300), confirmed: Sequence(2), count: 3 }, b""),
         ("", Command::UpdateQuotas { request_id, changes: vec![ClusterQuota::Clients(300)] }, b""),
         ("", open_session, b"\0gone"),
-        (".subscribe", update(SessionChange::Subscribe { source: group, subscription, replay: Replay::IfNew }), b""),
         (
-            ".replay",
-            update(SessionChange::ContinueReplay { filter: name("a.>"), includes_parent: true, from: name("a.b") }),
+            ".subscribe",
+            update_session(SessionChange::Subscribe { source: group, subscription, replay: Replay::IfNew }),
             b"",
         ),
-        (".unsubscribe", update(SessionChange::Unsubscribe(Source::Topics(name("a.>")))), b""),
+        (
+            ".replay",
+            update_session(SessionChange::ContinueReplay {
+                filter: name("a.>"),
+                includes_parent: true,
+                from: name("a.b"),
+            }),
+            b"",
+        ),
+        (".unsubscribe", update_session(SessionChange::Unsubscribe(Source::Topics(name("a.>")))), b""),
         (
             ".progress",
-            update(SessionChange::Progress {
+            update_session(SessionChange::Progress {
                 released: vec![1],
                 delivered: vec![(Offset(300), 2)],
                 completed: vec![3],
@@ -245,10 +253,14 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ),
         (
             ".claim",
-            update(SessionChange::Claim { source: Source::Queue(name("jobs")), consumer: ID, tag: Tag(300) }),
+            update_session(SessionChange::Claim { source: Source::Queue(name("jobs")), consumer: ID, tag: Tag(300) }),
             b"",
         ),
-        (".close", update(SessionChange::Close { expiry_ms: None, publishes_will: true, delivered: Offset(300) }), b""),
+        (
+            ".close",
+            update_session(SessionChange::Close { expiry_ms: None, publishes_will: true, delivered: Offset(300) }),
+            b"",
+        ),
         (".last-value", retained_publish, b"\0on"),
     ]
 }

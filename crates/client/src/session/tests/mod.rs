@@ -363,6 +363,8 @@ fn read(frame: &Frame) -> Sent {
                 | Command::SetQuotas(_)
                 | Command::SetInboxQuota { .. }
                 | Command::UpdateQuotas { .. }
+                | Command::OpenSession { .. }
+                | Command::UpdateSession { .. }
                 | Command::DeclareFeatureLevel { .. }
                 | Command::RaiseFeatureLevel { .. }
                 | Command::Tick

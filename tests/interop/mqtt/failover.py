@@ -1,0 +1,179 @@
+"""Kills the leader and the clients' own server under MQTT traffic: nothing may be lost at QoS 1, or doubled at QoS 2.
+
+    failover.py PORT,PORT,PORT,PORT FOLDER
+
+The clients know one address, as behind a load balancer. It forwards to the first server that is up.
+"""
+
+import json
+import socket
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+import paho.mqtt.client as paho
+from paho.mqtt.packettypes import PacketTypes
+from paho.mqtt.properties import Properties
+
+BALANCER, *PORTS = map(int, sys.argv[1].split(","))
+FOLDER = Path(sys.argv[2])
+NAMES = "abc"
+# Each publisher sends this many messages in each of the rounds.
+MESSAGES, ROUNDS = 300, 3
+
+processes = {}
+
+
+def wait_for(what, condition):
+    deadline = time.monotonic() + 120
+    while not (result := condition()):
+        if time.monotonic() > deadline:
+            raise SystemExit(f"timed out waiting for {what() if callable(what) else what}")
+        time.sleep(0.02)
+    return result
+
+
+def start_server(name):
+    cluster = ",".join(f"{name}=127.0.0.1:{port}" for name, port in zip(NAMES, PORTS))
+    command = ["restante", "serve", "--name", name, "--cluster", cluster, "--data", FOLDER / name, "--log", "error"]
+    processes[name] = subprocess.Popen(command)
+
+
+def restante(*arguments):
+    servers = ",".join(f"127.0.0.1:{port}" for port in PORTS)
+    done = subprocess.run(["restante", *arguments, "--servers", servers, "--json"], capture_output=True)
+    return json.loads(done.stdout) if done.returncode == 0 else {}
+
+
+def forward(source, sink):
+    try:
+        while data := source.recv(65536):
+            sink.sendall(data)
+    except OSError:
+        pass
+    for end in (source, sink):
+        try:
+            end.shutdown(socket.SHUT_RDWR)
+        except OSError:
+            pass
+
+
+def balance(listener):
+    while True:
+        client, _ = listener.accept()
+        for port in PORTS:
+            try:
+                server = socket.create_connection(("127.0.0.1", port))
+            except OSError:
+                continue
+            for source, sink in ((client, server), (server, client)):
+                sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                threading.Thread(target=forward, args=(source, sink), daemon=True).start()
+            break
+        else:
+            client.close()
+
+
+class Paho:
+    """A paho client that publishes to its own topic and subscribes to all, at one QoS."""
+
+    def __init__(self, qos, protocol, transport):
+        self.name, self.qos, self.lines = f"paho-{qos}", qos, []
+        is_v5 = protocol == paho.MQTTv5
+        self.client = paho.Client(
+            paho.CallbackAPIVersion.VERSION2, self.name, None if is_v5 else False, protocol=protocol, transport=transport
+        )
+        self.client.on_connect = lambda client, *_: client.subscribe(f"qos{qos}/#", qos)
+        self.client.on_message = lambda _client, _data, message: self.lines.append(message.payload.decode())
+        self.client.reconnect_delay_set(1, 1)
+        properties = Properties(PacketTypes.CONNECT)
+        properties.SessionExpiryInterval = 3600
+        self.client.connect("127.0.0.1", BALANCER, **(dict(clean_start=False, properties=properties) if is_v5 else {}))
+        self.client.loop_start()
+
+    def publish(self, payload):
+        self.client.publish(f"qos{self.qos}/{self.name}", payload, self.qos)
+
+
+class Program:
+    """A client that publishes the lines of its input and prints the messages that it receives."""
+
+    def __init__(self, name, qos, *commands):
+        self.name, self.qos, self.lines = name, qos, []
+        started = [subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) for command in commands]
+        processes.update({f"{name}/{index}": process for index, process in enumerate(started)})
+        self.input = started[0].stdin
+        threading.Thread(target=lambda: [self.lines.append(line.strip()) for line in started[-1].stdout], daemon=True).start()
+
+    def publish(self, payload):
+        print(payload, file=self.input, flush=True)
+
+
+def mqttjs(qos, url, version):
+    name = f"mqttjs-{qos}"
+    return Program(name, qos, ["node", FOLDER / "client.mjs", url, name, str(qos), str(version)])
+
+
+def mosquitto(qos, version):
+    name = f"mosquitto-{qos}"
+    common = ["-h", "127.0.0.1", "-p", str(BALANCER), "-V", version, "-q", str(qos), "-c"]
+    publisher = ["mosquitto_pub", *common, "-i", f"{name}-pub", "-t", f"qos{qos}/{name}", "-l"]
+    return Program(name, qos, publisher, ["mosquitto_sub", *common, "-i", name, "-t", f"qos{qos}/#"])
+
+
+def received(client, publisher):
+    return [int(line.split()[1]) for line in list(client.lines) if line.split()[0] == publisher.name]
+
+
+def main():
+    for name in NAMES:
+        start_server(name)
+    wait_for("a healthy cluster", lambda: restante("status").get("health") == "healthy")
+    threading.Thread(target=balance, args=(socket.create_server(("127.0.0.1", BALANCER)),), daemon=True).start()
+    clients = [
+        Paho(1, paho.MQTTv311, "websockets"),
+        Paho(2, paho.MQTTv5, "tcp"),
+        mqttjs(1, f"mqtt://127.0.0.1:{BALANCER}", 5),
+        mqttjs(2, f"ws://127.0.0.1:{BALANCER}", 4),
+        mosquitto(1, "5"),
+        mosquitto(2, "311"),
+    ]
+
+    def have_subscribed():
+        for client in clients:
+            client.publish(f"hello {client.name}")
+        time.sleep(0.2)
+        return all(f"hello {other.name}" in client.lines for client, other in pairs)
+
+    pairs = [(client, other) for client in clients for other in clients if other.qos == client.qos]
+    wait_for("every client to hear the others", have_subscribed)
+
+    victims = [lambda: "a", lambda: wait_for("a leader", lambda: restante("status").get("leader")), lambda: "b"]
+    for round, victim in enumerate(victims):
+        name = victim()
+        for number in range(round * MESSAGES, (round + 1) * MESSAGES):
+            if number % MESSAGES == MESSAGES // 2:
+                processes[name].kill()
+                processes[name].wait()
+            for client in clients:
+                client.publish(f"{client.name} {number}")
+        missing = lambda: [f"{b.name} to {a.name}" for a, b in pairs if len(set(received(a, b))) <= number]
+        wait_for(lambda: f"the messages of round {round} from {missing()}", lambda: not missing())
+        start_server(name)
+        wait_for("a healthy cluster", lambda: restante("status").get("health") == "healthy")
+
+    expected = list(range(ROUNDS * MESSAGES))
+    for client, publisher in pairs:
+        numbers = received(client, publisher)
+        found = sorted(numbers if client.qos == 2 else set(numbers))
+        assert found == expected, f"{client.name} got {len(numbers)} of {len(expected)} messages from {publisher.name}"
+        print(f"ok: {publisher.name} to {client.name}, {len(numbers) - len(expected)} duplicates")
+
+
+try:
+    main()
+finally:
+    for process in processes.values():
+        process.kill()
