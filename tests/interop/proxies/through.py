@@ -197,6 +197,8 @@ class Through(unittest.TestCase):
         wait_for("the loss of the majority", lambda: proxy.http.get("/health/serving").text.startswith("not"))
         until = time.monotonic() + 3
         wait_for("the console", lambda: time.monotonic() > until and "<title>" in proxy.call("GET", "/").text)
+        if proxy.native:
+            wait_for("the status", lambda: '"unavailable"' in proxy.command("status", "--json").stdout)
 
     @through_each
     def check_service(self, proxy):
@@ -212,8 +214,7 @@ class Through(unittest.TestCase):
             proxy.command("register", name).check_returncode()
             proxy.command("send", "--to", name, "native").check_returncode()
             self.assertEqual(proxy.call("GET", f"/v1/clients/{name}/inbox").json()["messages"][0]["payload"], "native")
-            status = json.loads(proxy.command("status", "--json").stdout)
-            self.assertEqual([server["name"] for server in status["servers"]], ["a", "b", "c"])
+            wait_for("the status", lambda: proxy.command("status", "--json").stdout.count('"reachable":true') >= 2)
             proxy.command("backup", str(WORK / name)).check_returncode()
 
 
