@@ -53,7 +53,7 @@ fn leadership(view: &ClusterView) -> Option<Problem> {
         );
         let action = format!(
             "Start the missing servers. If they are running, {answered_by} is cut off from them: repair the network, and \
-             ask another server. If their data is lost, see `restante recover --help`."
+             ask another server. If their data is lost, see `restante backup --help`."
         );
         ("no_quorum", message, action)
     } else {
