@@ -28,7 +28,7 @@ groups:
         expr: |
           max by (job) (restante_voters_reachable{job=~"restante.*"}) < max by (job) (restante_voters{job=~"restante.*"})
           and
-          max by (job) (restante_voters_reachable{job=~"restante.*"}) <= floor(max by (job) (restante_voters{job=~"restante.*"}) / 2) + 1
+          max by (job) (restante_voters_reachable{job=~"restante.*"}) == floor(max by (job) (restante_voters{job=~"restante.*"}) / 2) + 1
         for: 10m
         labels: { severity: critical }
         annotations:
@@ -138,7 +138,9 @@ groups:
   - name: restante.disks
     rules:
       - alert: RestanteDiskFilling
-        expr: predict_linear(restante_disk_free_bytes{job=~"restante.*"}[1h], 6 * 3600) < 0
+        expr: |
+          predict_linear(restante_disk_free_bytes{job=~"restante.*"}[1h], 6 * 3600) < 0
+          and restante_disk_free_bytes{job=~"restante.*"}
         for: 30m
         labels: { severity: warning }
         annotations:
