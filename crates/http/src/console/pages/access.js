@@ -1,5 +1,5 @@
 // Users, roles and API tokens.
-import { change, ensure, path, request, withQuery } from "../lib/api.js";
+import { change, ensure, path, withQuery } from "../lib/api.js";
 import { html } from "../lib/preact.js";
 import { href } from "../lib/router.js";
 import { identity, isAdmin } from "../lib/session.js";
@@ -42,7 +42,7 @@ function RemoveButton({ verb = "Delete", what, consequence, url }) {
 async function rolesField() {
   const options = [];
   for (let more = true; more;) {
-    const page = await request("GET", withQuery("roles", { after: options.at(-1) }));
+    const page = await ensure("GET", withQuery("roles", { after: options.at(-1) }));
     options.push(...page.roles.map(byName));
     more = page.more;
   }

@@ -1,5 +1,5 @@
 // The list of topics, and the page of one topic.
-import { change, ensure, path, request, withQuery } from "../lib/api.js";
+import { change, ensure, path, withQuery } from "../lib/api.js";
 import { NONE, age, number, plural, rate, size } from "../lib/format.js";
 import { html, useState } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
@@ -111,9 +111,9 @@ export function Topics() {
 function moveCursor(topic, cursor) {
   const url = path`topics/${topic}/cursors/${cursor}`;
   async function confirm({ place, offset, time }) {
-    const [{ log }, { committed }] = await Promise.all([request("GET", path`topics/${topic}`), request("GET", url)]);
+    const [{ log }, { committed }] = await Promise.all([ensure("GET", path`topics/${topic}`), ensure("GET", url)]);
     const atTime = async () =>
-      (await request("GET", withQuery(path`topics/${topic}/messages`, { time, limit: 1 }))).messages[0]?.offset ??
+      (await ensure("GET", withQuery(path`topics/${topic}/messages`, { time, limit: 1 }))).messages[0]?.offset ??
       log.end + 1;
     const target = place === "time" ? await atTime() : { earliest: log.first, latest: log.end + 1, offset }[place];
     if (target < log.first || target > log.end + 1)
@@ -197,7 +197,7 @@ function Messages({ name, log }) {
     if (place === "newest" || place === "oldest") return setStart({ place });
     const fields = PLACE_FIELDS.filter((field) => field.name === place).map((field) => ({ ...field, when: undefined }));
     async function action(values) {
-      await request("GET", withQuery(url, { ...values, limit: 1 }));
+      await ensure("GET", withQuery(url, { ...values, limit: 1 }));
       setStart({ place, ...values });
     }
     return ask({

@@ -1,0 +1,403 @@
+// The tests share one cluster and one administrator's window, and run in order.
+import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
+import { after, afterEach, before, test } from "node:test";
+import {
+  BASE,
+  TOKEN,
+  Window,
+  api,
+  call,
+  eventually,
+  killServer,
+  runningServers,
+  start,
+  startServer,
+  stop,
+} from "./support.mjs";
+
+const PASSWORD = "correct hörse";
+const HOSTILE = `<img src=x onerror=alert(1)> a/b?c#d%e ${"w".repeat(120)}`;
+let admin, page;
+
+const send = (to, payloads, options) =>
+  api("POST", "messages/batch", { messages: payloads.map((payload) => ({ to, payload, ...options })) });
+const numbered = (from, to) => Array.from({ length: to - from + 1 }, (_, index) => `number ${from + index}`);
+const stats = async (queue) => (await api("GET", `queues/${queue}`)).stats;
+const statusOf = async (path, token) => (await call("GET", path, undefined, token)).status;
+const verdict = () => page.getByRole("region", { name: "Health" });
+
+before(async () => {
+  await start();
+  // This consumer counts as stuck by the time that its test runs.
+  await api("PUT", "queues/invoices");
+  await send({ queue: "invoices" }, numbered(1, 30));
+  await api("POST", "queues/invoices/receive", { max_messages: 2, lease_ms: 3_600_000 });
+  admin = await Window.open();
+  page = admin.page;
+});
+
+afterEach(() => assert.deepEqual(admin.errors.splice(0), []));
+after(stop);
+
+test("an administrator logs in with a token, and sees the cluster's health first", async () => {
+  await admin.logIn({ "API token or JWT": "rst_wrong" });
+  await admin.see(/authentication failed/i, page.getByRole("alert"));
+  await admin.logIn({ "API token or JWT": TOKEN });
+  await admin.see("Cluster healthy", verdict());
+  await admin.see("3 of 3", verdict());
+  await eventually(() => page.locator(".plot canvas").count(), 3);
+  assert.deepEqual(await page.evaluate(() => [document.cookie, localStorage.length, sessionStorage.length]), [
+    "",
+    0,
+    0,
+  ]);
+});
+
+test("a queue is created, filled, browsed, changed, purged and deleted", async () => {
+  const json = '{"id":12345678901234567890,"price":1.10,"tags":[],"note":"<script>alert(1)</script> \\"a\\":"}';
+  await admin.go("queues", "Queues");
+  await admin.act("Create queue", "Create queue", { Name: "jobs", Lease: "2m" });
+  await admin.act("Send message", "Send", { Payload: json, Headers: "trace: <b>7</b>" });
+  await admin.act("Send message", "Send", { Payload: "AP8QQQ==", Format: "Binary, written in base64" });
+  await admin.act("Send message", "Send", { Payload: "later", Delay: "1h" });
+  await admin.tab("Messages");
+  await admin.messages([json, "Binary, 4 B"]);
+
+  await admin.openMessage("12345678901234567890");
+  const payload = () => page.locator(".payload pre").textContent();
+  await eventually(
+    payload,
+    '{\n  "id": 12345678901234567890,\n  "price": 1.10,\n  "tags": [],\n  "note": "<script>alert(1)</script> \\"a\\":"\n}',
+  );
+  await admin.see("<b>7</b>");
+  await admin.see("application/json");
+  await admin.openMessage("Binary");
+  await admin.see("00 ff 10 41");
+  const [download] = await Promise.all([page.waitForEvent("download"), admin.click("Download the payload")]);
+  assert.equal(readFileSync(await download.path(), "hex"), "00ff1041");
+  await admin.act("Delete message", "Delete 1 message");
+  await admin.messages([json]);
+
+  await admin.tab("Scheduled");
+  await admin.openMessage("later");
+  await admin.act("Cancel message", "Delete 1 scheduled message");
+  await admin.see("Nothing is scheduled");
+
+  await admin.tab("Settings");
+  await admin.click("Edit settings");
+  await admin.fill({ "Maximum size": "lots" });
+  await admin.click("Save");
+  await admin.see("Maximum size must be a size", admin.dialog);
+  await admin.fill({ "Maximum size": "1.5 MiB", "When full": "Drop the oldest", "Attempts before dead-lettering": "" });
+  await admin.confirm("Save");
+  await admin.click("Pause");
+  await admin.see("This queue is paused");
+  const { lease_ms, max_bytes, overflow, max_attempts, paused } = (await api("GET", "queues/jobs")).settings;
+  assert.deepEqual(
+    [lease_ms, max_bytes, overflow, max_attempts, paused],
+    [120_000, 1.5 * 2 ** 20, "drop-oldest", null, true],
+  );
+  await admin.click("Resume");
+  await page.getByRole("button", { name: "Pause" }).waitFor();
+
+  // Enter alone does not confirm a destructive action.
+  await admin.figure("Backlog", "1");
+  await admin.click("Purge");
+  await admin.see("Purge 1 message", admin.dialog);
+  await page.keyboard.press("Enter");
+  await admin.dialog.waitFor({ state: "detached" });
+  assert.equal((await stats("jobs")).ready, 1);
+  await admin.act("Purge", "Purge 1 message");
+  await admin.figure("Backlog", "0");
+  await admin.act("Delete queue", "Delete queue and 0 messages");
+  assert.equal(await statusOf("queues/jobs"), 404);
+});
+
+test("dead letters show their reason, and are redriven", async () => {
+  await api("PUT", "queues/payments", { lease_ms: 5000, max_attempts: null });
+  await send({ queue: "payments" }, numbered(1, 3));
+  await eventually(async () => {
+    const { messages } = await api("POST", "queues/payments/receive", { max_messages: 3 });
+    for (const { lease } of messages)
+      await call("POST", `leases/${lease}/nack`, { action: "dead_letter", reason: "card <declined>" });
+    return (await stats("payments")).counters.dead_lettered;
+  }, 3);
+  await admin.go("queues", "Queues");
+  await admin.row("payments").getByRole("link", { name: "3", exact: true }).click();
+  await admin.openMessage("number 2");
+  await admin.see(/card <declined>\s*Dead-lettered from queue payments after/);
+  await admin.act("Redrive message", "Redrive 1 message");
+  await admin.figure("Backlog", "2");
+  await admin.act("Redrive", "Redrive 2 messages");
+  await admin.see("No messages are waiting");
+  assert.equal((await stats("payments")).ready, 3);
+});
+
+test("a topic is subscribed to, published to and browsed, and its cursor is moved", async () => {
+  await api("PUT", "queues/audit");
+  await admin.go("topics", "Topics");
+  await admin.act("Create topic", "Create topic", {
+    Name: "orders.new",
+    "Retain its messages": true,
+    "Maximum age": "7d",
+  });
+  await admin.tab("Subscriptions");
+  await admin.act("Add subscription", "Subscribe", { Name: "audit" });
+  await admin.act("Publish message", "Publish", { Payload: "number 1" });
+  await admin.act("Unsubscribe", "Unsubscribe", {}, admin.row("audit"));
+  await admin.see("No subscriptions");
+  await send({ topic: "orders.new" }, numbered(2, 30));
+  assert.equal((await stats("audit")).ready, 1);
+
+  await admin.tab("Messages");
+  await admin.messages(numbered(6, 30).reverse());
+  await admin.click("Next page");
+  await admin.messages(numbered(1, 5).reverse());
+  await admin.act("Offset…", "Show", { Offset: "28" });
+  await admin.messages(numbered(28, 30));
+
+  const cursor = "topics/orders.new/cursors/billing";
+  await api("PUT", cursor, { start: "earliest" });
+  await admin.tab("Activity");
+  await admin.act("Move billing", "Continue", { "Continue at": "An offset", Offset: "21" });
+  await admin.confirm("Move and skip 20 messages");
+  assert.equal((await api("GET", cursor)).lag, 10);
+  await admin.figure("Cursor lag", "10");
+  await admin.act("Move billing", "Continue", { "Continue at": "A time", Time: "2020-01-01T00:00" });
+  await admin.confirm("Move and replay 20 messages");
+  assert.equal((await api("GET", cursor)).lag, 30);
+});
+
+test("two clients are registered at chosen servers and exchange messages", async () => {
+  for (const [name, server] of [
+    ["bob", "c"],
+    ["alice", "b"],
+  ]) {
+    await admin.go("clients", "Clients");
+    await admin.act("Register client", "Register client", { Name: name, Server: server });
+    await admin.see(`Server ${server}`);
+  }
+  await admin.click("Send as this client");
+  await admin.fill({ Name: "nobody", Payload: "hello <b>bob</b>" });
+  await admin.click("Send");
+  await admin.see(/registered/, admin.dialog.getByRole("alert"));
+  await admin.fill({ Name: "bob" });
+  await admin.confirm("Send");
+
+  await admin.go("clients/bob", "bob");
+  await admin.openMessage("hello <b>bob</b>");
+  await admin.act("Reply", "Send", { Payload: "hello alice" });
+  await admin.act("Ack this page", "Ack 1 message");
+  await admin.see("The inbox is empty");
+  await admin.go("clients/alice", "alice");
+  await admin.messages(["hello alice"]);
+  await send("alice", ["it arrives by itself"]);
+  await admin.messages(["hello alice", "it arrives by itself"]);
+  await admin.figure("Backlog", "2");
+  await admin.act("Deregister client", "Deregister and delete 2 messages");
+  assert.equal(await statusOf("clients/alice"), 404);
+});
+
+test("a table is searched, sorted and paged, also by keyboard, and its URL keeps that", async () => {
+  const name = (number) => `sensor-${String(number).padStart(2, "0")}`;
+  const names = (from, to) => Array.from({ length: to - from + 1 }, (_, index) => name(from + index));
+  const shown = () => page.locator("tbody .name").allTextContents();
+  await Promise.all(names(1, 60).map((name) => api("POST", "clients", { name })));
+  await send(name(42), ["one"]);
+  await admin.go("clients", "Clients");
+  await eventually(async () => (await shown())[0], name(42));
+
+  await eventually(async () => {
+    await page.keyboard.press("/");
+    return page.evaluate(() => document.activeElement.type);
+  }, "search");
+  await page.keyboard.type("SENSOR");
+  await admin.see("1–50 of 60");
+  await page.getByRole("button", { name: "Name" }).press("Enter");
+  await eventually(shown, names(1, 50));
+  await admin.click("Next page");
+  await eventually(shown, names(51, 60));
+  await admin.load(page.url(), page.getByText("51–60 of 60"));
+  await admin.click("With a backlog");
+  await eventually(shown, [name(42)]);
+});
+
+test("a restricted user sees only what it may, until it is disabled", async () => {
+  await admin.go("access/roles", "Access");
+  await admin.act("Create role", "Create role", {
+    Name: "auditor",
+    Permissions: "consume queue:audit\nconsume queue:payments",
+  });
+  await admin.tab("Users");
+  await admin.act("Create user", "Create user", { Name: "ann", auditor: true, Password: PASSWORD });
+
+  const ann = await Window.open();
+  await ann.logIn({ User: "ann", Password: PASSWORD });
+  await ann.see("consume queue:audit");
+  const links = await ann.page.getByRole("navigation", { name: "Main" }).getByRole("link").allTextContents();
+  assert.deepEqual(links, ["Overview", "Queues", "Topics", "Clients", "Quotas", "API reference"]);
+  await ann.go("quotas", "Quotas");
+  await ann.row("default").waitFor();
+  await ann.go("queues", "Queues");
+  await eventually(() => ann.page.locator("tbody .name").allTextContents(), ["payments", "audit", "payments.dlq"]);
+  await ann.go("queues/audit/messages", "audit");
+  await ann.messages(["number 1"]);
+  assert.equal(await ann.page.locator(".page-header button").count(), 0);
+  assert.deepEqual(ann.errors, []);
+  await ann.go("queues/invoices", "invoices");
+  await ann.see("monitor queue:invoices");
+
+  await admin.act("Edit ann", "Save", { Disabled: true });
+  await ann.see("Your session has ended");
+  assert.doesNotMatch(await ann.page.textContent("body"), /invoices/);
+  await ann.page.context().close();
+});
+
+test("a token is shown once, and revoked", async () => {
+  await api("POST", "users", { name: "robot", roles: ["app"] });
+  await admin.go("access/tokens", "Access");
+  await admin.act("Create token", "Create token", { User: "robot" });
+  const token = await admin.dialog.locator(".secret").textContent();
+  await admin.confirm("Done");
+  await eventually(() => statusOf("queues", token), 200);
+  for (const { id } of (await api("GET", "tokens?user=robot")).tokens)
+    await admin.act(`Revoke the token ${id} of robot`, "Revoke");
+  await eventually(() => statusOf("queues", token), 401);
+});
+
+test("quotas are changed, and another namespace is selected", async () => {
+  await eventually(async () => (await api("GET", "cluster")).feature_level >= 2, true);
+  await admin.go("quotas", "Quotas");
+  await admin.act("Edit cluster quotas", "Save", { "Size of an inbox or queue": "2 GiB" });
+  assert.equal((await api("GET", "quotas")).inbox_bytes, 2 ** 31);
+  await admin.act("Create namespace", "Create namespace", { Name: "shop", Storage: "64 MiB" });
+  await admin.see("of 64 MiB", admin.row("shop"));
+  await api("PUT", "queues/baskets?namespace=shop");
+
+  await admin.go("queues", "Queues");
+  await page.getByLabel("Namespace").selectOption("shop");
+  await page.waitForURL(`${BASE}?namespace=shop#/queues`);
+  await eventually(() => page.locator("tbody .name").allTextContents(), ["baskets"]);
+  await admin.load(BASE, verdict());
+});
+
+test("no page is wider than a phone, whatever the names are", async () => {
+  const hostile = encodeURIComponent(HOSTILE);
+  await api("PUT", `queues/${hostile}`);
+  await send({ queue: HOSTILE }, [HOSTILE], { key: HOSTILE, headers: { name: HOSTILE } });
+  const tabs = (kind, name, title, ids) => ids.map((id) => [`${kind}/${name}/${id}`, title]);
+  const routes = [
+    ["", "Overview"],
+    ["queues", "Queues"],
+    ["topics", "Topics"],
+    ["clients", "Clients"],
+    ["servers", "Servers"],
+    ["quotas", "Quotas"],
+    ["account", "admin"],
+    ["access/users", "Access"],
+    ["access/roles", "Access"],
+    ["access/tokens", "Access"],
+    ...tabs("topics", "orders.new", "orders.new", ["activity", "messages", "settings"]),
+    ...tabs("clients", "bob", "bob", ["messages", "activity", "subscriptions", "settings"]),
+    ...tabs("queues", hostile, HOSTILE, ["activity", "settings", "messages"]),
+  ];
+  const overflow = () =>
+    page.evaluate(() =>
+      document.querySelector(".loading")
+        ? "loading"
+        : Math.max(
+            ...[document.documentElement, ...document.querySelectorAll(".card, .table")].map(
+              (box) => box.scrollWidth - box.clientWidth,
+            ),
+          ),
+    );
+  await page.setViewportSize({ width: 390, height: 844 });
+  for (const [route, title] of routes) {
+    await admin.go(route, title);
+    await eventually(async () => [route, await overflow()], [route, 0]);
+  }
+  await admin.openMessage("<img");
+  await admin.see("Headers");
+  assert.equal(await overflow(), 0);
+  assert.equal(await page.locator("main img").count(), 0);
+  await admin.click("Menu");
+  await page.getByRole("link", { name: "Topics" }).click();
+  await page.getByRole("heading", { name: "Topics" }).waitFor();
+  await page.setViewportSize({ width: 1440, height: 900 });
+});
+
+test("the console says when the proxy has no server, and a send is repeated but stored once", async () => {
+  const badGateway = { status: 502, contentType: "text/html", body: "<h1>Bad Gateway</h1>" };
+  await admin.go("", "Overview");
+  await admin.row("invoices").first().waitFor();
+  await page.route("**/v1/**", (route) => route.fulfill(badGateway));
+  await admin.see(/Not updated since .* status 502/, page.getByRole("alert"));
+  await admin.see("No contact", verdict());
+  await admin.row("invoices").first().waitFor();
+  await page.unroute("**/v1/**");
+  await page.getByRole("alert").waitFor({ state: "detached" });
+
+  // The server stores the message, but its response is lost.
+  const statuses = [];
+  await page.route(
+    "**/v1/messages",
+    async (route) => {
+      statuses.push((await route.fetch()).status());
+      await route.fulfill(badGateway);
+    },
+    { times: 1 },
+  );
+  await admin.go("queues/audit", "audit");
+  await admin.act("Send message", "Send", { Payload: "once" });
+  assert.equal((await stats("audit")).ready, 2);
+  assert.match(statuses.join(), /^(201|5..)$/);
+});
+
+test("a server is drained and undrained", async () => {
+  await admin.go("servers", "Servers");
+  const card = page.getByRole("region", { name: "b", exact: true });
+  await admin.act("Drain", "Drain server", {}, card);
+  await admin.see("Drained", card);
+  await admin.click("Undrain", card);
+  await admin.see("Serving", card);
+});
+
+test("the console reports the leader's death and keeps working, and explains a lost quorum", async () => {
+  await admin.go("", "Overview");
+  await admin.see("Cluster healthy", verdict());
+  let leader;
+  await eventually(async () => Boolean(({ leader } = await api("GET", "cluster")).leader), true);
+  await killServer(leader);
+  await admin.see("Cluster degraded", verdict());
+  await admin.see(`${leader} is unreachable`, verdict());
+  await admin.see(`restante server remove ${leader}`, verdict());
+  await admin.go("servers", "Servers");
+  await admin.see("Unreachable", page.getByRole("region", { name: leader, exact: true }));
+  await admin.see(new RegExp(`^[^${leader}] was elected leader`), page.getByRole("region", { name: "Events" }));
+  await admin.go("queues/audit/messages", "audit");
+  await admin.act("Send message", "Send", { Payload: "after the failover" });
+  await admin.messages(["number 1", "once", "after the failover"]);
+
+  // Without a leader the identity cannot be read, but a page that is loaded now must still say what is wrong.
+  const [second] = runningServers();
+  await killServer(second);
+  await admin.see("Not updated since", page.getByRole("alert"));
+  await admin.load(BASE, verdict().getByText("Cluster unavailable"));
+  [leader, second].forEach(startServer);
+  await page.getByRole("heading", { name: "Overview" }).waitFor();
+  await admin.see("Cluster healthy", verdict());
+});
+
+test("a stuck consumer is named on the overview and marked in its queue", async () => {
+  await admin.go("", "Overview");
+  await admin.see(/invoices has a consumer that has acked nothing for/, verdict());
+  await verdict().getByRole("link", { name: "invoices" }).click();
+  await admin.see(/Stuck for/, page.getByRole("table", { name: "Consumers" }));
+});
+
+test("logging out ends the session", async () => {
+  await admin.click("Log out");
+  await page.getByRole("heading", { name: "Log in" }).waitFor();
+  await admin.load(BASE, page.getByRole("heading", { name: "Log in" }));
+});
