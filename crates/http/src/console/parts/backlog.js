@@ -29,8 +29,8 @@ export function diagnose({ depth, stats, paused, dead_letter, fullness, stalled_
     );
   }
   if (stalled_ms >= STUCK_MS && stalled_consumer) {
-    const { id, server, in_flight } = stalled_consumer;
-    const holder = `Consumer ${id}${server ? `, connected to ${server},` : ""} holds ${plural(in_flight, "message")}.`;
+    const { server, in_flight } = stalled_consumer;
+    const holder = `It holds ${plural(in_flight, "message")}${server ? ` and is connected to ${server}` : ""}.`;
     const action = `${holder} Restart it if its work should not take this long.`;
     return finding("bad", "Stuck consumer", `has a consumer that has acked nothing for ${age(stalled_ms)}`, action);
   }

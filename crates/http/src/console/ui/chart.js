@@ -4,6 +4,7 @@ import { html, store, useEffect, useRef, useState } from "../lib/preact.js";
 import uPlot from "../vendor/uplot.js";
 
 const HEIGHT = 150;
+const TICK_MINUTES = [1, 2, 5, 10, 15, 30, 60];
 const AXIS_FONT = "11px Inter, system-ui, sans-serif";
 
 const darkScheme = matchMedia("(prefers-color-scheme: dark)");
@@ -15,7 +16,6 @@ const color = (name) => getComputedStyle(document.documentElement).getPropertyVa
 
 function options({ series, formatAxis }, width, onHover) {
   const axis = { stroke: color("muted"), font: AXIS_FONT, ticks: { show: false } };
-  const timeLabel = (ms, stepMs) => clock(ms).slice(0, stepMs < 60_000 ? 8 : 5);
   return {
     width,
     height: HEIGHT,
@@ -28,9 +28,10 @@ function options({ series, formatAxis }, width, onHover) {
       {
         ...axis,
         size: 26,
-        space: 70,
+        space: 48,
+        incrs: TICK_MINUTES.map((minutes) => minutes * 60_000),
         grid: { show: false },
-        values: (_, times, axis, space, step) => times.map((ms) => timeLabel(ms, step)),
+        values: (_, times) => times.map((ms) => clock(ms).slice(0, 5)),
       },
       {
         ...axis,
