@@ -106,7 +106,7 @@ pub struct Serve {
     /// Size of each WAL segment file [default: 1/32 of the volume, at most 16MiB]
     #[arg(long, value_name = "SIZE", env = "RESTANTE_SEGMENT", help_heading = "Server limits")]
     segment: Option<Size>,
-    /// Reject sends when free disk space falls below this [default: 1/4 of the volume, at most 256MiB]
+    /// Reject sends when free disk space falls below this [default: 1/4 of the volume, from 28MiB to 256MiB]
     #[arg(long, value_name = "SIZE", env = "RESTANTE_DISK_RESERVE", help_heading = "Server limits")]
     disk_reserve: Option<Size>,
     /// Treat the disk as stalled, and give up leadership, when a write makes no progress for this long

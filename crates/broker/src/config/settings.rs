@@ -24,7 +24,10 @@ const CONTACT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// one broken connection is replaced before the leader is.
 const PROGRESS_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 /// The smallest volume on which a server runs, in bytes.
-const VOLUME_BYTES_MIN: u64 = 32 << 20;
+const VOLUME_BYTES_MIN: u64 = 48 << 20;
+/// The smallest default reserve, in bytes. When sends stop, half of it must still take a checkpoint and the entries in
+/// flight, and the largest entries do not shrink with the volume.
+const DISK_RESERVE_BYTES_MIN: u64 = 28 << 20;
 /// The smallest WAL segment, in bytes. An entry that does not fit gets a larger segment.
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 
@@ -249,22 +252,22 @@ impl Settings {
         limits.pools.response_bytes = share(32, limits::HTTP_RESPONSES_BYTES_MAX);
     }
 
-    /// Shrinks the files, the reserve and what must fit in the reserve, to suit a volume of `bytes`. From 1 GiB on, the
+    /// Shrinks the files, the reserve and what must fit in the reserve, to suit a volume of `bytes`. From 2 GiB on, the
     /// defaults stay as they are. Call it after [`Self::set_memory_limit`].
     ///
     /// # Errors
-    /// [`SettingsError::SmallVolume`] below 32 MiB.
+    /// [`SettingsError::SmallVolume`] below 48 MiB.
     pub fn fit_volume(&mut self, bytes: u64) -> Result<(), SettingsError> {
         if bytes < VOLUME_BYTES_MIN {
             return Err(SettingsError::SmallVolume(bytes));
         }
         let share = |divisor: u64, max: u64| ((bytes / divisor) >> 20 << 20).min(max);
-        self.disk_reserve_bytes = share(4, self.disk_reserve_bytes);
+        self.disk_reserve_bytes = share(4, self.disk_reserve_bytes).max(DISK_RESERVE_BYTES_MIN);
         self.checkpoint_interval_bytes = share(8, self.checkpoint_interval_bytes);
         self.segment_bytes = share(32, self.segment_bytes);
         self.log_bytes_kept = self.log_bytes_kept.min(self.segment_bytes / 2);
-        self.unflushed_bytes = share(16, self.unflushed_bytes);
-        self.max_pending_bytes = share(16, self.max_pending_bytes as u64) as usize;
+        self.unflushed_bytes = share(32, self.unflushed_bytes);
+        self.max_pending_bytes = share(32, self.max_pending_bytes as u64) as usize;
         self.checkpoint.segment_bytes = share(16, self.checkpoint.segment_bytes);
         self.checkpoint.compaction_step_bytes = share(32, self.checkpoint.compaction_step_bytes);
         Ok(())
@@ -412,13 +415,13 @@ mod tests {
             let mut settings = defaults.clone();
             settings.fit_volume(mib << 20).and_then(|()| settings.check_log()).map(|()| settings)
         };
-        assert_eq!(fitted(1024).as_ref(), Ok(&defaults));
-        for mib in [32, 55, 64, 500, 1023] {
+        assert_eq!(fitted(2048).as_ref(), Ok(&defaults));
+        for mib in [48, 55, 64, 500, 2047] {
             let settings = fitted(mib).unwrap();
             assert!(settings.unflushed_bytes + settings.max_pending_bytes as u64 <= settings.disk_reserve_bytes / 2);
-            assert!(settings.disk_reserve_bytes + settings.checkpoint_interval_bytes < (mib << 20) / 2);
+            assert!(settings.disk_reserve_bytes + settings.checkpoint_interval_bytes < (mib << 20) / 4 * 3);
         }
-        assert!(fitted(31).unwrap_err().to_string().contains("has 31 MiB, but a server needs at least 32 MiB"));
+        assert!(fitted(47).unwrap_err().to_string().contains("has 47 MiB, but a server needs at least 48 MiB"));
     }
 
     #[test]
