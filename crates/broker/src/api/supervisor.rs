@@ -36,7 +36,7 @@ impl Broker {
         };
         let metrics = Arc::new(Metrics::default());
         host.network = Arc::new(CountingNetwork::new(host.network, metrics.traffic.clone()));
-        let directory = open_directory(disk.clone()).await?;
+        let directory = open_directory(disk.clone(), &settings.name, &metrics).await?;
         if let Some(identity) = directory.identity()
             && identity.name != settings.name
         {

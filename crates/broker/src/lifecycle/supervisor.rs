@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use restante_proto::Name;
 use restante_proto::cluster::Severity;
 use restante_runtime as runtime;
 use restante_runtime::{Disk, Event, Probe};
@@ -12,6 +13,7 @@ use crate::cluster::bootstrap::find_identity;
 use crate::error::{ExitReason, ServerError, StartError, disk_failed};
 use crate::lifecycle::node::Node;
 use crate::lifecycle::process::Process;
+use crate::metrics::Metrics;
 use crate::recovery::log_settings;
 
 /// Restarts after a quarantine that happen without delay. Each further one waits a second longer, so that a disk that
@@ -22,16 +24,32 @@ const IMMEDIATE_RESTARTS: u32 = 8;
 const RESTART_DELAY_MAX_SECS: u32 = 300;
 
 /// Opens the data directory, quarantining it if its metadata files are damaged.
-pub(crate) async fn open_directory(disk: Arc<dyn Disk>) -> Result<DataDirectory, OpenError> {
-    runtime::blocking(move || match DataDirectory::open(disk.clone()) {
+pub(crate) async fn open_directory(
+    disk: Arc<dyn Disk>,
+    name: &Name,
+    metrics: &Metrics,
+) -> Result<DataDirectory, OpenError> {
+    let files = disk.clone();
+    let (opened, damage) = runtime::blocking(move || match DataDirectory::open(files.clone()) {
         Err(damaged @ OpenError::Damaged { .. }) => {
             runtime::probe(Probe::DirectoryQuarantined);
-            tracing::error!(%damaged, "the data directory is damaged; quarantining it");
-            DataDirectory::quarantine_and_open(disk, &damaged.to_string())
+            let reason = damaged.to_string();
+            (DataDirectory::quarantine_and_open(files, &reason), Some(reason))
         }
-        opened => opened,
+        opened => (opened, None),
     })
-    .await
+    .await;
+    if let Some(reason) = damage {
+        report_quarantine(metrics, name, &*disk, &reason);
+    }
+    opened
+}
+
+fn report_quarantine(metrics: &Metrics, name: &Name, disk: &dyn Disk, reason: &str) {
+    let path = disk.describe();
+    let message =
+        format!("{name} quarantined its damaged data in {path}/quarantine, to rejoin with an empty disk: {reason}");
+    metrics.events.record(Severity::Critical, "quarantined", Some(name), message);
 }
 
 /// Runs one node after another. When a node's data is damaged it is quarantined, and the server rejoins with an empty
@@ -108,11 +126,9 @@ async fn quarantine(
 ) -> Result<DataDirectory, ServerError> {
     runtime::probe(Probe::DataQuarantined);
     runtime::observe(|| Event::Quarantining { reason: reason.clone() });
-    let (name, path) = (&process.settings.name, process.disk.describe());
-    let message = format!("{name} moved its damaged data to {path}/quarantine, to rejoin with an empty disk: {reason}");
+    report_quarantine(&process.metrics, &process.settings.name, &*process.disk, &reason);
     let set = runtime::blocking(move || directory.quarantine(&reason).map(|()| directory));
     let directory = set.await.map_err(disk_failed)?;
-    process.metrics.events.record(Severity::Critical, "quarantined", Some(name), message);
     *count += 1;
     if *count > IMMEDIATE_RESTARTS {
         runtime::sleep(Duration::from_secs((*count - IMMEDIATE_RESTARTS).min(RESTART_DELAY_MAX_SECS).into())).await;

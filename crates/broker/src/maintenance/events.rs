@@ -113,9 +113,14 @@ fn report_leader(replica: &Replica, name: &Name, term: u64, previous: Option<(Re
         None if !has_won => return tracing::info!("{name} is the leader in term {term}"),
         None => Some("there was no leader when it started".to_owned()),
         Some((id, led_in)) => replica.leader_contact.departure(led_in).map(|departure| {
-            let old = replica.member(id).map_or_else(String::new, |member| format!(", {},", member.name));
+            let old = replica.member(id).map(|member| member.name);
+            let is_back = old.as_ref() == Some(name);
+            let old = old.map_or_else(String::new, |old| format!(", {old},"));
             match departure {
                 Departure::Transferred => format!("the previous leader{old} handed over"),
+                Departure::Suspected(suspicion) if is_back => {
+                    format!("it came back after it {} in term {led_in}", suspicion.in_past_tense())
+                }
                 Departure::Suspected(suspicion) => format!("the previous leader{old} {}", suspicion.in_past_tense()),
             }
         }),
