@@ -6,6 +6,7 @@ mod credentials;
 mod http;
 mod jwt;
 mod model;
+mod mqtt;
 mod peer;
 mod plan;
 mod queues;
@@ -24,6 +25,7 @@ pub use self::credentials::credentials;
 pub use self::http::http;
 pub use self::jwt::jwt;
 pub use self::model::model;
+pub use self::mqtt::mqtt;
 pub use self::peer::peer;
 pub use self::plan::plan;
 pub use self::queues::queues;
@@ -39,7 +41,7 @@ pub use self::wire::wire;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every fuzz target.
-pub const TARGETS: [Target; 16] = [
+pub const TARGETS: [Target; 17] = [
     ("wire", wire),
     ("peer", peer),
     ("state_machine", state_machine),
@@ -56,4 +58,5 @@ pub const TARGETS: [Target; 16] = [
     ("http", http),
     ("credentials", credentials),
     ("jwt", jwt),
+    ("mqtt", mqtt),
 ];

@@ -3,7 +3,7 @@
 //! History checkers are pure functions over the clients' [`History`], one per guarantee, and are tested with
 //! hand-written histories. In an incomplete history, anything that may still happen is not counted as missing. An
 //! uncertain fact, such as a send without a response, never causes a violation. Further history checkers cover
-//! presence, fan-out, timing, request/reply, the job pipeline and retained topics.
+//! presence, fan-out, timing, request/reply, the job pipeline, retained topics and MQTT.
 //!
 //! Server checkers consume the servers' events and verify what clients cannot see: Raft's invariants, membership,
 //! linearizable reads, elapsed time, the effects of each entry, backups, cursors, resource limits, and the
@@ -29,6 +29,7 @@ mod jobs;
 mod linearizable;
 pub(crate) mod listings;
 mod membership;
+pub(crate) mod mqtt;
 mod names;
 mod oracle;
 mod ordered;
@@ -74,11 +75,11 @@ impl Guarantee {
 }
 
 /// Returns the violations of all safety guarantees, that is, all but [`Guarantee::Available`], and those that the
-/// checkers of the job pipeline and the retained topic find.
+/// checkers of the job pipeline, the retained topic and MQTT find.
 pub fn check(history: &History, plan: &Plan) -> Vec<Violation> {
     let safety = Guarantee::ALL.into_iter().filter(|guarantee| *guarantee != Guarantee::Available);
     let mut violations: Vec<Violation> = safety.flat_map(|guarantee| guarantee.check(history, plan)).collect();
-    let others = jobs::check(history, plan).into_iter().chain(topics::check(history, plan));
+    let others = jobs::check(history, plan).into_iter().chain(topics::check(history, plan)).chain(mqtt::check(history));
     violations.extend(others.map(|(guarantee, text)| Violation { guarantee, text }));
     violations
 }

@@ -10,6 +10,7 @@ mod call;
 mod exchange;
 mod fanout;
 mod jobs;
+mod mqtt;
 mod send_key;
 mod stage;
 mod topics;
@@ -27,6 +28,7 @@ pub use self::call::CallOutcome;
 pub use self::exchange::Exchange;
 pub use self::fanout::{ClientChange, FanoutRejection, Recipients};
 pub use self::jobs::{JobAction, JobDelivery, JobEvent, JobMessage, JobOperation, JobSource, Place};
+pub use self::mqtt::{MqttEvent, MqttRoute};
 pub use self::send_key::SendKey;
 pub use self::stage::Stage;
 pub use self::topics::{ReadFrom, TopicEvent, TopicRequest};
@@ -333,6 +335,8 @@ pub enum Observation {
     Topic(TopicEvent),
     /// A step of the tenants workload.
     Access(AccessEvent),
+    /// A step of the MQTT workload.
+    Mqtt(MqttEvent),
     /// The client requested the list of clients.
     Listing {
         /// Identifies this request.
@@ -439,6 +443,7 @@ impl Observation {
             Self::Exchange(exchange) => exchange.kind(),
             Self::Job(_) => "client.job",
             Self::Access(_) => "client.access",
+            Self::Mqtt(_) => "client.mqtt",
             Self::Topic(_) => "client.topic",
             Self::CallStarted { .. } => "client.waiting",
             Self::CallFinished { .. } => "client.waited",

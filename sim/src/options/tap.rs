@@ -75,6 +75,7 @@ enum Protocol {
     Native,
     Http,
     WebSocket,
+    Mqtt,
 }
 
 impl Decoder {
@@ -89,6 +90,11 @@ impl Decoder {
             Protocol::Unknown if *self.buffer.first_chunk::<4>()? == CLIENT_MAGIC => {
                 self.buffer.advance(CLIENT_MAGIC.len());
                 self.protocol = Protocol::Native;
+            }
+            Protocol::Unknown if restante_mqtt::is_first_byte(self.buffer[0]) => self.protocol = Protocol::Mqtt,
+            Protocol::Mqtt => {
+                self.buffer.clear();
+                return None;
             }
             Protocol::Unknown => self.protocol = Protocol::Http,
             Protocol::Native => {

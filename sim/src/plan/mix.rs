@@ -77,6 +77,8 @@ pub struct Mix {
     pub api_tour: u64,
     /// Number of episodes that each client runs as a tenant, instead of all other workloads. Turns authentication on.
     pub tenants: u64,
+    /// Number of messages that each client publishes over MQTT, instead of all other workloads. Needs `auth` to be 0.
+    pub mqtt: u64,
     /// If 1, authentication is on and all clients are one user. If 2, each is a user of its own, which needs `fuzz` and
     /// `retained` to be 0.
     pub auth: u64,
@@ -180,6 +182,7 @@ impl Default for Mix {
             console: 0,
             api_tour: 0,
             tenants: 0,
+            mqtt: 0,
             auth: 0,
             namespace: 0,
             backup: 0,
@@ -219,7 +222,7 @@ impl Default for Mix {
 }
 
 /// The keyword, field accessor and valid range of each numeric setting.
-type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 62];
+type NumericSettings = [(&'static str, fn(&mut Mix) -> &mut u64, RangeInclusive<u64>); 63];
 
 const NUMERIC_SETTINGS: NumericSettings = [
     ("producers", |mix| &mut mix.producers, 1..=8),
@@ -251,6 +254,7 @@ const NUMERIC_SETTINGS: NumericSettings = [
     ("console", |mix| &mut mix.console, 0..=100),
     ("api-tour", |mix| &mut mix.api_tour, 0..=1),
     ("tenants", |mix| &mut mix.tenants, 0..=1000),
+    ("mqtt", |mix| &mut mix.mqtt, 0..=1000),
     ("auth", |mix| &mut mix.auth, 0..=2),
     ("namespace", |mix| &mut mix.namespace, 0..=1),
     ("backup", |mix| &mut mix.backup, 0..=100),
@@ -359,6 +363,12 @@ impl Mix {
         if self.fanout > 0 {
             (self.fuzz, self.console) = (0, 0);
         }
+    }
+
+    /// A mix without workloads and with the default limits, for servers that are tuned like those of this one.
+    pub(super) fn environment(&self) -> Self {
+        let Self { port_change, max_batch, snapshot_chunk, scrub_ms, checkpoint_sync_ms, .. } = *self;
+        Self { port_change, max_batch, snapshot_chunk, scrub_ms, checkpoint_sync_ms, ..Self::default() }
     }
 
     /// Whether the servers require credentials.

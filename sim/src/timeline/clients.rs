@@ -91,6 +91,7 @@ fn describe(what: &Observation) -> (Kind, String, Option<&SendKey>) {
         Observation::Exchange(exchange) => describe_exchange(exchange),
         Observation::Job(event) => without_send(describe_job(event)),
         Observation::Topic(event) => without_send(describe_topic(event)),
+        Observation::Mqtt(event) => (Kind::Client, format!("{event:?}"), None),
         Observation::Access(event) => (Kind::Client, format!("{event:?}"), None),
         Observation::CallStarted { what, .. } => (Kind::Detail, format!("starts a call: {what}"), None),
         Observation::CallFinished { .. } => (Kind::Detail, "the call returns".to_owned(), None),

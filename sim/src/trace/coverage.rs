@@ -183,6 +183,9 @@ pub const PROBES: &[Probe] = &[
     inferred("ForeignInboxUsed", "client.access", "UseForeign(\"an inbox\")"),
     inferred("ForeignCursorUsed", "client.access", "UseForeign(\"a cursor\")"),
     inferred("NamespaceEmptied", "client.access", "Emptied {"),
+    // MQTT.
+    inferred("MqttMessageReceived", "client.mqtt", "Received("),
+    inferred("MqttGroupDrained", "client.mqtt", "GroupDrained("),
     // Environment faults.
     inferred("ProcessKilled", "host.killed", ""),
     inferred("PowerCut", "host.power_cut", ""),

@@ -21,6 +21,7 @@ mod inbox_viewer;
 mod jobs;
 mod keyed_sends;
 mod login;
+mod mqtt;
 mod operator;
 mod presence;
 mod process;
@@ -59,7 +60,7 @@ use crate::env::context;
 use crate::env::disk::Drive;
 use crate::env::offline::OfflineRuntime;
 use crate::options;
-use crate::plan::Plan;
+use crate::plan::{Mix, Plan};
 use crate::rng::seeded_rng;
 use crate::scenario::{
     ClientContext, ClusterView, ExitError, FrameDecoder, OperatorContext, Oracle, Recovery, Restored, Scenario,
@@ -85,9 +86,10 @@ impl Scenario for Cluster {
 
     fn client(&self, mut ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
         options::tap(&mut ctx.host);
-        match (ctx.plan.mix.tenants, ctx.plan.mix.api_tour) {
-            (1.., _) => Box::pin(tenants::run(ctx)),
-            (_, 1..) => Box::pin(tour::run(ctx)),
+        match ctx.plan.mix {
+            Mix { tenants: 1.., .. } => Box::pin(tenants::run(ctx)),
+            Mix { mqtt: 1.., .. } => Box::pin(mqtt::run(ctx)),
+            Mix { api_tour: 1.., .. } => Box::pin(tour::run(ctx)),
             _ => process::start(ctx),
         }
     }

@@ -240,7 +240,9 @@ impl Model {
                 | Command::CloseConsumer { .. }
                 | Command::QueueConsumerLost { .. }
                 | Command::SendWithOptions { to: Target::AckAndSend(_), .. }
-        )
+                | Command::OpenSession { .. }
+                | Command::UpdateSession { .. }
+        ) && !matches!(command, Command::SendWithOptions { options, .. } if options.uses_sessions())
     }
 
     /// A client or the anonymous sender.

@@ -5,7 +5,7 @@
 //! effect as soon as the first server applies the entry, and attributes a mismatch to the guarantee that the effect
 //! serves. It also checks the servers' counters ([`counts`]) and pooled producers.
 //!
-//! The model has no queues or retained topics, so the check ends at the first command that concerns them. It has
+//! The model has no queues, retained topics or sessions, so the check ends at the first command that concerns them. It has
 //! no users or namespaces either. Workloads that share a namespace and use only their own ids must therefore see the
 //! effects that they would see without authentication.
 

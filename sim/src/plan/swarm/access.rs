@@ -35,10 +35,7 @@ impl Plan {
         if self.seed % SEED_PERIOD != 6 || self.latency.end().0 >= 50 {
             return;
         }
-        let Mix { port_change, max_batch, snapshot_chunk, scrub_ms, checkpoint_sync_ms, .. } = self.mix;
-        let environment =
-            Mix { port_change, max_batch, snapshot_chunk, scrub_ms, checkpoint_sync_ms, ..Mix::default() };
-        self.mix = Mix { tenants: rng.random_range(100..=200) / u64::from(self.clients), ..environment };
+        self.mix = Mix { tenants: rng.random_range(100..=200) / u64::from(self.clients), ..self.mix.environment() };
         self.liveness.0 += EXTRA_LIVENESS_MS;
         // Usually let the administrator create the users before the faults begin.
         if rng.random_bool(0.75) {

@@ -17,10 +17,7 @@ impl Plan {
         if self.seed % SEED_PERIOD != SEED_PERIOD - 1 || self.latency.end().0 >= 50 {
             return;
         }
-        let Mix { port_change, max_batch, snapshot_chunk, scrub_ms, checkpoint_sync_ms, .. } = self.mix;
-        let environment =
-            Mix { port_change, max_batch, snapshot_chunk, scrub_ms, checkpoint_sync_ms, ..Mix::default() };
-        self.mix = Mix { api_tour: 1, inbox_messages: rng.random_range(8..=16), ..environment };
+        self.mix = Mix { api_tour: 1, inbox_messages: rng.random_range(8..=16), ..self.mix.environment() };
         self.liveness.0 += EXTRA_LIVENESS_MS;
         // A clock that jumps by hours could end an episode's producers and idempotency keys between two steps.
         self.faults.retain(|interval| !matches!(interval.fault, Fault::Clock(_)));

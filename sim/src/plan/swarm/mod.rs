@@ -7,6 +7,7 @@ mod aborted_joins;
 mod access;
 mod api_tour;
 mod faults;
+mod mqtt;
 mod queues;
 mod rare_paths;
 
@@ -93,6 +94,7 @@ impl Plan {
         plan.draw_queues(&mut seeded_rng(seed, "plan: queues"));
         plan.draw_logins(&mut seeded_rng(seed, "plan: logins"));
         plan.draw_tenants(&mut seeded_rng(seed, "plan: tenants"));
+        plan.draw_mqtt(&mut seeded_rng(seed, "plan: mqtt"));
         plan.draw_message_segments(&mut seeded_rng(seed, "plan: message segments"));
         plan.mix.draw_quota_changes(&mut seeded_rng(seed, "plan: quota changes"));
         plan.limit_majority_clock_jumps();

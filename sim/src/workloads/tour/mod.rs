@@ -112,6 +112,7 @@ const SCRIPTS: &[Script] = &[
     ("every lease command", |episode| {
         Box::pin(native::every_command(episode, &["Consume", "Settle", "CloseConsumer"]))
     }),
+    ("every session command", |episode| Box::pin(native::every_command(episode, &["OpenSession", "UpdateSession"]))),
     ("every query", |episode| Box::pin(native::every_query(episode))),
     ("backup", |episode| Box::pin(operations::backup(episode))),
 ];

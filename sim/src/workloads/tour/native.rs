@@ -150,11 +150,13 @@ pub(super) async fn every_command(episode: &mut Episode, kinds: &[&str]) -> Step
             }
         }
         let (what, mut bytes) = (format!("{command:?}"), BytesMut::new());
-        command.put(&mut bytes, if command.request_id().is_none() { &[0] } else { &[] });
+        let has_content =
+            command.request_id().is_none() || matches!(command, Command::OpenSession { will: Some(_), .. });
+        command.put(&mut bytes, if has_content { &[0] } else { &[] });
         let is_malformed =
             check_command(command::KIND, &bytes[frame::HEADER_BYTES..]).is_err() || is_internal(&command);
         // A consumer must name the server that it is connected to, which may not be that of the sample.
-        let may_be_malformed = is_malformed || matches!(command, Command::Consume { .. });
+        let may_be_malformed = is_malformed || matches!(command, Command::Consume { .. } | Command::OpenSession { .. });
         match episode.native_frame(&what, &bytes).await? {
             Reply::Rejected { error_code: ErrorCode::Malformed(_), .. } if may_be_malformed => {}
             reply if !is_malformed && !matches!(reply, Reply::Rejected { request_id: None, .. }) => {}
