@@ -202,7 +202,7 @@ test("two clients are registered at chosen servers and exchange messages", async
 test("a table is searched, sorted and paged, also by keyboard, and its URL keeps that", async () => {
   const name = (number) => `sensor-${String(number).padStart(2, "0")}`;
   const names = (from, to) => Array.from({ length: to - from + 1 }, (_, index) => name(from + index));
-  const shown = () => page.locator("tbody .name").allTextContents();
+  const shown = () => page.locator("tbody .name > a").allTextContents();
   await Promise.all(names(1, 60).map((name) => api("POST", "clients", { name })));
   await send(name(42), ["one"]);
   await admin.go("clients", "Clients");
@@ -240,7 +240,7 @@ test("a restricted user sees only what it may, until it is disabled", async () =
   await ann.go("quotas", "Quotas");
   await ann.row("default").waitFor();
   await ann.go("queues", "Queues");
-  await eventually(() => ann.page.locator("tbody .name").allTextContents(), ["payments", "audit", "payments.dlq"]);
+  await eventually(() => ann.page.locator("tbody .name > a").allTextContents(), ["payments", "audit", "payments.dlq"]);
   await ann.go("queues/audit/messages", "audit");
   await ann.messages(["number 1"]);
   assert.equal(await ann.page.locator(".page-header button").count(), 0);
@@ -278,7 +278,7 @@ test("quotas are changed, and another namespace is selected", async () => {
   await admin.go("queues", "Queues");
   await page.getByLabel("Namespace").selectOption("shop");
   await page.waitForURL(`${BASE}?namespace=shop#/queues`);
-  await eventually(() => page.locator("tbody .name").allTextContents(), ["baskets"]);
+  await eventually(() => page.locator("tbody .name > a").allTextContents(), ["baskets"]);
   await admin.load(BASE, verdict());
 });
 

@@ -4,7 +4,7 @@ import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { href } from "../lib/router.js";
 import { identity, useMay } from "../lib/session.js";
-import { QueueStatus, columns, diagnose, hasTraffic } from "../parts/backlog.js";
+import { QueueName, QueueStatus, columns, diagnose, hasTraffic } from "../parts/backlog.js";
 import { Events, ServerState, Verdict } from "../parts/cluster.js";
 import { Link } from "../parts/detail.js";
 import { History } from "../parts/history.js";
@@ -16,7 +16,7 @@ const ROWS = 5;
 const FINDINGS_MAX = 3;
 const INTERVAL_MS = 3000;
 
-const NAME = { title: "Queue", kind: "name", cell: ({ name }) => html`<${Link} kind="queue" name=${name} />` };
+const NAME = { title: "Queue", kind: "name", cell: (queue) => html`<${QueueName} queue=${queue} />` };
 const STUCK_COLUMNS = [
   NAME,
   { title: "Status", kind: "wide", cell: (queue) => html`<${QueueStatus} queue=${queue} />` },

@@ -5,8 +5,8 @@ import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { go, href } from "../lib/router.js";
 import { maySome, useMay } from "../lib/session.js";
-import { BacklogFigures, QueueStatus, STUCK_MS, columns, depthOf, diagnose } from "../parts/backlog.js";
-import { Counters, DetailPage, Link, OVERFLOW_FIELD, RETRY_FIELDS, Settings, purge } from "../parts/detail.js";
+import { BacklogFigures, QueueName, QueueStatus, STUCK_MS, columns, depthOf, diagnose } from "../parts/backlog.js";
+import { Counters, DetailPage, OVERFLOW_FIELD, RETRY_FIELDS, Settings, purge } from "../parts/detail.js";
 import { History } from "../parts/history.js";
 import { Listing, useRow } from "../parts/listing.js";
 import { MESSAGES_PER_PAGE, MessageBrowser, Scheduled } from "../parts/messages.js";
@@ -36,7 +36,7 @@ export function DeadLetters({ of: { dead_letters, dead_letter_queue } }) {
 }
 
 const COLUMNS = [
-  { title: "Name", kind: "name", sort: "name", cell: ({ name }) => html`<${Link} kind="queue" name=${name} />` },
+  { title: "Name", kind: "name", sort: "name", cell: (queue) => html`<${QueueName} queue=${queue} />` },
   { title: "Status", kind: "wide", cell: (queue) => html`<${QueueStatus} queue=${queue} />` },
   columns.depth,
   columns.oldest,

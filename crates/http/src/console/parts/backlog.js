@@ -2,6 +2,7 @@
 import { age, number, plural, rate, size } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { Badge, Figures, Value } from "../ui/basics.js";
+import { Link } from "./detail.js";
 
 /** A consumer is stuck once it has held leases this long without settling one. It is the default lease. */
 export const STUCK_MS = 30_000;
@@ -60,6 +61,13 @@ export function QueueStatus({ queue }) {
   const finding = diagnose(queue);
   if (finding) return html`<${Badge} tone=${finding.tone}>${finding.label}<//>`;
   return html`<span class="muted">${hasTraffic(queue.stats) ? "Flowing" : "Idle"}</span>`;
+}
+
+/** A link to a queue. A narrow window has no column for the status, and shows a problem below the name. */
+export function QueueName({ queue }) {
+  return html`
+    <${Link} kind="queue" name=${queue.name} />
+    ${diagnose(queue) && html`<div class="narrow"><${QueueStatus} queue=${queue} /></div>`}`;
 }
 
 /** A count with a bar. The scale is logarithmic and fixed, so that bars compare across pages: a million fills it. */

@@ -2,7 +2,7 @@
 //
 // A field is `{ name, label, type, hint, required, placeholder, options, unset, half, when(texts) }`. `type` is a key of
 // `TYPES`. An empty field has the value null, and `unset` says what that means. `when` hides the field unless it holds.
-import { dateTime, durations, number, sentence, sizes } from "../lib/format.js";
+import { dateTime, durations, number, sentence, size, sizes } from "../lib/format.js";
 import { html, useId, useState } from "../lib/preact.js";
 import { Notice, Prose } from "./basics.js";
 
@@ -51,6 +51,7 @@ export function describe(field, value) {
   if (value == null) return html`<span class="muted">${field.unset}</span>`;
   if (field.type === "checkbox") return value ? "Yes" : "No";
   if (field.type === "number") return number(value);
+  if (field.type === "size") return size(value);
   return field.options?.[value] ?? typeOf(field).write(value);
 }
 
