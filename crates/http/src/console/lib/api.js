@@ -60,6 +60,8 @@ export async function request(method, url, { body, headers, signal, timeoutMs = 
   const json = parseOrNull(text);
   if (response.ok && (json || response.status === 204)) return json;
   if (response.status === 401) apiEvents.dispatchEvent(new Event("unauthenticated"));
+  // The API advises to use another server, which is not the console's choice.
+  if (json?.code === "no_leader") json.detail = "the server has no contact with a leader";
   if (json?.detail) throw new ApiError(response.status, json);
   // A proxy answered in the server's place.
   const detail = `the proxy answered with status ${response.status} instead of a server`;

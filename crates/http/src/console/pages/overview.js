@@ -1,4 +1,5 @@
 // The first page answers, in this order: is it healthy, how is the traffic, what is stuck, and what happened.
+import { path } from "../lib/api.js";
 import { age, label, number, plural } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
@@ -69,7 +70,7 @@ export function ServersAndEvents({ cluster, links }) {
 }
 
 export function Overview({ cluster }) {
-  const { monitors_cluster } = identity();
+  const { monitors_cluster, namespace } = identity();
   const seesNamespace = [useMay("monitor", "queue", "*"), useMay("monitor", "client", "*")].every(Boolean);
   const [oldest, stalled, busiest] = [
     useQueues("sort=age&backlog=true"),
@@ -94,13 +95,11 @@ export function Overview({ cluster }) {
     });
   const busy = busiest.data?.items.filter(({ stats }) => hasTraffic(stats));
 
-  const { clients, queues, topics } = cluster.data ?? {};
-  const counts =
-    queues != null &&
-    html`<span class="muted">${plural(queues, "queue")} · ${plural(topics, "topic")} · ${plural(clients, "client")}</span>`;
+  const totals = useResource(seesNamespace ? path`namespaces/${namespace}` : null, { intervalMs: INTERVAL_MS }).data;
+  const counts = totals && ["queue", "topic", "client"].map((kind) => plural(totals[`${kind}s`], kind)).join(" · ");
   return html`
-    <${PageHeader} title="Overview">${counts}<//>
-    ${monitors_cluster && html`<${Verdict} cluster=${cluster} findings=${findings} />`}
+    <${PageHeader} title="Overview"><span class="muted">${counts}</span><//>
+    ${monitors_cluster && html`<${Verdict} cluster=${cluster} findings=${stalled.error ? [] : findings} />`}
     ${seesNamespace && html`<${History} scope=${{}} />`}
     ${!seesNamespace && monitors_cluster && html`<${History} scope=${{ scope: "cluster" }} />`}
     <div class="pair">

@@ -4,6 +4,8 @@ import { html, store, useEffect, useRef, useState } from "../lib/preact.js";
 import uPlot from "../vendor/uplot.js";
 
 const HEIGHT = 150;
+/** A smaller range would label the axis with fractions of a message. */
+const Y_RANGE_MIN = 4;
 const TICK_MINUTES = [1, 2, 5, 10, 15, 30, 60];
 const AXIS_FONT = "11px Inter, system-ui, sans-serif";
 
@@ -23,7 +25,7 @@ function options({ series, formatAxis }, width, onHover) {
     padding: [8, 12, 0, 0],
     legend: { show: false },
     cursor: { y: false, drag: { x: false }, sync: { key: "page" }, points: { size: 7 } },
-    scales: { y: { range: (_, min, max) => [0, Math.max(max * 1.1, 1)] } },
+    scales: { y: { range: (_, min, max) => [0, Math.max(max * 1.1, Y_RANGE_MIN)] } },
     axes: [
       {
         ...axis,
