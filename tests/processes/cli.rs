@@ -8,8 +8,9 @@ use std::process::{Child, Stdio};
 
 use crate::support::{Ran, free_ports, is_alive, restante, run, run_briefly, signal, wait_for};
 
-const COMMANDS: [&str; 24] = [
+const COMMANDS: [&str; 25] = [
     "serve",
+    "health",
     "cluster",
     "register",
     "deregister",
