@@ -4,7 +4,7 @@
 
 use bytes::{Buf as _, BytesMut};
 use mqtt_proto::v5::{self, DisconnectReasonCode as Code, Packet};
-use mqtt_proto::{Protocol, v3};
+use mqtt_proto::{Protocol, VarBytes, v3};
 use restante_proto::limits;
 
 use crate::failure::Failure;
@@ -155,6 +155,15 @@ fn downgrade(packet: Packet, protocol: Protocol) -> Option<v3::Packet> {
     })
 }
 
+fn encode_v3(packet: &v3::Packet) -> Option<VarBytes> {
+    let encoded = packet.encode().ok()?;
+    let v3::Packet::Suback(suback) = packet else { return Some(encoded) };
+    // mqtt-proto 0.4.0 writes 3 for a failure, where the specification has 0x80.
+    let mut bytes = encoded.as_ref().to_vec();
+    bytes.iter_mut().rev().take(suback.topics.len()).filter(|code| **code > 2).for_each(|code| *code = 0x80);
+    Some(VarBytes::Dynamic(bytes))
+}
+
 /// Removes the reason string of a packet, and returns whether it had one.
 fn remove_reason(packet: &mut Packet) -> bool {
     let reason = match packet {
@@ -201,7 +210,7 @@ impl Encoder {
                 None if remove_reason(&mut packet) => return self.put(packet),
                 encoded => encoded,
             },
-            protocol => downgrade(packet, protocol).and_then(|packet| packet.encode().ok()),
+            protocol => downgrade(packet, protocol).and_then(|packet| encode_v3(&packet)),
         };
         encoded.map(|encoded| self.bytes.extend_from_slice(encoded.as_ref())).is_some()
     }
