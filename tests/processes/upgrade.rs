@@ -14,6 +14,7 @@ use restante_client::{Client, ClusterQuota, Error, ErrorCode};
 use restante_proto::FeatureLevel;
 use serde_json::Value;
 
+use crate::support::http::ask;
 use crate::support::traffic::{Plan, Traffic, client, recipient, sender};
 use crate::support::{Cluster, RESTANTE, TIMEOUT, restante_at, row, run, run_briefly, signal, wait_for};
 
@@ -34,8 +35,9 @@ fn one_server_can_hold_the_feature_level() {
     (0..2).for_each(|index| cluster.start_server(index));
     cluster.set_arguments(&["--max-feature-level", "1"]);
     cluster.start_server(2);
-    cluster.wait_for_leader();
-    cluster.run(&["quota", "set", "--clients", "5"]).fails(3, "needs feature level 2");
+    let follower = cluster.address((cluster.wait_for_leader() + 1) % 3);
+    let change = || ask(&follower, "PATCH", "/v1/quotas", Some(r#"{"clients": 5}"#)).status;
+    assert_eq!(wait_for("a definite answer", || Some(change()).filter(|status| *status != 503)), 409);
 
     cluster.stop(2);
     cluster.set_arguments(&[]);
@@ -81,8 +83,10 @@ async fn rolling_upgrade_and_rollback_lose_and_duplicate_nothing() {
     let load = Load::start(&cluster, "mixed", old).await;
     restart(&mut cluster, 0, new, &load);
     restart(&mut cluster, 1, new, &load);
-    set_quota(&cluster, 0).fails(3, "needs feature level 2");
-    set_quota(&cluster, 2).fails(3, "upgrade the older side");
+    for (through, error) in [(0, "needs feature level 2"), (2, "upgrade the older side")] {
+        // On a slow machine, the command may fail over to a server of the other build.
+        wait_for(error, || set_quota(&cluster, through).fails(3, "upgrade").stderr.contains(error).then_some(()));
+    }
     eprintln!("== a snapshot goes from the new build to the old one, and another back");
     transfer_snapshot(&mut cluster, &client, (0, 2), &load).await;
     transfer_snapshot(&mut cluster, &client, (2, 1), &load).await;

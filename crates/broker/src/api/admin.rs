@@ -47,8 +47,8 @@ impl Session {
     async fn require_feature_level(&self, level: FeatureLevel) -> Result<(), RequestError> {
         let check = || self.node.replica.check_feature_level(level);
         if wait_until(FEATURE_LEVEL_TIMEOUT, || check().is_ok()).await.is_err() {
-            // Only a current state can show that the level is too low.
-            self.catch_up().await?;
+            // Only a current state can show that the level is too low. The wait has used up the session's deadline.
+            self.with_new_deadline().catch_up().await?;
         }
         check().map_err(RequestError::Rejected)
     }
