@@ -118,16 +118,14 @@ fn metrics_token_opens_only_the_metrics_even_before_bootstrap() {
     wait_for("the server to listen", || Http::try_connect(&cluster.address(0)));
     let scraper = Agent { address: cluster.address(0), headers: Vec::new() }.bearer("scraper");
     let status = |agent: &Agent, target| agent.send("GET", target, &Value::Null).status;
-    assert_eq!((status(&scraper, "/metrics"), status(&scraper.bearer("other"), "/metrics")), (200, 503));
+    assert_eq!((status(&scraper, "/metrics"), status(&scraper.bearer("other"), "/metrics")), (200, 401));
 
     cluster.start_server(1);
     let admin = scraper.bearer(admin_token().expose());
     wait_for("the admin token to be installed", || (status(&admin, "/v1/users") == 200).then_some(()));
     assert_eq!(status(&scraper, "/metrics"), 200);
     for (agent, target) in [(&scraper.bearer(&hash), "/metrics"), (&scraper, "/v1/status"), (&scraper, "/v1/queues")] {
-        // A server rejects a token only after it has asked a leader.
-        let answer = wait_for("a leader", || Some(status(agent, target)).filter(|status| *status != 503));
-        assert_eq!(answer, 401, "{target}");
+        assert_eq!(status(agent, target), 401, "{target}");
     }
 }
 
