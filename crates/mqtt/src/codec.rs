@@ -2,9 +2,11 @@
 //!
 //! The rest of the crate knows only the packets of MQTT 5, of which those of MQTT 3 are a subset.
 
+use std::collections::BTreeMap;
+
 use bytes::{Buf as _, BytesMut};
 use mqtt_proto::v5::{self, DisconnectReasonCode as Code, Packet};
-use mqtt_proto::{Protocol, VarBytes, v3};
+use mqtt_proto::{Protocol, TopicName, VarBytes, v3};
 use restante_proto::limits;
 
 use crate::failure::Failure;
@@ -66,8 +68,11 @@ pub fn decode(protocol: Protocol, input: &mut BytesMut) -> Result<Option<Packet>
 
 fn from_error(error: v5::ErrorV5) -> Failure {
     match error {
-        v5::ErrorV5::Common(mqtt_proto::Error::InvalidTopicName(_)) => Failure::new(Code::TopicNameInvalid, error),
-        v5::ErrorV5::Common(mqtt_proto::Error::InvalidTopicFilter(_)) => Failure::new(Code::TopicFilterInvalid, error),
+        v5::ErrorV5::Common(error) => match error {
+            mqtt_proto::Error::InvalidTopicName(_) => Failure::new(Code::TopicNameInvalid, error),
+            mqtt_proto::Error::InvalidTopicFilter(_) => Failure::new(Code::TopicFilterInvalid, error),
+            _ => malformed(error),
+        },
         v5::ErrorV5::InvalidPayloadFormat => Failure::new(Code::PayloadFormatInvalid, error),
         _ => malformed(error),
     }
@@ -164,6 +169,12 @@ fn encode_v3(packet: &v3::Packet) -> Option<VarBytes> {
     Some(VarBytes::Dynamic(bytes))
 }
 
+/// Whether MQTT allows `text` as a string. Clients may disconnect on a control character or a noncharacter.
+pub(crate) fn is_allowed(text: &str) -> bool {
+    let is_noncharacter = |it: u32| it & 0xfffe == 0xfffe || (0xfdd0..=0xfdef).contains(&it);
+    !text.chars().any(|it| it.is_control() || is_noncharacter(it.into()))
+}
+
 /// Removes the reason string of a packet, and returns whether it had one.
 fn remove_reason(packet: &mut Packet) -> bool {
     let reason = match packet {
@@ -186,6 +197,9 @@ pub struct Encoder {
     pub bytes: BytesMut,
     packet_bytes_max: usize,
     wants_problems: bool,
+    /// The topic aliases that the client knows, and how many it may get. The first topics keep theirs.
+    aliases: BTreeMap<Box<str>, u16>,
+    aliases_max: u16,
 }
 
 impl Encoder {
@@ -196,7 +210,35 @@ impl Encoder {
             bytes: BytesMut::new(),
             packet_bytes_max: properties.max_packet_size.map_or(usize::MAX, |bytes| bytes as usize),
             wants_problems: properties.request_problem_info.unwrap_or(true),
+            aliases: BTreeMap::new(),
+            aliases_max: 0,
         }
+    }
+
+    /// Lets the encoder use up to `count` topic aliases. That must not exceed the client's Topic Alias Maximum.
+    #[must_use]
+    pub fn with_aliases(self, count: u16) -> Self {
+        Self { aliases_max: count, ..self }
+    }
+
+    /// Like [`Self::put`], but uses a topic alias if one is known or free.
+    pub fn put_publish(&mut self, publish: v5::Publish) -> bool {
+        let known = self.aliases.get(&*publish.topic_name).copied();
+        let free = u16::try_from(self.aliases.len() + 1).ok().filter(|alias| *alias <= self.aliases_max);
+        let Some(alias) = known.or(free) else { return self.put(publish) };
+        let mut aliased = publish.clone();
+        aliased.properties.topic_alias = Some(alias);
+        if let (Some(_), Ok(empty)) = (known, TopicName::try_from("")) {
+            aliased.topic_name = empty;
+        }
+        if !self.put(aliased) {
+            // The alias may be what exceeds the client's Maximum Packet Size.
+            return self.put(publish);
+        }
+        if known.is_none() {
+            self.aliases.insert((*publish.topic_name).into(), alias);
+        }
+        true
     }
 
     /// Appends a packet. Returns `false` if it is too large for the client, or its version has no such packet.

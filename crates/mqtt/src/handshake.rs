@@ -253,7 +253,8 @@ async fn open(
         response_info: inbox.map(|topic| (*topic).into()),
         ..Default::default()
     };
-    let mut output = Encoder::new(connect.protocol, &connect.properties);
+    let aliases = connect.properties.topic_alias_max.unwrap_or(0).min(settings.mqtt.topic_aliases);
+    let mut output = Encoder::new(connect.protocol, &connect.properties).with_aliases(aliases);
     output.put(v5::Connack { session_present: state.is_resumed, reason_code: Code::Success, properties });
     let mut session = Session::new(terms, &state, output);
     later.into_iter().for_each(|event| session.on_event(event, runtime::now()));

@@ -15,6 +15,7 @@ use restante_proto::command::{CORRELATION_ID, Headers, REPLY_TO, decode_content,
 use restante_proto::sharing::{Address, LastValue, SendOptions};
 use restante_proto::{Name, limits};
 
+use crate::codec::is_allowed;
 use crate::failure::Failure;
 use crate::topic::{address_of, topic_name};
 
@@ -44,15 +45,13 @@ fn is_reserved(name: &str) -> bool {
     name.starts_with(PREFIX) || [CONTENT_TYPE, REPLY_TO, CORRELATION_ID].iter().any(|it| name.eq_ignore_ascii_case(it))
 }
 
-/// Whether MQTT allows `text` as a string. Clients may disconnect on a control character or a noncharacter.
-fn is_allowed(text: &str) -> bool {
-    let is_noncharacter = |it: u32| it & 0xfffe == 0xfffe || (0xfdd0..=0xfdef).contains(&it);
-    !text.chars().any(|it| it.is_control() || is_noncharacter(it.into()))
-}
-
 impl Message {
     /// Converts a message that a client publishes to `topic`.
     pub fn into_outgoing(self, topic: &str) -> Result<OutgoingMessage, Failure> {
+        if !is_allowed(topic) {
+            let reason = "the topic contains a control character or a Unicode noncharacter";
+            return Err(Failure::new(Code::TopicNameInvalid, reason));
+        }
         let to = address_of(topic).map_err(|bad| Failure::new(Code::TopicNameInvalid, bad))?;
         let content = encode_content(&self.headers(), &self.payload);
         for (part, bytes, limit) in [
@@ -120,6 +119,8 @@ impl Message {
             QOS => self.qos = value.parse().ok().and_then(|qos| QoS::from_u8(qos).ok()).unwrap_or(self.qos),
             RETAIN => self.retain = value == "true",
             PAYLOAD_FORMAT => properties.payload_is_utf8 = std::str::from_utf8(&self.payload).is_ok().then_some(true),
+            // Only `reply-to` may name an inbox, because the sender's permission is checked for that header.
+            RESPONSE_TOPIC if matches!(address_of(value), Ok(Address::Inbox(_))) => {}
             RESPONSE_TOPIC => properties.response_topic = TopicName::try_from(value).ok(),
             CORRELATION_DATA => properties.correlation_data = STANDARD.decode(value).ok().map(Bytes::from),
             _ if name.eq_ignore_ascii_case(CONTENT_TYPE) => properties.content_type = Some(value.into()),
@@ -167,6 +168,12 @@ mod tests {
             assert_eq!(outgoing.options.last_value, Some(LastValue::Set));
             assert_eq!(Message::from_content(&outgoing.content), message);
         }
+    }
+
+    #[test]
+    fn unchecked_header_cannot_direct_a_response_to_an_inbox() {
+        let content = encode_content(&vec![(RESPONSE_TOPIC.to_owned(), "$inbox/alice".to_owned())], b"");
+        assert_eq!(Message::from_content(&content).properties.response_topic, None);
     }
 
     #[test]

@@ -9,6 +9,8 @@ use restante_proto::sharing::Address;
 use restante_proto::topic::{Levels, Spelling};
 use restante_proto::{BadName, Name};
 
+use crate::codec::is_allowed;
+
 const INBOX_PREFIX: &str = "$inbox/";
 const QUEUE_PREFIX: &str = "$queue/";
 
@@ -49,7 +51,7 @@ pub(crate) fn topic_name(address: &Address) -> Option<TopicName> {
         Address::Topic(topic) => respell(topic, Spelling::Native).ok()?,
         Address::Broadcast => return None,
     };
-    TopicName::try_from(text.as_str()).ok()
+    TopicName::try_from(text.as_str()).ok().filter(|_| is_allowed(&text))
 }
 
 /// What a SUBSCRIBE to `filter` subscribes to. `None` for an inbox, which its client receives without subscribing.
@@ -89,5 +91,6 @@ mod tests {
         for invalid in ["", "$inbox/", "a\u{1}b", "1/2/3/4/5/6/7/8/9/10/11/12/13"] {
             assert!(address_of(invalid).is_err(), "{invalid:?}");
         }
+        assert_eq!(topic_name(&Address::Topic(name("a\u{ffff}"))), None, "libmosquitto would disconnect");
     }
 }

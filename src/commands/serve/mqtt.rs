@@ -21,6 +21,9 @@ pub struct MqttArgs {
     /// Topic filters that no MQTT client may subscribe to, as FILTER,… They are compared as text, e.g. '#'
     #[arg(long, value_name = "FILTERS", env = "RESTANTE_MQTT_DENY_FILTERS")]
     mqtt_deny_filters: Option<String>,
+    /// How many topic aliases to send to an MQTT 5 client that allows them. Some libraries do not resolve them
+    #[arg(long, value_name = "COUNT", env = "RESTANTE_MQTT_TOPIC_ALIASES", default_value = "0")]
+    mqtt_topic_aliases: u16,
 }
 
 impl MqttArgs {
@@ -31,6 +34,7 @@ impl MqttArgs {
             listen: ports.map(|port| format!("{host}:{port}")).collect(),
             session_expiry: self.mqtt_session_expiry,
             denied_filters: self.mqtt_deny_filters.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect(),
+            topic_aliases: self.mqtt_topic_aliases,
         };
     }
 }

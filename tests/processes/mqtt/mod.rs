@@ -203,6 +203,43 @@ fn shared_subscription_reassigns_at_qos_1_but_not_at_qos_2() {
 }
 
 #[test]
+fn queue_keeps_the_unacked_messages_of_a_session_that_ends() {
+    let (_cluster, address) = single();
+    let api = Api(address.clone());
+    api.put("/queues/jobs", json!({}), 201);
+    let mut first = Client::connect(&address, &clean("first"), false);
+    first.publish_once("$queue/jobs", "resize");
+    assert_eq!(first.try_subscribe("$queue/jobs", options(QoS::Level2)), SubscribeReasonCode::GrantedQoS1);
+    first.receive();
+    first.disconnect();
+    let mut second = Client::connect(&address, &persistent("second"), false);
+    second.subscribe("$queue/jobs", QoS::Level2);
+    assert_eq!(text(&second.receive()), "$queue/jobs resize");
+}
+
+#[test]
+fn server_sends_topic_aliases_within_both_limits() {
+    let cluster = ready_cluster(1, &[], &["--mqtt-topic-aliases", "2"]);
+    let address = cluster.address(0);
+    let mut publisher = Client::connect(&address, &clean("publisher"), false);
+    for (allowed, expected) in [
+        (None, [("a", None), ("b", None), ("c", None), ("b", None)]),
+        (Some(1), [("a", Some(1)), ("b", None), ("c", None), ("b", None)]),
+        (Some(9), [("a", Some(1)), ("b", Some(2)), ("c", None), ("", Some(2))]),
+    ] {
+        let mut connect = clean("subscriber");
+        connect.properties.topic_alias_max = allowed;
+        let mut subscriber = Client::connect(&address, &connect, false);
+        subscriber.subscribe("+", QoS::Level0);
+        for (topic, expected) in ["a", "b", "c", "b"].into_iter().zip(expected) {
+            publisher.publish(topic, "x");
+            let publish = subscriber.receive();
+            assert_eq!((&*publish.topic_name, publish.properties.topic_alias), expected);
+        }
+    }
+}
+
+#[test]
 fn messages_cross_between_mqtt_and_http() {
     let cluster = ready_cluster(1, &["service"], &[]);
     let (address, api) = (cluster.address(0), Api(cluster.address(0)));
@@ -285,6 +322,7 @@ fn violation_closes_only_that_connection_and_says_why() {
         (vec![0x30, 0xff, 0xff, 0xff, 0x7f], Code::PacketTooLarge),
         (encode(clean("again").into()), Code::ProtocolError),
         (encode(aliased.into()), Code::TopicAliasInvalid),
+        (encode(message(QosPid::Level0, "\u{ffff}", "").into()), Code::TopicNameInvalid),
         (encode(message(QosPid::Level0, &"x".repeat(300), "").into()), Code::TopicNameInvalid),
     ] {
         let mut client = Client::connect(&address, &clean("faulty"), false);
@@ -318,6 +356,8 @@ fn mqtt_3_shares_sessions_and_may_have_a_port_of_its_own() {
     assert_eq!(client.next_bytes().as_deref(), Some(&b"\x30\x04\x00\x01tx"[..]));
     assert_eq!(connect(Protocol::V311, "device/1").0, Some(vec![0x20, 2, 1, 0]));
     assert_eq!(connect(Protocol::V311, "").0, Some(vec![0x20, 2, 0, 2]));
+    let mut client = Client::connect(&format!("127.0.0.1:{port}"), &clean("device/1"), false);
+    assert_eq!(client.try_subscribe("#", options(QoS::Level1)), SubscribeReasonCode::UnspecifiedError);
 }
 
 #[test]

@@ -11,10 +11,17 @@ pub struct MqttSettings {
     pub session_expiry: Duration,
     /// Topic filters, in the MQTT spelling, that no client may subscribe to. They are compared as text.
     pub denied_filters: Vec<String>,
+    /// Maximum number of topic aliases to send to a client that allows them.
+    pub topic_aliases: u16,
 }
 
 impl Default for MqttSettings {
     fn default() -> Self {
-        Self { listen: Vec::new(), session_expiry: Duration::from_secs(7 * 24 * 60 * 60), denied_filters: Vec::new() }
+        Self {
+            listen: Vec::new(),
+            session_expiry: Duration::from_secs(7 * 24 * 60 * 60),
+            denied_filters: Vec::new(),
+            topic_aliases: 0,
+        }
     }
 }

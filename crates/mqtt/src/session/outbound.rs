@@ -242,8 +242,8 @@ impl Outbound {
             payload,
             properties,
         });
-        if !publish.is_some_and(|publish| output.put(publish)) {
-            let reason = "the message exceeds the Maximum Packet Size of the MQTT client".to_owned();
+        if !publish.is_some_and(|publish| output.put_publish(publish)) {
+            let reason = "the message is too large for the MQTT client, or MQTT forbids its topic".to_owned();
             return self.finish(place, Some(Nack::DeadLetter { reason }));
         }
         self.on_sent(place, qos_pid);

@@ -83,6 +83,10 @@ impl Session {
             let v5::SubscriptionOptions { max_qos: qos, no_local, retain_as_published, retain_handling } = *wanted;
             match self.check_filter(filter) {
                 Ok(Some(source)) => {
+                    // QoS 2 moves messages from the queue into the inbox, where they would end with this connection.
+                    let is_at_risk = matches!(source, Source::Queue(_)) && self.expiry_ms == Some(0);
+                    let qos = if is_at_risk { qos.min(QoS::Level1) } else { qos };
+                    suback.topics[index] = granted(qos);
                     let options = Options { qos, no_local, retain_as_published, id: id.unwrap_or(0) };
                     let replay = match retain_handling {
                         RetainHandling::SendAtSubscribe => Replay::Always,
@@ -105,7 +109,8 @@ impl Session {
     fn check_filter(&self, filter: &TopicFilter) -> Result<Option<Source>, (Subscribed, String)> {
         let plain = filter.shared_filter().unwrap_or(filter);
         if self.denied_filters.iter().any(|denied| denied == plain) {
-            return Err((Subscribed::NotAuthorized, format!("the server's --mqtt-deny-filters forbids {plain}")));
+            // Not "not authorized", because no permission would help.
+            return Err((Subscribed::UnspecifiedError, format!("the server's --mqtt-deny-filters forbids {plain}")));
         }
         let source = source_of(filter).map_err(|bad| (Subscribed::TopicFilterInvalid, bad.to_string()))?;
         let inbox = restante_proto::sharing::Address::Inbox(self.client.clone());
