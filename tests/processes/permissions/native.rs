@@ -15,6 +15,7 @@ use restante_proto::permission::Permission;
 use restante_proto::query::Query;
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Settlement};
 use restante_proto::retention::{OpenCursor, Start};
+use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source};
 use restante_proto::sharing::{
     AckAndSend, Address, ClientUpdate, Delivered, InboxSettings, ResultHeader, SendOptions, Target, WhenFull,
 };
@@ -113,6 +114,8 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
     let with_reply_to = encode_content(&vec![(REPLY_TO.to_owned(), "elsewhere".to_owned())], b"").to_vec();
     let reply_to = (Input::Command(send(Target::Queue(queue)), with_reply_to), needs("manage client:{name}, send queue:{queue}, send client:elsewhere"));
     let (manage, subscribe) = (|| needs("manage client:{name}"), || needs("manage client:{name}, subscribe topic:{topic}"));
+    let subscription = SessionSubscription { includes_parent: false, when_full: WhenFull::Skip, options: 0 };
+    let subscribe_session = |source| Command::UpdateSession { request_id, producer, change: SessionChange::Subscribe { source, subscription, replay: Replay::Never } };
     let others = [
         (Command::Register { request_id, name: &names.new, server }, needs("manage client:{new}")),
         (Command::Deregister { request_id, name, registration: Some(registration) }, manage()),
@@ -134,6 +137,10 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (Command::Consume { request_id, queue, server, connection: 1, resumes: None, prefetch: 1, lease_ms: None, reports_starts: false }, needs("consume queue:{queue}")),
         (Command::Settle { request_id, consumer, started, settlements: vec![(Tag(1).into(), Settlement::Ack)] }, needs("consume queue:{queue}").owned()),
         (Command::CloseConsumer { request_id, consumer, started }, needs("").owned()),
+        (Command::OpenSession { request_id, name: &names.new, server, expected: Id(0), is_clean: true, expiry_ms: None, prefetch: 1, will: None }, needs("manage client:{new}, consume client:{new}")),
+        // The fixture's producer belongs to no session. `mqtt::users_have_the_same_permissions_as_elsewhere` has one.
+        (subscribe_session(Source::Topics(names.topic.clone())), needs("subscribe topic:{topic}").may_fail()),
+        (subscribe_session(Source::Queue(names.queue.clone())), needs("consume queue:{queue}").may_fail()),
     ];
     let servers_only = [
         Command::Join { server, address: "a:1", disk: request_id },
