@@ -228,12 +228,12 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("", Command::UpdateQuotas { request_id, changes: vec![ClusterQuota::Clients(300)] }, b""),
         ("", open_session, b"\0gone"),
         (
-            ".subscribe",
+            "subscribe",
             update_session(SessionChange::Subscribe { source: group, subscription, replay: Replay::IfNew }),
             b"",
         ),
         (
-            ".replay",
+            "replay",
             update_session(SessionChange::ContinueReplay {
                 filter: name("a.>"),
                 includes_parent: true,
@@ -241,9 +241,9 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
             }),
             b"",
         ),
-        (".unsubscribe", update_session(SessionChange::Unsubscribe(Source::Topics(name("a.>")))), b""),
+        ("unsubscribe", update_session(SessionChange::Unsubscribe(Source::Topics(name("a.>")))), b""),
         (
-            ".progress",
+            "progress",
             update_session(SessionChange::Progress {
                 released: vec![1],
                 delivered: vec![(Offset(300), 2)],
@@ -252,16 +252,16 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
             b"",
         ),
         (
-            ".claim",
+            "claim",
             update_session(SessionChange::Claim { source: Source::Queue(name("jobs")), consumer: ID, tag: Tag(300) }),
             b"",
         ),
         (
-            ".close",
+            "close",
             update_session(SessionChange::Close { expiry_ms: None, publishes_will: true, delivered: Offset(300) }),
             b"",
         ),
-        (".last-value", retained_publish, b"\0on"),
+        ("last-value", retained_publish, b"\0on"),
     ]
 }
 
