@@ -444,14 +444,17 @@ mod tests {
 
     #[test]
     fn join_progress_describes_each_stage() {
-        let view = view(&["a", "b"]);
+        let mut view = view(&["a", "b"]);
         let server = ServerAddress { name: name("d"), address: "h:4".to_owned() };
+        let added = ServerView { replica_id: None, ..view.servers[2].clone() };
+        assert!(join_progress(&view, Some(&added), &server).contains("first restart a with a reachable address"));
+        view.servers.iter_mut().for_each(|row| row.address = format!("{}:1", row.name));
         let with = |state, replica_id, lag| {
             let row = ServerView { state, replica_id, lag, ..view.servers[2].clone() };
             join_progress(&view, Some(&row), &server)
         };
         let start = with(ServerState::NotStarted, None, None);
-        assert!(start.contains("--cluster a=127.0.0.1:8080,b=127.0.0.1:8081,d=h:4"), "{start}");
+        assert!(start.contains("--cluster a=a:1,b=b:1,d=h:4"), "{start}");
         assert!(start.ends_with("security settings"), "{start}");
         assert!(with(ServerState::Unreachable, Some(7), None).contains("is unreachable"));
         assert!(with(ServerState::CatchingUp, Some(7), Some(12)).contains("12 entries behind"));
