@@ -71,8 +71,10 @@ async fn rolling_upgrade_and_rollback_lose_and_duplicate_nothing() {
         cluster.run(&["send", "--topic", "kept", payload]).ok();
     }
     let kept = |cluster: &Cluster| {
-        [&["queue", "peek", "kept"][..], &["scheduled", "list"], &["topic", "read", "kept"]]
-            .map(|arguments| cluster.run(arguments).ok())
+        // Only the ids, because the instant at which a delay ends is an estimate.
+        let scheduled = cluster.run(&["scheduled", "list"]).ok();
+        let ids = scheduled.lines().filter_map(|line| line.split(' ').next()).collect::<Vec<_>>().join(" ");
+        [cluster.run(&["queue", "peek", "kept"]).ok(), cluster.run(&["topic", "read", "kept"]).ok(), ids]
     };
     let kept_before = kept(&cluster);
     let set_quota = |cluster: &Cluster, through: usize| {
