@@ -13,6 +13,8 @@ const SAMPLES: &[(&str, &str)] = &[
     ("allow-origin", "[\"http://localhost:8000\"]"),
     ("base-path", "\"/restante\""),
     ("trusted-proxies", "[\"10.0.0.5\", \"10.1.0.0/16\"]"),
+    ("mqtt-ports", "1883"),
+    ("mqtt-deny-filters", "[\"#\"]"),
     ("tls-cert", "\"server.pem\""),
     ("tls-key", "\"server.key\""),
     ("client-ca", "\"client-ca.pem\""),
