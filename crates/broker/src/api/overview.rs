@@ -14,6 +14,9 @@ use crate::api::session::Session;
 use crate::delivery::failure::ReadFailure;
 use crate::monitoring::scan::{READ_PER_STEP, Smallest, scan_all};
 
+/// An item whose age must still be read, with the last timestamp that is known of it.
+type Unread = (Option<Time>, Name);
+
 /// An item's place in the order. Smaller ones come first.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
@@ -59,7 +62,7 @@ struct Ranking<'a> {
     first: Smallest<Rank>,
     /// The items whose age is to be read, with the time that is known. Those with the oldest knowledge are preferred, so
     /// that successive queries get to all of them.
-    to_read: Smallest<(Option<Time>, Name)>,
+    to_read: Smallest<Unread>,
 }
 
 impl<'a> Ranking<'a> {
@@ -101,7 +104,7 @@ impl<'a> Ranking<'a> {
     }
 
     /// The sums, the first items so far, and the items that join them once their ages are read.
-    fn finish(self) -> (Overview, Smallest<Rank>, Vec<(Option<Time>, Name)>) {
+    fn finish(self) -> (Overview, Smallest<Rank>, Vec<Unread>) {
         let Self { query, now, mut sums, mut first, mut to_read } = self;
         to_read.shrink(|unread| {
             sums.is_approximate = true;
@@ -112,7 +115,7 @@ impl<'a> Ranking<'a> {
 }
 
 /// The rank of an item whose age is not read.
-fn estimate(query: &OverviewQuery, (known, name): (Option<Time>, Name), now: Time) -> Rank {
+fn estimate(query: &OverviewQuery, (known, name): Unread, now: Time) -> Rank {
     Rank::new(query, age_value(known.map_or(Oldest::Unknown, Oldest::After), now), name)
 }
 

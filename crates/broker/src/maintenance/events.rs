@@ -269,8 +269,8 @@ impl Peers {
             self.watching_since = None;
         } else {
             // A drained server campaigns only after one timeout.
-            let patience = if leader.is_some() { timeout } else { timeout * 2 };
-            let has_waited = now > *self.watching_since.get_or_insert(now) + patience;
+            let wait_limit = if leader.is_some() { timeout } else { timeout * 2 };
+            let has_waited = now > *self.watching_since.get_or_insert(now) + wait_limit;
             for row in rows.iter().filter(|row| !row.reachable) {
                 let Some(id) = row.replica_id else { continue };
                 let last = replica.reachability.last_heard(id);
@@ -280,7 +280,7 @@ impl Peers {
                 // Servers that start together are not ready at the same moment.
                 let is_down = (refuses && (last.is_some() || !is_starting)) || (has_waited && is_silent);
                 if is_down && !self.down.contains_key(&row.server.name) {
-                    let since = last.filter(|at| now <= *at + patience * 2);
+                    let since = last.filter(|at| now <= *at + wait_limit * 2);
                     self.down.insert(row.server.name.clone(), (since.unwrap_or(now), since.is_some()));
                     report_outage(replica, row);
                 }

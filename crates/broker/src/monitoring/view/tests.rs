@@ -74,7 +74,7 @@ fn followers_that_never_talk_to_each_other_are_healthy() {
 }
 
 #[test]
-fn dead_server_has_no_lag_and_was_last_seen_by_whoever_heard_it_last() {
+fn dead_server_has_no_lag_and_was_last_seen_by_the_server_that_heard_it_last() {
     let mut reports = [report('a', Some('b'), "ab"), report('b', Some('b'), "ab")];
     for (report, silent_ms) in reports.iter_mut().zip([8000, 2000]) {
         report.peers.push(PeerRecord { name: name('c'), silent_ms: Some(silent_ms), declared_level: None });

@@ -75,7 +75,7 @@ fn server_problem(survey: &Survey, view: &ClusterView, server: &ServerView) -> O
             let listed = row_of(survey.listed(), name).and_then(|row| row.problem.as_ref());
             let reason = survey.failures.get(name).or(listed).map_or_else(String::new, |reason| format!(": {reason}"));
             let action = format!(
-                "Start {name}, or check the network to {address}. If it is gone for good, run `restante server remove \
+                "Start {name}, or check the network to {address}. If it is permanently gone, run `restante server remove \
                  {name}`."
             );
             (Warning, "server_unreachable", format!("{name} is unreachable{reason}"), action)

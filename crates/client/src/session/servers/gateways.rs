@@ -65,13 +65,13 @@ impl Servers {
     }
 
     /// Selects a gateway to dial again, because it may lead to the server `name` next time. Returns `false` if that is
-    /// not worth trying, at the latest `patience` after the first call.
-    pub(in crate::session) fn redial_for(&mut self, name: &Name, now: Duration, patience: Duration) -> bool {
+    /// not worth trying, at the latest `timeout` after the first call.
+    pub(in crate::session) fn redial_for(&mut self, name: &Name, now: Duration, timeout: Duration) -> bool {
         if self.reach != Reach::Gateways || !self.knows(name) {
             return false;
         }
         let dials_max = if self.has_balancer() { SEARCH_DIALS_MAX } else { SEARCH_DIALS_MIN + self.gateways().count() };
-        let (deadline, dials) = self.gateways.search.get_or_insert((now + patience, 0));
+        let (deadline, dials) = self.gateways.search.get_or_insert((now + timeout, 0));
         *dials += 1;
         let continues = now < *deadline && *dials < dials_max;
         if continues {
