@@ -49,8 +49,11 @@ pub fn commands(mix: u128, steps: &[u128]) {
         let (mut dice, mut header) = (Dice(step.reverse_bits()), BytesMut::new());
         frame::put_postcard(&mut header, &command);
         let payload = [distort(&header, &mut dice), content.to_vec()].concat();
-        let distorted =
-            check_command(command::KIND, &payload).map(|(command, rest)| (command, Bytes::copy_from_slice(rest)));
+        // Like a leader, admit only what is well-formed and within the cluster's feature level.
+        let distorted = check_command(command::KIND, &payload)
+            .ok()
+            .filter(|(command, _)| command.feature_level() <= run.cluster.state.feature_level())
+            .map(|(command, rest)| (command, Bytes::copy_from_slice(rest)));
         run.cluster.time += dice.pick(&[0, 0, 10, 50]);
         run.cluster.apply(&[distorted.unwrap_or((command, content))]);
         if dice.one_in(8) {

@@ -97,6 +97,7 @@ impl Plan {
         plan.draw_mqtt(&mut seeded_rng(seed, "plan: mqtt"));
         plan.draw_message_segments(&mut seeded_rng(seed, "plan: message segments"));
         plan.mix.draw_quota_changes(&mut seeded_rng(seed, "plan: quota changes"));
+        plan.draw_balancer(&mut seeded_rng(seed, "plan: balancer"));
         plan.limit_majority_clock_jumps();
         plan
     }
@@ -164,6 +165,13 @@ impl Plan {
             self.mix.message_segment_bytes = (self.payload.end() + 100) * rng.random_range(1..=8);
             self.mix.idle_delay_ms = rng.random_range(200..=800);
         }
+    }
+
+    /// Sometimes puts the servers behind a load balancer. It has no health checks, so a client may try every server
+    /// before it finds one that works, which takes too long with many servers or over slow links.
+    fn draw_balancer(&mut self, rng: &mut SeededRng) {
+        let is_quick = self.server_hosts().len() <= 3 && self.latency.end().0 < 50;
+        self.mix.balancer = (is_quick && rng.random_bool(0.08)).into();
     }
 
     /// Lowers limits that a run would otherwise never reach.
