@@ -2,8 +2,8 @@
 
 #[cfg(feature = "etcd")]
 mod etcd;
-#[cfg(feature = "mosquitto")]
-mod mosquitto;
+#[cfg(feature = "mqtt")]
+mod mqtt;
 mod nats;
 #[cfg(feature = "rabbitmq")]
 mod rabbitmq;
@@ -28,6 +28,8 @@ pub fn runs(target: &str, workload: Workload) -> bool {
         ("floor", _) => matches!(workload, Workload::Throughput | Workload::Latency | Workload::Batch),
         (name, Workload::Batch) => name == "restante",
         ("rabbitmq-stream" | "etcd" | "mosquitto", Workload::WorkQueue) => false,
+        // The MQTT client knows one server, so it cannot fail over.
+        ("restante-mqtt", _) => matches!(workload, Workload::Throughput | Workload::Latency),
         _ => true,
     }
 }
@@ -48,9 +50,11 @@ pub async fn start(options: &Options) -> Result<Arc<dyn Target>> {
         "rabbitmq-stream" => Arc::new(rabbitmq_stream::Streams::start(tuned).await?),
         #[cfg(feature = "etcd")]
         "etcd" if !tuned => Arc::new(etcd::Etcd::start().await?),
-        #[cfg(feature = "mosquitto")]
-        "mosquitto" if !tuned => Arc::new(mosquitto::Mosquitto::start().await?),
-        _ => bail!("unknown target {:?}: RabbitMQ, etcd and Mosquitto need `setup.sh build all`", options.target),
+        #[cfg(feature = "mqtt")]
+        "mosquitto" if !tuned => Arc::new(mqtt::Mqtt::start_mosquitto().await?),
+        #[cfg(feature = "mqtt")]
+        "restante-mqtt" if !tuned => Arc::new(mqtt::Mqtt::Restante(restante::Restante::start(options).await?.into())),
+        _ => bail!("unknown target {:?}: RabbitMQ, etcd and MQTT need `setup.sh build all`", options.target),
     })
 }
 

@@ -13,7 +13,7 @@ use crate::ledger::Sink;
 use crate::options::{Options, Workload};
 use crate::target::{Consumer, Description, PREFETCH, Producer, PublishAck, Recovery, Target, WORKER_PREFETCH};
 
-const PORT: u16 = 13_222;
+pub(super) const PORT: u16 = 13_222;
 const NAMES: [&str; SERVERS] = ["a", "b", "c"];
 /// The prefetch in the batch workload, where [`PREFETCH`] would allow only two batches.
 const BATCH_PREFETCH: usize = 16_384;

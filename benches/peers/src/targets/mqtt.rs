@@ -1,5 +1,5 @@
-//! Mosquitto as a reference for a broker without replication: one server, QoS 1, and a persistent session for each
-//! inbox.
+//! Mosquitto and Restante through the same MQTT client, with QoS 1 and a persistent session for each inbox. Mosquitto is
+//! the reference for a broker without replication.
 
 use std::collections::HashMap;
 use std::process::Command;
@@ -13,7 +13,8 @@ use rumqttc::{AsyncClient, Event, EventLoop, MqttOptions, Outgoing, Packet, QoS}
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{Cluster, home, version};
+use super::restante::{self, Restante};
+use crate::cluster::{Cluster, home, port, version};
 use crate::ledger::Sink;
 use crate::target::{Consumer, Description, Producer, PublishAck, RECONNECT_DELAY, Target};
 use crate::workloads::MAX_IN_FLIGHT;
@@ -21,16 +22,17 @@ use crate::workloads::MAX_IN_FLIGHT;
 const PORT: u16 = 11_883;
 const PACKET_BYTES_MAX: usize = 16 << 20;
 
-pub struct Mosquitto {
-    cluster: Cluster,
+pub enum Mqtt {
+    Mosquitto(Cluster),
+    Restante(Box<Restante>),
 }
 
 fn program() -> String {
     format!("{}/bin/mosquitto", home())
 }
 
-fn client(id: &str, clean_session: bool) -> (AsyncClient, EventLoop) {
-    let mut options = MqttOptions::new(id, "127.0.0.1", PORT);
+fn client(port: u16, id: &str, clean_session: bool) -> (AsyncClient, EventLoop) {
+    let mut options = MqttOptions::new(id, "127.0.0.1", port);
     options.set_clean_session(clean_session).set_keep_alive(Duration::from_secs(30));
     options.set_inflight(MAX_IN_FLIGHT as u16).set_max_packet_size(PACKET_BYTES_MAX, PACKET_BYTES_MAX);
     let (client, mut events) = AsyncClient::new(options, 2 * MAX_IN_FLIGHT);
@@ -49,8 +51,16 @@ async fn wait_for(events: &mut EventLoop, is_expected: fn(&Packet) -> bool) -> R
     }
 }
 
-impl Mosquitto {
-    pub async fn start() -> Result<Self> {
+impl Mqtt {
+    /// The port for the `index`th producer or consumer. They are spread over the servers.
+    fn port(&self, index: usize) -> u16 {
+        match self {
+            Self::Mosquitto(_) => PORT,
+            Self::Restante(_) => port(restante::PORT, index),
+        }
+    }
+
+    pub async fn start_mosquitto() -> Result<Self> {
         let cluster = Cluster::new("mosquitto")?;
         std::fs::create_dir(format!("{}/data", cluster.directory))?;
         let config: &[&str] = &[
@@ -70,27 +80,33 @@ impl Mosquitto {
         command.arg("-c").arg(cluster.write("mosquitto.conf", &config.join("\n"))?);
         cluster.add(command, PORT)?;
         cluster.start().await?;
-        Ok(Self { cluster })
+        Ok(Self::Mosquitto(cluster))
     }
 }
 
 #[async_trait]
-impl Target for Mosquitto {
+impl Target for Mqtt {
     fn cluster(&self) -> &Cluster {
-        &self.cluster
+        match self {
+            Self::Mosquitto(cluster) => cluster,
+            Self::Restante(restante) => restante.cluster(),
+        }
     }
 
     fn describe(&self) -> Description {
-        Description {
-            version: version(&program(), "-h"),
-            publish_ack_means: "in the memory of one server, saved every 30 minutes",
-            settings: "MQTT 3.1.1, QoS 1, unlimited queues, 512 deliveries in flight".into(),
+        match self {
+            Self::Mosquitto(_) => Description {
+                version: version(&program(), "-h"),
+                publish_ack_means: "in the memory of one server, saved every 30 minutes",
+                settings: "MQTT 3.1.1, QoS 1, unlimited queues, 512 deliveries in flight".into(),
+            },
+            Self::Restante(restante) => Description { settings: "MQTT 3.1.1, QoS 1".into(), ..restante.describe() },
         }
     }
 
     async fn create_inboxes(&self, inboxes: &[String]) -> Result<()> {
         for inbox in inboxes {
-            let (client, mut events) = client(inbox, false);
+            let (client, mut events) = client(self.port(0), inbox, false);
             client.subscribe(inbox, QoS::AtLeastOnce).await?;
             wait_for(&mut events, |packet| matches!(packet, Packet::SubAck(_))).await?;
             client.disconnect().await?;
@@ -99,18 +115,18 @@ impl Target for Mosquitto {
         Ok(())
     }
 
-    async fn producer(&self, _index: usize) -> Result<Box<dyn Producer>> {
+    async fn producer(&self, index: usize) -> Result<Box<dyn Producer>> {
         // The server assigns a unique client id in place of the empty one.
-        let (client, mut events) = client("", true);
+        let (client, mut events) = client(self.port(index), "", true);
         wait_for(&mut events, |packet| matches!(packet, Packet::ConnAck(_))).await?;
         let (acks, queue) = mpsc::unbounded_channel();
         tokio::spawn(complete_sends(events, queue));
         Ok(Box::new(MqttProducer { client, acks }))
     }
 
-    async fn consumer(&self, _index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
+    async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
         let topic = inbox.to_owned();
-        let (client, mut events) = client(inbox, false);
+        let (client, mut events) = client(self.port(index), inbox, false);
         wait_for(&mut events, |packet| matches!(packet, Packet::ConnAck(_))).await?;
         Ok(Consumer::spawn(async move {
             loop {
@@ -127,12 +143,18 @@ impl Target for Mosquitto {
         }))
     }
 
-    async fn backlog(&self, _inboxes: &[String]) -> Result<u64> {
-        Ok(0)
+    async fn backlog(&self, inboxes: &[String]) -> Result<u64> {
+        match self {
+            Self::Mosquitto(_) => Ok(0),
+            Self::Restante(restante) => restante.backlog(inboxes).await,
+        }
     }
 
-    async fn leader(&self, _inboxes: &[String]) -> Result<usize> {
-        Ok(0)
+    async fn leader(&self, inboxes: &[String]) -> Result<usize> {
+        match self {
+            Self::Mosquitto(_) => Ok(0),
+            Self::Restante(restante) => restante.leader(inboxes).await,
+        }
     }
 }
 
