@@ -313,7 +313,10 @@ impl Matrix {
             assert!(!paths.is_empty(), "{cell}: there is nothing to damage");
             paths.iter().for_each(|path| do_damage(path, kind));
             let mut files = contents(&data);
-            files.retain(|path, _| !path.starts_with(data.join("quarantine")) && !path.ends_with("lock"));
+            // A quarantine leaves these in place.
+            files.retain(|path, _| {
+                !["quarantine", "lock", "addresses"].iter().any(|it| path.starts_with(data.join(it)))
+            });
             kept.push((files, quarantine(&data).len()));
         }
         if is_found_later(class, kind) {

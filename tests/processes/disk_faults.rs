@@ -241,7 +241,7 @@ impl Drop for SmallDisk {
 async fn one_full_disk_of_three_does_not_block_traffic() {
     let sizes = ["--segment", "16MiB", "--checkpoint-interval-bytes", "32MiB", "--disk-reserve", "1MiB"];
     let mut cluster = Cluster::prepare(3).with_arguments(&sizes);
-    let Some(small) = SmallDisk::mount(cluster.data(2), "36m") else {
+    let Some(small) = SmallDisk::mount(cluster.data(2), "52m") else {
         eprintln!("skipped: no file system can be mounted here");
         return;
     };
