@@ -68,8 +68,10 @@ pub(super) async fn status(episode: &mut Episode) -> Step {
 
 /// Any server describes the whole cluster, natively and over HTTP, and its verdict agrees with the rest of the view.
 pub(super) async fn cluster_view(episode: &mut Episode) -> Step {
-    episode.expect_native(|request_id| Request::Cluster { request_id, digest: false }, json!({})).await?;
-    for target in ["/v1/cluster", "/v1/cluster?digest=true"] {
+    for digest in [false, true] {
+        episode.expect_native(|request_id| Request::Cluster { request_id, digest }, json!({})).await?;
+    }
+    for target in ["/v1/cluster", "/v1/cluster?digest=false", "/v1/cluster?digest=true"] {
         let view = episode.poll(get(target), |view| view["health"].is_string()).await?;
         let all = |field: &str| view[field].as_array().into_iter().flatten();
         let is_down = |server: &Value| server["state"] == "unreachable";
