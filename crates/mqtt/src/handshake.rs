@@ -299,9 +299,10 @@ async fn open_session(
                     Reply::Rejected { error_code: ErrorCode::EpochMismatch { .. }, .. } => {
                         return Err(ErrorCode::Busy.into());
                     }
-                    Reply::Rejected { error_code, .. } | Reply::Redirect { reason: error_code } => {
-                        return Err(error_code.into());
-                    }
+                    // The command may still be applied. Another attempt would then take over from it, and so publish the
+                    // will of a client that is connected.
+                    Reply::Redirect { reason } => return Err(Refused::Silently(reason.to_string())),
+                    Reply::Rejected { error_code, .. } => return Err(error_code.into()),
                     _ => {}
                 }
             }
