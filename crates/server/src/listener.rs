@@ -111,7 +111,7 @@ impl Accepted {
     async fn serve_proxied(&mut self, broker: &Broker, mut connection: Connection) -> io::Result<()> {
         if broker.settings().trusted_proxies.contains_peer(&connection.peer) {
             let timeout = if self.permit.is_over_limit() { DETECT_TIMEOUT / 10 } else { DETECT_TIMEOUT };
-            connection = runtime::timeout(timeout, proxy_protocol::accept(connection)).await??;
+            connection = Box::pin(runtime::timeout(timeout, proxy_protocol::accept(connection))).await??;
         }
         self.serve(broker, connection).await
     }
@@ -135,14 +135,15 @@ impl Accepted {
         if over_limit && matches!(protocol, Protocol::Client | Protocol::Http | Protocol::Mqtt) {
             broker.metrics().hit(Limit::Connections);
         }
+        // Each protocol's future is boxed, so that other connections do not pay for its size.
         match protocol {
             Protocol::Client if over_limit => {
                 let error_code = ErrorCode::TooManyConnections { limit: broker.max_connections() as u64 };
                 writer.put(REPLY_KIND, &Reply::Rejected { request_id: None, error_code }).await
             }
-            Protocol::Client => serve_client(broker, reader, writer, peer, tls).await,
+            Protocol::Client => Box::pin(serve_client(broker, reader, writer, peer, tls)).await,
             // Peers are admitted beyond the connection limit, so that client load cannot break the quorum.
-            Protocol::Peer if self.permit.admit_peer() => broker.serve_peer(reader, writer).await,
+            Protocol::Peer if self.permit.admit_peer() => Box::pin(broker.serve_peer(reader, writer)).await,
             Protocol::Peer => Ok(()),
             // Every MQTT client reconnects after a plain close, but some give up on "server unavailable".
             Protocol::Mqtt if over_limit => Ok(()),
@@ -159,7 +160,6 @@ impl Accepted {
                 if let (Protocol::Tls, Some(tls)) = (protocol, &broker.settings().tls) {
                     return self.serve_tls(broker, tls, prefix, connection).await;
                 }
-                // Boxed, so that other connections do not pay for the size of these futures.
                 let (prefix, connection) = if protocol == Protocol::Mqtt {
                     (prefix.into(), connection)
                 } else {
