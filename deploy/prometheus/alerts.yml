@@ -193,7 +193,7 @@ groups:
 
   - name: restante.messages
     rules:
-      # Consumers that poll over HTTP are not connected between polls, so the age must confirm that nobody consumes.
+      # Consumers that poll over HTTP are not connected between polls, so the age must confirm that there is no consumer.
       - alert: RestanteQueueWithoutConsumer
         expr: |
           max by (job, namespace, queue) (
@@ -211,7 +211,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: A queue has messages and no consumer
-          description: Nobody consumes {{ $labels.namespace }}/{{ $labels.queue }}. Its oldest message has waited {{ $value | humanizeDuration }}.
+          description: No consumer reads {{ $labels.namespace }}/{{ $labels.queue }}. Its oldest message has waited {{ $value | humanizeDuration }}.
           runbook_url: docs/how-to/respond-to-alerts.md#restantequeuewithoutconsumer
 
       - alert: RestanteOldMessages

@@ -99,7 +99,7 @@ pub struct Sample {
     pub counts: Counts,
     /// Number of messages that were held at the start.
     pub backlog_before: u64,
-    /// Number of messages that were held at the end.
+    /// Number of messages in the backlog at the end.
     pub backlog: u64,
 }
 

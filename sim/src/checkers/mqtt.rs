@@ -64,7 +64,7 @@ impl<'a> Checker<'a> {
 
     fn receive(&mut self, process: &'a Process, number: u64) -> Result<(), (Guarantee, String)> {
         let Some(message) = self.messages.get(&number) else {
-            return Err((Guarantee::Honest, format!("{process} received MQTT message {number}, which nobody sent")));
+            return Err((Guarantee::Honest, format!("{process} received MQTT message {number}, which was never sent")));
         };
         let is_shared = message.route == MqttRoute::Group;
         let is_repeat = if is_shared { !message.receivers.is_empty() } else { message.receivers.contains(process) };

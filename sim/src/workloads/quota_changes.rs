@@ -28,7 +28,7 @@ pub(super) async fn run(mut ctx: ClientContext, admin: Client, idle: Arc<IdleTra
         let changes = draw(&mut ctx);
         match admin.admin().update_quotas(&changes).await {
             Ok(()) => known = known.with(&changes),
-            // A server has failed before it could declare its level.
+            // A server has failed before it could declare its feature level.
             Err(Error::Rejected(ErrorCode::FeatureLevel { .. })) => {}
             Err(error) => {
                 is_certain = false;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Settings for MQTT clients, which every client port accepts.
+/// Settings of the MQTT adapter. The main port always serves MQTT.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MqttSettings {
     /// Further addresses to listen on, as `host:port`. They serve only MQTT, with TLS if the client port has it.

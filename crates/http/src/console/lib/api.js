@@ -80,7 +80,7 @@ function parseOrNull(text) {
  * Sends a request that changes something, and repeats it through an election.
  *
  * If the outcome of an attempt is unknown, the request is repeated only with `idempotent`: a second purge, for example,
- * would drop messages that nobody confirmed.
+ * would drop messages that the user has not confirmed.
  */
 export async function change(method, url, body, { idempotent = false, ...options } = {}) {
   const deadline = Date.now() + RETRY_FOR_MS;

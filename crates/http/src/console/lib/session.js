@@ -51,7 +51,7 @@ export async function logOut() {
   session.set({ needsLogin: true, notice: "You are logged out." });
 }
 
-/** Whether the user administers the current namespace. Everybody does while authentication is off. */
+/** Whether the user administers the current namespace. Always true while authentication is off. */
 export const isAdmin = () => identity().user === null || identity().permissions.includes("admin");
 
 /** Whether the user may do `action` to at least some names of this `kind`. */

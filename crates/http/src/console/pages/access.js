@@ -174,7 +174,7 @@ const ROLE_COLUMNS = [
       html`
       <${Button} kind="small quiet" icon="pencil" label="Edit ${role.name}" onClick=${() => editRole(role)} />
       <${RemoveButton} what="the role ${role.name}" url=${path`roles/${role.name}`}
-        consequence="Nobody can be given this role afterwards." />`,
+        consequence="The role can no longer be assigned." />`,
   },
 ];
 
@@ -235,7 +235,7 @@ const TOKEN_COLUMNS = [
   },
 ];
 
-/** The tokens of `user`, or of everybody. */
+/** The tokens of `user`, or of all users. */
 export function Tokens({ user }) {
   const create =
     isAdmin() && html`<${Button} kind="small primary" icon="plus" onClick=${() => createToken(user)}>Create token<//>`;

@@ -55,7 +55,7 @@ export function Permissions() {
 export function Account() {
   const { user, namespace } = identity();
   if (user === null)
-    return html`<${PageHeader} title="Account" /><${Notice} title="Authentication is off.">Everybody may do everything.<//>`;
+    return html`<${PageHeader} title="Account" /><${Notice} title="Authentication is off.">Every client has full access.<//>`;
   return html`
     <${PageHeader} title=${user} description="Acting in the namespace ${namespace}" />
     <${Permissions} />

@@ -253,7 +253,7 @@ pub struct HistorySeries {
     pub expired_per_second: Vec<Option<f64>>,
     /// Messages that were dropped or skipped because of a size limit.
     pub dropped_per_second: Vec<Option<f64>>,
-    /// Number of messages that were held at the end of the interval.
+    /// Number of messages in the backlog at the end of the interval.
     pub backlog: Vec<Option<u64>>,
     /// The median latency of publish acks on all servers, in milliseconds. Also null if there were no new messages.
     pub latency_p50_ms: Vec<Option<f64>>,
