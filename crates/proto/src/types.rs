@@ -611,8 +611,8 @@ pub enum ErrorCode {
         /// The limit.
         limit: u64,
     },
-    /// The last server cannot be removed.
-    #[error("cannot remove the last server of the cluster; add another one first")]
+    /// The last server that has joined the cluster cannot be removed.
+    #[error("cannot remove the last server of the cluster; add another one and start it first")]
     LastServer,
     /// Too few of the remaining servers are reachable to form a quorum.
     #[error(

@@ -146,7 +146,9 @@ impl Servers {
         if history.entry.is_none() || history.removed_by == request_id {
             return Ok(());
         }
-        if others == 0 {
+        // A server cannot join through one that was removed, so those that have not joined yet never could.
+        let joined = self.members().filter(|(_, entry)| entry.replica_id.is_some());
+        if others == 0 || joined.map(|(member, _)| member.as_str()).eq([name]) {
             return Err(ErrorCode::LastServer);
         }
         if others == drained_others {
@@ -292,6 +294,7 @@ mod tests {
         assert_eq!(servers.add(4, name("b"), "b:1"), Ok(()));
         assert_eq!(servers.add(5, name("b"), "b:2"), Err(ErrorCode::AddressMismatch { address: "b:1".into() }));
         assert_eq!(servers.add(6, name("c"), "b:1"), Err(ErrorCode::AddressTaken { server: name("b") }));
+        assert_eq!(servers.remove(10, "a"), Err(ErrorCode::LastServer), "b has not joined");
         assert_eq!(servers.join("b", "b:1", 7, 100), Ok(100));
         assert_eq!(servers.remove(7, "b"), Ok(()));
         assert_eq!(servers.remove(8, "b"), Ok(()));

@@ -555,6 +555,7 @@ fn servers_are_added_and_removed_by_commands() {
         fixture.request(Command::RemoveServer { request_id: 24, server: "c" }),
         Response::Rejected(ErrorCode::NoSuchServer)
     );
+    fixture.request(Command::Join { server: "b", address: "b:1", disk: 7 });
     assert_eq!(fixture.request(Command::RemoveServer { request_id: 25, server: "a" }), Response::ServerRemoved);
     assert_eq!(fixture.state.servers().map(|(name, _)| name.to_string()).collect::<Vec<_>>(), ["b"]);
     assert!(fixture.state.is_retired(1));

@@ -337,7 +337,8 @@ impl Model {
                     return Ok(Response::ServerRemoved);
                 }
                 let at = self.servers.iter().position(|known| known.0 == server).ok_or(ErrorCode::NoSuchServer)?;
-                if self.servers.len() == 1 {
+                let joined = self.servers.iter().filter(|known| known.2.is_some()).count();
+                if self.servers.len() == 1 || (joined == 1 && self.servers[at].2.is_some()) {
                     return Err(ErrorCode::LastServer);
                 }
                 self.check_other_server_is_active(server)?;
