@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
 use restante_proto::peer::{LeaderRequest, Purpose};
-use restante_proto::{ErrorCode, Name, peer};
+use restante_proto::{ErrorCode, Name, ReplicaId, peer};
 use restante_runtime as runtime;
 
 use crate::cluster::reassignment::is_down;
@@ -43,7 +43,7 @@ pub(crate) async fn answer_as_leader(replica: &Replica, request: &LeaderRequest)
         LeaderRequest::TransferLeadership { server } => transfer_leadership(replica, server).await,
         LeaderRequest::IsDown { server } => is_down(replica, server).await,
         LeaderRequest::CanDrain { server } => check_drain(replica, server),
-        LeaderRequest::CanQuarantine { server } => check_quarantine(replica, server),
+        LeaderRequest::CanQuarantine { server } => check_quarantine(replica, server).await,
         LeaderRequest::TryAddress { server } => {
             replica.reachability.addresses.set_announced(server);
             Ok(())
@@ -77,11 +77,25 @@ fn check_removal(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
     }
 }
 
-/// Checks that a majority is caught up without `server`. A replica that still needs a snapshot cannot help to commit.
-fn check_quarantine(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
+/// Checks that a majority is caught up and available without `server`. A replica that still needs a snapshot cannot help
+/// to commit.
+async fn check_quarantine(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
     let voters = replica.raft.metrics().borrow_watched().membership_config.membership().voter_ids().count() as u64;
-    let reachable = replica.caught_up_voters_except(server).len() as u64;
+    let others = replica.caught_up_voters_except(server).into_iter().filter_map(|row| row.replica_id);
+    let answers = futures::future::join_all(others.map(|id| is_available(replica, id))).await;
+    let reachable = answers.into_iter().filter(|is_available| *is_available).count() as u64;
     if reachable > voters / 2 { Ok(()) } else { Err(ErrorCode::WouldLoseQuorum { voters, reachable }) }
+}
+
+/// Whether the voter `id` accepts a handshake. A server with a replaced disk, or one about to quarantine itself,
+/// rejects it. This server has just accepted one, from the server that asks.
+async fn is_available(replica: &Replica, id: ReplicaId) -> bool {
+    if id == replica.me.replica_id {
+        return true;
+    }
+    let Some(member) = replica.member(id) else { return false };
+    let (hello, known) = (replica.me.hello(id, Purpose::Raft), &replica.reachability);
+    known.addresses.dial(&*replica.host.network, &member, &hello, known.connect_timeout).await.is_ok()
 }
 
 /// Checks that another server could immediately lead and serve in place of `server`.

@@ -11,16 +11,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft_rt::watch::WatchReceiver as _;
-use restante_proto::ReplicaId;
-use restante_proto::peer::{LeaderRequest, Purpose};
+use restante_proto::peer::LeaderRequest;
 use restante_runtime as runtime;
 use restante_runtime::Event;
 use restante_storage::{CheckpointCursor, DataDirectory, OpenError, ScrubCursor};
 
 use crate::cluster::leader::ask_leader;
 use crate::error::{ExitReason, is_operator_fixable};
-use crate::raft::Member;
 use crate::random::random_fraction;
 use crate::replica::Replica;
 use crate::task::ExitSignal;
@@ -148,32 +145,10 @@ pub(crate) async fn quarantine_when_safe(replica: Arc<Replica>, exit: Arc<ExitSi
     }
 }
 
-/// Whether a majority of voters is caught up and available without this server. The leader knows who is caught up, but
-/// only each voter knows whether it is about to leave.
-async fn has_quorum_without_self(replica: &Arc<Replica>) -> bool {
-    let request = LeaderRequest::CanQuarantine { server: replica.me.name.clone() };
-    if ask_leader(replica, request).await.is_err() {
-        return false;
-    }
-    let (voters, others) = {
-        let metrics = replica.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let membership = metrics.membership_config.membership();
-        let others = membership.voter_ids().filter(|id| *id != replica.me.replica_id);
-        let others: Vec<_> = others.filter_map(|id| Some((id, membership.get_node(&id)?.clone()))).collect();
-        (membership.voter_ids().count(), others)
-    };
-    let probes = others.into_iter().map(|(id, member)| is_available(replica.clone(), id, member));
-    let answers = futures::future::join_all(probes).await.into_iter().filter(|available| *available).count();
-    answers > voters / 2
-}
-
-/// Whether the voter `id` accepts a handshake. A server with a replaced disk, or one about to quarantine itself,
-/// rejects it.
-async fn is_available(replica: Arc<Replica>, id: ReplicaId, member: Member) -> bool {
-    let hello = replica.me.hello(id, Purpose::Raft);
-    let known = &replica.reachability;
-    known.addresses.dial(&*replica.host.network, &member, &hello, known.connect_timeout).await.is_ok()
+/// Whether a majority of voters is caught up and available without this server. Only the leader can tell: a damaged
+/// server may have stopped applying entries, and then does not even know the others' addresses.
+async fn has_quorum_without_self(replica: &Replica) -> bool {
+    ask_leader(replica, LeaderRequest::CanQuarantine { server: replica.me.name.clone() }).await.is_ok()
 }
 
 #[cfg(test)]
