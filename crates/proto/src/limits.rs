@@ -39,8 +39,9 @@ pub const ENTRY_COMMANDS_MAX: usize = 16 << 10;
 pub const ENTRY_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of a frame between servers, in bytes.
 pub const PEER_FRAME_BYTES_MAX: usize = 16 << 20;
-/// A follower stops reading appends while roughly this many bytes of entries are waiting for its WAL.
-pub const APPENDS_BYTES_MAX: usize = 64 << 20;
+/// A follower stops reading appends while roughly this many bytes of entries are waiting for its WAL. They must
+/// fit in the spare segment, because the disk can fill up before another is allocated, and a failed append is fatal.
+pub const APPENDS_BYTES_MAX: usize = SEGMENT_BYTES_DEFAULT as usize / 2;
 /// Target size of a snapshot chunk, in bytes.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Maximum size of a snapshot frame, in bytes. Larger than a chunk because a producer's unconfirmed outcomes form one
@@ -298,10 +299,7 @@ const _: () = {
     assert!(CONTENT_BYTES_MAX * 8 <= OUTBOXES_BYTES_MAX, "several large messages must fit the outbox budget");
     assert!(BATCH_BYTES_MAX < ENTRY_BYTES_MAX, "a full batch must fit an entry");
     assert!(ENTRY_BYTES_MAX * 2 < PEER_FRAME_BYTES_MAX, "an append must carry at least one full entry");
-    assert!(
-        PEER_FRAME_BYTES_MAX * 2 <= APPENDS_BYTES_MAX,
-        "a follower must be able to read one append while it writes another"
-    );
+    assert!(ENTRY_BYTES_MAX * 2 <= APPENDS_BYTES_MAX, "a follower reads the next entry while it writes one");
     assert!(SNAPSHOT_CHUNK_BYTES * 2 < PEER_FRAME_BYTES_MAX, "a chunk must fit a frame");
     assert!(BACKUP_PART_BYTES + 64 < CLIENT_FRAME_BYTES_MAX, "a part of a backup must fit a frame");
     assert!(BATCH_COMMANDS_MAX <= ENTRY_COMMANDS_MAX && ENTRY_COMMANDS_MAX < 1 << 16, "ordinals are 16 bits");

@@ -265,6 +265,10 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
     settings.log_entries_kept = plan.retain_entries;
     settings.unflushed_bytes = plan.payload_cache;
     settings.log_bytes_kept = plan.segment_bytes / 2;
+    // As in production. The tiny segments of other plans would leave no pipelining to test.
+    if plan.fills_disks() {
+        settings.append_bytes = settings.append_bytes.min(plan.segment_bytes as usize / 2);
+    }
     settings.idle_delay = Duration::from_millis(plan.mix.idle_delay_ms);
     settings.run_cache_bytes = plan.cache_bytes;
     settings.log_cache_bytes = plan.cache_bytes;

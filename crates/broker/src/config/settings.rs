@@ -266,6 +266,7 @@ impl Settings {
         self.checkpoint_interval_bytes = share(8, self.checkpoint_interval_bytes);
         self.segment_bytes = share(32, self.segment_bytes);
         self.log_bytes_kept = self.log_bytes_kept.min(self.segment_bytes / 2);
+        self.append_bytes = self.append_bytes.min(self.segment_bytes as usize / 2);
         self.unflushed_bytes = share(32, self.unflushed_bytes);
         self.max_pending_bytes = share(32, self.max_pending_bytes as u64) as usize;
         self.checkpoint.segment_bytes = share(16, self.checkpoint.segment_bytes);

@@ -316,7 +316,7 @@ impl Plan {
     }
 
     /// Whether the plan has a `full-disk` fault, which requires large WAL segments.
-    pub(super) fn fills_disks(&self) -> bool {
+    pub(crate) fn fills_disks(&self) -> bool {
         self.faults.iter().any(|interval| matches!(interval.fault, Fault::Disk(DiskFault::FullDisk(..))))
     }
 
