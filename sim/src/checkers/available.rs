@@ -115,7 +115,7 @@ fn late_in_service(history: &History, plan: &Plan, waits: &[Wait<'_>], end: Dura
             if wait.accepted
                 && !wait.may_be_dropped
                 && arrived > service
-                && arrived > service + backlog_time(history, plan, wait)
+                && arrived > service + backlog_time(history, plan, wait.inbox, wait.to..wait.arrived.unwrap_or(NEVER))
             {
                 let arrived = arrived.as_secs_f64();
                 violations.push(format!("{send} was sent {stage} and was not delivered for {arrived:.3} s"));
@@ -125,14 +125,13 @@ fn late_in_service(history: &History, plan: &Plan, waits: &[Wait<'_>], end: Dura
     violations
 }
 
-/// Returns the network time allowed for the messages that were ahead of an accepted send in its inbox. The consumer sets
-/// the pace of these, so a backlog from the faults may outlast the service bound.
-fn backlog_time(history: &History, plan: &Plan, wait: &Wait<'_>) -> Duration {
-    let waiting = wait.to..wait.arrived.unwrap_or(NEVER);
+/// Returns the network time allowed for the messages that were delivered from an inbox while another was `waiting`. The
+/// consumer sets the pace of these, so a backlog from the faults may outlast the service bound.
+fn backlog_time(history: &History, plan: &Plan, of: Option<&str>, waiting: Range<Duration>) -> Duration {
     let mut ahead = BTreeSet::new();
     for entry in history.entries.iter().filter(|entry| waiting.contains(&entry.at)) {
         if let Observation::Delivered { inbox, offset, .. } = &entry.observation
-            && wait.inbox == Some(inbox.as_str())
+            && of == Some(inbox.as_str())
         {
             ahead.insert(*offset);
         }
@@ -158,9 +157,9 @@ fn overdue(history: &History, plan: &Plan) -> Vec<String> {
             Observation::Scheduled { send, after, .. } if at >= calm => {
                 due.insert(send, *at + Duration::from_millis(*after));
             }
-            Observation::Delivered { send: Some(send), .. } => {
+            Observation::Delivered { send: Some(send), inbox, .. } => {
                 let late = due.remove(send).map_or(Duration::ZERO, |due| at.saturating_sub(due));
-                if late > bound {
+                if late > bound && late > bound + backlog_time(history, plan, Some(inbox), *at - late..*at) {
                     let late = late.as_secs_f64();
                     violations.push(format!("the delayed message {send} arrived {late:.3} s after it was due"));
                 }
@@ -312,6 +311,13 @@ mod tests {
         };
         assert!(scheduled(41, 44).is_empty());
         assert!(scheduled(41, 45)[0].contains("arrived 2.000 s after it was due"));
+        let behind = vec![
+            (41, Observation::Scheduled { send: key(2), due: 7, after: 2000 }),
+            (43, delivered(1, 1, 1)),
+            (44, delivered(1, 2, 3)),
+            (45, delivered(1, 3, 2)),
+        ];
+        assert!(check("latency 40ms..40ms", &stages, behind).is_empty(), "its consumer has a backlog");
         assert!(scheduled(31, 45).is_empty(), "it may have become due while the cluster was healing");
     }
 

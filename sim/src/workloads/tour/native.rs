@@ -159,6 +159,9 @@ pub(super) async fn every_command(episode: &mut Episode, kinds: &[&str]) -> Step
         let may_be_malformed = is_malformed || matches!(command, Command::Consume { .. } | Command::OpenSession { .. });
         match episode.native_frame(&what, &bytes).await? {
             Reply::Rejected { error_code: ErrorCode::Malformed(_), .. } if may_be_malformed => {}
+            // The cluster raises its level only once every server has declared its own.
+            Reply::Rejected { error_code: ErrorCode::FeatureLevel { required, current }, .. }
+                if required == command.feature_level() && current < required => {}
             reply if !is_malformed && !matches!(reply, Reply::Rejected { request_id: None, .. }) => {}
             reply => return Err(Stop::Wrong(format!("{what} was answered with {reply:?}"))),
         }
