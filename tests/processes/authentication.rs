@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
+use mqtt_proto::v5;
 use restante_broker::{ADMIN_TOKEN_FILE, hash_token};
 use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, Identity, NamespaceQuota};
 use restante_proto::auth::{AuthFailure, Credentials, Secret};
@@ -16,6 +17,7 @@ use restante_proto::query::{Answer, Query};
 use restante_proto::{CLIENT_MAGIC, CLIENT_VERSIONS, ErrorCode, Name, RequestId, Timestamp, limits};
 use serde_json::{Value, json};
 
+use super::mqtt::client as mqtt;
 use crate::support::raw::Raw;
 use crate::support::{Cluster, run, signal, wait_for};
 
@@ -489,4 +491,22 @@ fn jwts_follow_the_key_rotation_of_the_provider() {
     admin.change(AccessChange::UpdateUser { user: name("carol"), roles: None, disabled: Some(true) });
     assert_eq!(closing_reason(open), ErrorCode::Unauthenticated(AuthFailure::Disabled));
     assert_eq!(after.failure(), AuthFailure::Disabled);
+}
+
+#[test]
+fn mqtt_client_logs_in_with_a_jwt() {
+    let (provider, key) = (Provider::start(), SigningKey::new(1));
+    provider.publish(&[&key]);
+    let mut cluster = prepare(1, &jwt_arguments(&provider.url));
+    let address = start(&mut cluster).address;
+    let connect = |signer: &SigningKey, changes| {
+        let password = Some(signer.sign(changes).expose().to_owned().into());
+        mqtt::Client::try_connect(&address, &v5::Connect { username: Some("any".into()), password, ..mqtt::clean("") })
+    };
+    let (mut client, connack) = connect(&key, json!({}));
+    assert_eq!(connack.reason_code, v5::ConnectReasonCode::Success, "{connack:?}");
+    client.publish("t", "x");
+    for (signer, changes) in [(&SigningKey::new(2), json!({})), (&key, json!({ "exp": 1 }))] {
+        assert_eq!(connect(signer, changes).1.reason_code, v5::ConnectReasonCode::NotAuthorized);
+    }
 }

@@ -3,14 +3,14 @@
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use mqtt_proto::Protocol;
 use mqtt_proto::v5::{self, DisconnectReasonCode as Code};
 use restante_broker::metrics::limits::Limit;
 use restante_broker::{Broker, Caller, Overtake, Pipeline, PoolPermit, Presented, SubmitError};
 use restante_proto::limits;
 use restante_runtime as runtime;
-use restante_runtime::{BoxFuture, Connection, Instant};
+use restante_runtime::{BoxFuture, Connection, Instant, TlsInfo};
 
 use crate::codec::{self, Encoder};
 use crate::failure::Failure;
@@ -32,9 +32,8 @@ pub async fn serve(broker: &Broker, prefix: Bytes, connection: Connection) {
     let Connection { reader, writer, peer, tls } = connection;
     let (mut input, mut output) = (Input::new(reader, &prefix), Output::new(writer));
     drop(prefix);
-    let presented = Presented { certificate: tls.and_then(|tls| tls.certificate), ..Presented::nothing(&peer) };
     // Boxed, so that idle connections do not pay for the size of these futures.
-    let last = match Box::pin(accept(broker, &mut input, presented)).await {
+    let last = match Box::pin(accept(broker, &mut input, &peer, tls)).await {
         Ok(mut accepted) => {
             let Accepted { caller, pipeline, session, keep_alive, .. } = &mut *accepted;
             Driver::new(caller, pipeline, session, *keep_alive).run(&mut input, &mut output).await;
@@ -52,8 +51,14 @@ pub async fn serve(broker: &Broker, prefix: Bytes, connection: Connection) {
 }
 
 /// Performs the handshake. Returns what to send to a client that is not accepted.
-async fn accept(broker: &Broker, input: &mut Input, presented: Presented) -> Result<Box<Accepted>, bytes::BytesMut> {
-    let (peer, mut output) = (presented.remote.clone(), Encoder::new(Protocol::V311, &Default::default()));
+async fn accept(
+    broker: &Broker,
+    input: &mut Input,
+    peer: &str,
+    tls: Option<TlsInfo>,
+) -> Result<Box<Accepted>, BytesMut> {
+    let presented = Presented { certificate: tls.and_then(|tls| tls.certificate), ..Presented::nothing(peer) };
+    let mut output = Encoder::new(Protocol::V311, &Default::default());
     let accepted = runtime::timeout(handshake::TIMEOUT, handshake::accept(broker, input, &mut output, presented)).await;
     let reason = match accepted.unwrap_or_else(|_| Err(Refused::Silently("the handshake has timed out".into()))) {
         Ok(accepted) => return Ok(Box::new(accepted)),

@@ -8,7 +8,7 @@ use restante_runtime as runtime;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 /// The size of a read doubles from the first of these to the second while reads fill it.
-const READ_BYTES: (usize, usize) = (256, 64 << 10);
+const READ_BYTES: (usize, usize) = (128, 64 << 10);
 /// How long a closing connection may take to send its last packets and see the client close.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 

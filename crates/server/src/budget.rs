@@ -20,7 +20,8 @@ const INPUT_BYTES: usize = 64 << 10;
 /// Resolves if the connection of `broker` fails to authenticate in time.
 pub(crate) async fn expired(broker: &Broker) {
     if broker.is_unauthenticated() {
-        runtime::sleep(TIMEOUT).await;
+        // Boxed, so that the connection does not keep the timer's memory afterwards.
+        Box::pin(runtime::sleep(TIMEOUT)).await;
     }
     if !broker.is_unauthenticated() {
         std::future::pending().await

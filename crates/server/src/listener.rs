@@ -12,7 +12,7 @@ use restante_proto::client::{REPLY_KIND, Reply};
 use restante_proto::{ErrorCode, limits};
 use restante_runtime as runtime;
 use restante_runtime::tls::{self, ServerTls, TlsError};
-use restante_runtime::{Connection, Event, Listener, TlsInfo, WatchReceiver};
+use restante_runtime::{BoxFuture, Connection, Event, Listener, TlsInfo, WatchReceiver};
 
 use crate::budget;
 use crate::eviction::evictable;
@@ -117,20 +117,32 @@ impl Accepted {
     }
 
     async fn serve(&mut self, broker: &Broker, connection: Connection) -> io::Result<()> {
+        // Boxed, so that an idle MQTT connection does not keep the memory that it took to detect its protocol.
+        let Some(mqtt) = Box::pin(self.dispatch(broker, connection)).await? else { return Ok(()) };
+        mqtt.await;
+        Ok(())
+    }
+
+    /// Detects the protocol and serves it. For MQTT, it returns the future that does so.
+    async fn dispatch<'a>(
+        &mut self,
+        broker: &'a Broker,
+        connection: Connection,
+    ) -> io::Result<Option<BoxFuture<'a, ()>>> {
         let Connection { reader, writer, peer, tls } = connection;
         let mut reader = FrameReader::new(reader, limits::CLIENT_FRAME_BYTES_MAX);
         let mut writer = FrameWriter(writer);
         let over_limit = self.permit.is_over_limit();
         let timeout = if over_limit && tls.is_none() { DETECT_TIMEOUT / 10 } else { DETECT_TIMEOUT };
-        let Ok(first) = runtime::timeout(timeout, reader.magic::<4>()).await else { return Ok(()) };
+        let Ok(first) = runtime::timeout(timeout, reader.magic::<4>()).await else { return Ok(None) };
         let first = first?;
         let Some(protocol) = Protocol::detect(first) else {
             tracing::debug!(peer, "unknown protocol: the connection started with {first:02x?}");
-            return Ok(());
+            return Ok(None);
         };
         if let Err(rejection) = check(broker.settings(), self.port, protocol, tls.as_ref()) {
             self.rejections.record(&peer, rejection.text());
-            return Box::pin(rejection.send(protocol, reader, writer)).await;
+            return Box::pin(rejection.send(protocol, reader, writer)).await.map(|()| None);
         }
         if over_limit && matches!(protocol, Protocol::Client | Protocol::Http | Protocol::Mqtt) {
             broker.metrics().hit(Limit::Connections);
@@ -139,14 +151,14 @@ impl Accepted {
         match protocol {
             Protocol::Client if over_limit => {
                 let error_code = ErrorCode::TooManyConnections { limit: broker.max_connections() as u64 };
-                writer.put(REPLY_KIND, &Reply::Rejected { request_id: None, error_code }).await
+                writer.put(REPLY_KIND, &Reply::Rejected { request_id: None, error_code }).await?;
             }
-            Protocol::Client => Box::pin(serve_client(broker, reader, writer, peer, tls)).await,
+            Protocol::Client => Box::pin(serve_client(broker, reader, writer, peer, tls)).await?,
             // Peers are admitted beyond the connection limit, so that client load cannot break the quorum.
-            Protocol::Peer if self.permit.admit_peer() => Box::pin(broker.serve_peer(reader, writer)).await,
-            Protocol::Peer => Ok(()),
+            Protocol::Peer if self.permit.admit_peer() => Box::pin(broker.serve_peer(reader, writer)).await?,
+            Protocol::Peer => {}
             // Every MQTT client reconnects after a plain close, but some give up on "server unavailable".
-            Protocol::Mqtt if over_limit => Ok(()),
+            Protocol::Mqtt if over_limit => {}
             Protocol::Http | Protocol::Mqtt | Protocol::Tls => {
                 // The bytes already read are the start of the request or handshake.
                 let (reader, rest) = reader.into_parts();
@@ -154,11 +166,11 @@ impl Accepted {
                 drop(rest);
                 if proxy_protocol::is_header(&prefix) {
                     self.rejections.record(&peer, "a PROXY protocol header, but not from one of --trusted-proxies");
-                    return Ok(());
+                    return Ok(None);
                 }
                 let connection = Connection { reader, writer: writer.0, peer, tls };
                 if let (Protocol::Tls, Some(tls)) = (protocol, &broker.settings().tls) {
-                    return self.serve_tls(broker, tls, prefix, connection).await;
+                    return self.serve_tls(broker, tls, prefix, connection).await.map(|()| None);
                 }
                 let (prefix, connection) = if protocol == Protocol::Mqtt {
                     (prefix.into(), connection)
@@ -166,13 +178,13 @@ impl Accepted {
                     self.permit.mark_http();
                     let http =
                         restante_http::serve(broker.clone(), prefix.into(), connection, over_limit, broker.stopping());
-                    let Some(websocket) = Box::pin(http).await? else { return Ok(()) };
+                    let Some(websocket) = Box::pin(http).await? else { return Ok(None) };
                     (bytes::Bytes::new(), websocket)
                 };
-                Box::pin(restante_mqtt::serve(broker, prefix, connection)).await;
-                Ok(())
+                return Ok(Some(Box::pin(restante_mqtt::serve(broker, prefix, connection))));
             }
         }
+        Ok(None)
     }
 
     /// Performs the TLS handshake and serves the protocol inside.
@@ -182,7 +194,7 @@ impl Accepted {
         tls: &'a ServerTls,
         prefix: Vec<u8>,
         connection: Connection,
-    ) -> runtime::BoxFuture<'a, io::Result<()>> {
+    ) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
             let peer = connection.peer.clone();
             let accepted = runtime::timeout(HANDSHAKE_TIMEOUT, Box::pin(tls.accept(&prefix, connection))).await?;

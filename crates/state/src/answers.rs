@@ -393,7 +393,7 @@ impl StateMachine {
         found.sort_by_cached_key(order);
         let subscriptions = found.into_iter().filter_map(|(key, filter, Subscribed { when_full, by })| {
             let (subscriber, filter) = (self.registry.get(key), Name::new(filter).ok()?);
-            let suspended = by.as_ref().is_some_and(|by| self.is_suspended(by, subscriber, &filter));
+            let suspended = by.as_ref().is_some_and(|by| self.access.is_suspended(by, subscriber, &filter));
             Some(Ok(Subscription {
                 subscriber: subscriber.address(),
                 subscriber_id: subscriber.id,

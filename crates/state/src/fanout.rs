@@ -7,7 +7,7 @@ use restante_proto::client::SendFailure;
 use restante_proto::command::without_trace_headers;
 use restante_proto::limits::{FANOUT_ENTRY_MAX, FANOUT_MAX, LAST_VALUES_MAX, SCHEDULED_MAX};
 use restante_proto::sharing::{DeliveryOutcome, LastValue, SendOptions, Target, Unreached, WhenFull};
-use restante_proto::{ErrorCode, Name, NamespaceId, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
+use restante_proto::{ErrorCode, NamespaceId, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
 use rustc_hash::FxHashMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -256,14 +256,14 @@ impl StateMachine {
     /// subscriber has no policy if all of its matching subscriptions are suspended. The search stops one past the fan-out
     /// limit.
     pub(super) fn subscribers(
-        &self,
+        &mut self,
         namespace: NamespaceId,
         topic: Option<&str>,
     ) -> (Vec<(u32, Option<WhenFull>)>, usize) {
         match topic {
-            Some(topic) => self
-                .topics
-                .recipients(namespace, topic, |subject, key| self.is_suspended(subject, self.registry.get(key), topic)),
+            Some(topic) => self.topics.recipients(namespace, topic, |subject, key| {
+                self.access.is_suspended(subject, self.registry.get(key), topic)
+            }),
             None => {
                 let clients = self.registry.names(namespace).oldest_clients().take(FANOUT_MAX);
                 let clients: Vec<_> = clients.map(|key| (key, Some(WhenFull::Skip))).collect();
@@ -352,8 +352,8 @@ impl StateMachine {
         let deadlines = [options.deadline.map(Deadline::elapsed), end_of_ttl];
         let expires_at = deadlines.into_iter().flatten().min_by_key(|deadline| deadline.remaining_ms(self.stamp()));
         let due = due.map(|due| due.to_utc(self.stamp()));
-        let topic = if let Target::Topic(name) = send.to { Name::new(name).ok() } else { None };
-        let extra = Extra { topic, tracked, receipt: None, expires_at, due, priority: options.priority };
+        let topic = if let Target::Topic(name) = send.to { Some(name) } else { None };
+        let extra = Extra { topic: None, tracked, receipt: None, expires_at, due, priority: options.priority };
         let run = Run {
             producer,
             sequence,
@@ -364,7 +364,7 @@ impl StateMachine {
             sizes: Sizes::new(send.sizes),
             pending,
             retained: 0,
-            extra: (extra != Extra::default()).then(|| Box::new(extra)),
+            extra: self.messages.extras.share(topic, extra),
         };
         self.messages.insert(context.id, run, context.entry, send.contents);
         expires_at

@@ -27,7 +27,7 @@ use super::records::{
 use super::registry::{Destination, Role};
 use super::servers::{Progress, ServerEntry, ServerHistory};
 use super::store::{RecordStore, SharedStore};
-use super::topics::{ClientConfig, Subscribed, Subscribers, Topic};
+use super::topics::{ClientConfig, Subscribed, Topic};
 
 /// Counters in a checkpoint must be below this, so that adding to them cannot overflow.
 const COUNTER_MAX: u64 = u64::MAX / 8;
@@ -179,14 +179,7 @@ impl Loader {
                 if self.state.topics.id_of(record.namespace, &name).is_some() {
                     return Err(LoadError::Inconsistent("two topics have the same name"));
                 }
-                let topic = Topic {
-                    namespace: record.namespace,
-                    name,
-                    request_id: record.request_id,
-                    subscribers: Subscribers::new(),
-                    observed: Observed::default(),
-                };
-                self.state.topics.insert(id, topic);
+                self.state.topics.insert(id, Topic::new(record.namespace, name, record.request_id));
             }
             Kind::Subscriber => {
                 let subscribed = records::decode_all(value).map_err(bad("subscriber"))?;
@@ -302,13 +295,15 @@ impl Loader {
     fn subscriber(&mut self, id: Id, registration: Id, subscribed: Subscribed) -> Result<(), LoadError> {
         let state = &mut self.state;
         let client = state.registry.any_key(registration);
-        let (Some(key), Some(topic)) = (client, state.topics.get_mut(id)) else {
+        let (Some(key), Some(topic)) = (client, state.topics.get(id)) else {
             return Err(LoadError::Inconsistent("a subscriber record refers to a missing client or topic"));
         };
         if topic.namespace != state.registry.get(key).namespace {
             return Err(LoadError::Inconsistent("a subscriber is in another namespace than its topic"));
         }
-        topic.subscribers.insert(registration, (key, subscribed.clone()));
+        if let Some(subscribers) = state.topics.subscribers_mut(id) {
+            subscribers.insert(registration, (key, subscribed.clone()));
+        }
         config(state, key)?.topics.insert(id, subscribed);
         Ok(())
     }

@@ -17,7 +17,7 @@ use super::queue::ready::ReadyRange;
 use super::records::Kind;
 use super::remembered::{KeyedSend, RequestResult};
 use super::run_store::RunStore;
-use super::runs::Run;
+use super::runs::{Run, TopicExtras};
 use super::store::SharedStore;
 use super::table::{CHANGED_ROW_BYTES, Row, Summary, Table};
 use super::timers::{TimerCounts, Timers};
@@ -87,6 +87,7 @@ impl MessagesRecord {
 #[derive(Debug, Default)]
 pub(super) struct Messages {
     pub runs: RunStore,
+    pub extras: TopicExtras,
     pub spans: Spans,
     pub retained: Table<2, RetainedMessage>,
     pub timers: Timers,
@@ -113,6 +114,7 @@ impl Messages {
     pub fn described(store: &SharedStore, record: &MessagesRecord, applied: u64) -> Self {
         Self {
             runs: RunStore::open(Table::open(store.clone(), record.runs), applied),
+            extras: TopicExtras::default(),
             spans: Table::open(store.clone(), record.spans),
             retained: Table::open(store.clone(), record.retained),
             timers: Timers::new(Table::open(store.clone(), record.timers), record.timer_counts),

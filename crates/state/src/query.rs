@@ -558,7 +558,7 @@ impl StateMachine {
         let mut topics = topics.filter(|topic| grants.allows(Action::Monitor, Kind::Topic, &topic.name));
         let info = |topic: &Topic| TopicInfo {
             name: topic.name.clone(),
-            subscribers: topic.subscribers.len() as u64,
+            subscribers: topic.subscribers().len() as u64,
             retained: self
                 .registry
                 .topic_key(topic.namespace, &topic.name)
@@ -580,7 +580,7 @@ impl StateMachine {
         let topic = self.topics.get(self.topics.id_of(grants.namespace(), topic)?)?;
         let after = after.map_or(Bound::Unbounded, Bound::Excluded);
         let subscribers =
-            topic.subscribers.range((after, Bound::Unbounded)).map(|(_, (key, _))| self.registry.get(*key));
+            topic.subscribers().range((after, Bound::Unbounded)).map(|(_, (key, _))| self.registry.get(*key));
         let mut subscribers =
             subscribers.filter(|subscriber| subscriber.role == Role::Client && is_visible(grants, subscriber));
         let info = |client: &Destination| Subscriber { name: client.name.clone(), registration: client.id };

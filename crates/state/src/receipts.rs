@@ -7,6 +7,8 @@
 //! A slot in the sender's inbox is reserved when the send is accepted. An ack therefore never blocks, and a receipt is
 //! never lost to a full inbox.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use restante_proto::client::SendFailure;
 use restante_proto::limits::RECEIPTS_RESENT_MAX;
@@ -188,7 +190,7 @@ impl StateMachine {
             sizes: Sizes::new(&[0]),
             pending: 1,
             retained: 0,
-            extra: Some(Box::new(Extra { receipt: Some(receipt), ..Extra::default() })),
+            extra: Some(Arc::new(Extra { receipt: Some(receipt), ..Extra::default() })),
         };
         self.messages.insert(id, run, &Bytes::new(), &[]);
         self.count_received(owner, 1);

@@ -152,7 +152,7 @@ impl StateMachine {
     pub(super) fn add_copies(&mut self, span: Span, copies: u32) -> io::Result<()> {
         self.messages.update(span.run, |run| {
             run.pending = run.pending.saturating_add(copies);
-            if let Some(tracked) = run.extra.as_mut().and_then(|extra| extra.tracked.as_mut())
+            if let Some(Some(tracked)) = run.tracked_mut()
                 && span.copy == CopyKind::Sent
             {
                 tracked.copies = tracked.copies.saturating_add(copies);
@@ -168,15 +168,16 @@ impl StateMachine {
             let bytes = run.sizes.sum(run.indexes(span)?);
             let pending = run.pending.checked_sub(span.count.into());
             run.pending = pending.ok_or_else(|| inconsistent("a run has more copies than it counts"))?;
-            let Some(extra) = &mut run.extra else { return Ok((bytes, None, None)) };
-            if let Some(tracked) = extra.tracked.as_mut().filter(|_| span.copy == CopyKind::Sent) {
+            let expires_at = run.extra.as_ref().and_then(|extra| extra.expires_at).filter(|_| run.pending == 0);
+            let (message, sent_by, sequence) = (span.run, run.producer, run.sequence);
+            let Some(progress) = run.tracked_mut() else { return Ok((bytes, expires_at, None)) };
+            if let Some(tracked) = progress.as_mut().filter(|_| span.copy == CopyKind::Sent) {
                 reason.into_iter().for_each(|reason| reason.count_in(&mut tracked.outcome));
                 tracked.copies = tracked.copies.saturating_sub(1);
             }
-            let (message, sent_by, sequence) = (span.run, run.producer, run.sequence);
-            let tracked = extra.tracked.take_if(|tracked| tracked.copies == 0);
+            let tracked = progress.take_if(|tracked| tracked.copies == 0);
             let receipt = tracked.map(|tracked| DueReceipt { message, sent_by, sequence, tracked });
-            Ok((bytes, extra.expires_at.filter(|_| run.pending == 0), receipt))
+            Ok((bytes, expires_at, receipt))
         })?;
         if let Some(expires_at) = expires_at {
             self.messages.timers.remove(expiry_key(expires_at, span.run))?;

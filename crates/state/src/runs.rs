@@ -6,10 +6,12 @@
 
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 
 use restante_proto::limits::{CONTENT_BYTES_MAX, RUN_MESSAGES_MAX};
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt};
 use restante_proto::{Id, Name, ProducerId, Sequence, Time, Timestamp};
+use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
 use super::deadline::Deadline;
@@ -37,7 +39,7 @@ pub(super) struct Run {
     pub pending: u32,
     /// Number of acked copies that inboxes retain.
     pub retained: u32,
-    pub extra: Option<Box<Extra>>,
+    pub extra: Option<Arc<Extra>>,
 }
 
 impl Row for Run {
@@ -59,6 +61,32 @@ pub(super) struct Extra {
     /// When the delay ends.
     pub due: Option<Timestamp>,
     pub priority: u8,
+}
+
+/// The [`Extra`] of the plain publishes to each recent topic, which their runs share.
+#[derive(Debug, Default)]
+pub(super) struct TopicExtras(FxHashMap<Name, Arc<Extra>>);
+
+impl TopicExtras {
+    /// All topics are forgotten when there are this many.
+    const TOPICS_MAX: usize = 1024;
+
+    /// Adds `topic` to `extra`, and returns the result unless it is empty.
+    pub fn share(&mut self, topic: Option<&str>, extra: Extra) -> Option<Arc<Extra>> {
+        let is_plain = extra == Extra::default();
+        let Some(topic) = topic else { return (!is_plain).then(|| Arc::new(extra)) };
+        if is_plain && let Some(shared) = self.0.get(topic) {
+            return Some(shared.clone());
+        }
+        let extra = Arc::new(Extra { topic: Name::new(topic).ok(), ..extra });
+        if is_plain && let Some(topic) = &extra.topic {
+            if self.0.len() == Self::TOPICS_MAX {
+                self.0.clear();
+            }
+            self.0.insert(topic.clone(), extra.clone());
+        }
+        Some(extra)
+    }
 }
 
 /// The progress towards a delivery receipt.
@@ -139,6 +167,11 @@ impl Run {
 
     pub fn wants_receipt(&self) -> bool {
         self.extra.as_ref().is_some_and(|extra| extra.tracked.is_some())
+    }
+
+    /// The progress towards a delivery receipt, if there is any. Asking does not copy a shared [`Extra`].
+    pub fn tracked_mut(&mut self) -> Option<&mut Option<Tracked>> {
+        self.extra.as_mut().filter(|extra| extra.tracked.is_some()).map(|extra| &mut Arc::make_mut(extra).tracked)
     }
 
     /// When the run entered the inboxes.

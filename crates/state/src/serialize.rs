@@ -246,7 +246,8 @@ pub(super) fn dirty_key(state: &StateMachine, dirty: &DirtyKey, to: &mut Vec<Cha
             records::key(Kind::Topic, &[id.0])
         }
         DirtyKey::Subscriber(id, registration) => {
-            if let Some((_, subscribed)) = state.topics.get(*id).and_then(|topic| topic.subscribers.get(registration)) {
+            if let Some((_, subscribed)) = state.topics.get(*id).and_then(|topic| topic.subscribers().get(registration))
+            {
                 subscriber(*id, *registration, subscribed, to);
             }
             records::key(Kind::Subscriber, &[id.0, registration.0])

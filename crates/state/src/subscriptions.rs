@@ -6,13 +6,12 @@
 use std::io;
 
 use super::StateMachine;
-use super::activity::Observed;
 use super::apply::{CommandContext, EffectSink, RequestError};
 use super::checkpoint::DirtyKey;
 use super::delayed::topic_schedule;
 use super::effect::Response;
 use super::revisions::Revisions;
-use super::topics::{ClientConfig, Filter, Subscribed, Subscribers, Topic, TopicId};
+use super::topics::{ClientConfig, Filter, Subscribed, Topic, TopicId};
 use restante_proto::limits::{FANOUT_MAX, RETAINED_MESSAGES_MAX, SUBSCRIPTIONS_MAX, TOPICS_MAX};
 use restante_proto::sharing::{ClientUpdate, InboxSettings};
 use restante_proto::{BadName, ErrorCode, Name, NameKind, RequestId};
@@ -49,8 +48,7 @@ impl StateMachine {
         if self.topics.len() >= TOPICS_MAX {
             return Err(ErrorCode::TooManyTopics { limit: TOPICS_MAX });
         }
-        let (subscribers, observed) = (Subscribers::new(), Observed::default());
-        self.topics.insert(id, Topic { namespace, name, request_id, subscribers, observed });
+        self.topics.insert(id, Topic::new(namespace, name, request_id));
         self.changes.touch(DirtyKey::Topic(id));
         Ok(id)
     }
@@ -70,7 +68,7 @@ impl StateMachine {
         };
         self.remove_topic_log(context.namespace(), name, emit)?;
         self.changes.touch(DirtyKey::Topic(id));
-        for (subscriber, (key, _)) in topic.subscribers {
+        for (&subscriber, &(key, _)) in topic.subscribers() {
             if let Some(config) = &mut self.registry.get_mut(key).config {
                 config.topics.remove(&id);
             }
@@ -118,26 +116,23 @@ impl StateMachine {
         match change {
             ClientUpdate::Subscribe(name, when_full) => {
                 let existing = self.topics.id_of(context.namespace(), name).and_then(|id| self.topics.get(id));
-                if !existing.is_some_and(|topic| topic.subscribers.contains_key(&subscriber)) {
+                if !existing.is_some_and(|topic| topic.subscribers().contains_key(&subscriber)) {
                     if is_at_limit {
                         return Err(too_many);
                     }
-                    if existing.is_some_and(|topic| topic.subscribers.len() >= FANOUT_MAX) {
+                    if existing.is_some_and(|topic| topic.subscribers().len() >= FANOUT_MAX) {
                         return Err(ErrorCode::TopicFull { limit: FANOUT_MAX as u64 });
                     }
                 }
                 let id = self.ensure_topic(context, name)?;
-                self.topics
-                    .get_mut(id)
-                    .ok_or(ErrorCode::NoSuchTopic)?
-                    .subscribers
-                    .insert(subscriber, (key, subscribed(when_full)));
+                let subscribers = self.topics.subscribers_mut(id).ok_or(ErrorCode::NoSuchTopic)?;
+                subscribers.insert(subscriber, (key, subscribed(when_full)));
                 self.config_mut(key).topics.insert(id, subscribed(when_full));
                 self.changes.touch(DirtyKey::Subscriber(id, subscriber));
             }
             ClientUpdate::Unsubscribe(name) => {
                 let id = self.topics.id_of(context.namespace(), name).ok_or(ErrorCode::NoSuchTopic)?;
-                if self.topics.get_mut(id).ok_or(ErrorCode::NoSuchTopic)?.subscribers.remove(&subscriber).is_some() {
+                if self.topics.subscribers_mut(id).ok_or(ErrorCode::NoSuchTopic)?.remove(&subscriber).is_some() {
                     self.config_mut(key).topics.remove(&id);
                     self.changes.touch(DirtyKey::Subscriber(id, subscriber));
                 }
@@ -171,7 +166,8 @@ impl StateMachine {
     /// Removes a filter subscription of a client or a queue, if it exists.
     pub(super) fn remove_filter(&mut self, key: u32, filter: &str) {
         let subscriber = self.registry.get_mut(key);
-        if let Some((filter, _)) = subscriber.config.as_mut().and_then(|config| config.filters.remove_entry(filter)) {
+        if subscriber.config.as_mut().is_some_and(|config| config.filters.remove(filter).is_some()) {
+            let filter = Filter::from(filter);
             self.topics.unsubscribe(subscriber.namespace, &filter, subscriber.id);
             self.changes.touch(DirtyKey::Subscription(subscriber.id, filter));
         }
@@ -186,12 +182,12 @@ impl StateMachine {
             self.changes.touch(DirtyKey::Settings(registration));
         }
         for id in config.topics.into_keys() {
-            if let Some(topic) = self.topics.get_mut(id) {
-                topic.subscribers.remove(&registration);
+            if let Some(subscribers) = self.topics.subscribers_mut(id) {
+                subscribers.remove(&registration);
             }
             self.changes.touch(DirtyKey::Subscriber(id, registration));
         }
-        for filter in config.filters.into_keys() {
+        for (filter, _) in config.filters {
             self.topics.unsubscribe(namespace, &filter, registration);
             self.changes.touch(DirtyKey::Subscription(registration, filter));
         }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use litemap::LiteMap;
+use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
 use super::activity::Observed;
@@ -21,7 +23,7 @@ pub(super) type Filter = Arc<str>;
 pub(super) type Subscribers = BTreeMap<Id, (u32, Subscribed)>;
 
 /// One subscription, without its subscriber and its filter.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Subscribed {
     pub when_full: WhenFull,
     /// The user who made it.
@@ -30,6 +32,10 @@ pub(super) struct Subscribed {
 
 /// Recipient searches stop one past the fan-out limit, which is enough to detect that it is exceeded.
 const RECIPIENT_SEARCH_LIMIT: usize = FANOUT_MAX + 1;
+/// The cache of matches is emptied when it has this many topics.
+const CACHED_TOPICS_MAX: usize = 1024;
+/// A topic with more subscriptions is not cached. Its search is cheap beside its fan-out.
+const CACHED_SUBSCRIPTIONS_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Topic {
@@ -37,8 +43,19 @@ pub(super) struct Topic {
     pub name: Name,
     /// The request that created the topic.
     pub request_id: RequestId,
-    pub subscribers: Subscribers,
+    /// Changed only through [`Topics::subscribers_mut`].
+    subscribers: Subscribers,
     pub observed: Observed,
+}
+
+impl Topic {
+    pub fn new(namespace: NamespaceId, name: Name, request_id: RequestId) -> Self {
+        Self { namespace, name, request_id, subscribers: Subscribers::new(), observed: Observed::default() }
+    }
+
+    pub fn subscribers(&self) -> &Subscribers {
+        &self.subscribers
+    }
 }
 
 /// All topics and filter subscriptions.
@@ -47,6 +64,31 @@ pub(super) struct Topics {
     by_id: BTreeMap<TopicId, Topic>,
     by_name: BTreeMap<NamespaceId, BTreeMap<Name, TopicId>>,
     filters: BTreeMap<NamespaceId, Filters>,
+    /// The matches of recently published topics. Every change to a subscription empties it.
+    cache: FxHashMap<Box<str>, (NamespaceId, Matches)>,
+}
+
+/// The subscriptions that match a topic.
+#[derive(Debug, PartialEq, Eq)]
+struct Matches {
+    /// Each with the id and the key of its subscriber.
+    subscriptions: Vec<(Id, u32, Subscribed)>,
+    /// The work of finding them. A cached result counts the same, so that the cache has no effect on the state.
+    lookups: usize,
+}
+
+impl Matches {
+    fn recipients(&self, is_suspended: impl Fn(&Arc<Subject>, u32) -> bool) -> (Vec<(u32, Option<WhenFull>)>, usize) {
+        let rank = |(id, key, Subscribed { when_full, by }): &(Id, u32, Subscribed)| {
+            (*id, by.as_ref().is_some_and(|by| is_suspended(by, *key)), *when_full, *key)
+        };
+        let mut found: Vec<_> = self.subscriptions.iter().map(rank).collect();
+        found.sort();
+        found.dedup_by_key(|(id, ..)| *id);
+        let found = found.into_iter().take(RECIPIENT_SEARCH_LIMIT);
+        let found = found.map(|(_, is_suspended, when_full, key)| (key, (!is_suspended).then_some(when_full)));
+        (found.collect(), self.lookups)
+    }
 }
 
 /// The filter subscriptions of one namespace.
@@ -57,7 +99,7 @@ type Filters = BTreeMap<Filter, Subscribers>;
 pub(super) struct ClientConfig {
     pub revisions: Revisions,
     pub topics: BTreeMap<TopicId, Subscribed>,
-    pub filters: BTreeMap<Filter, Subscribed>,
+    pub filters: LiteMap<Filter, Subscribed>,
     pub settings: InboxSettings,
 }
 
@@ -87,6 +129,11 @@ impl Topics {
 
     pub fn get_mut(&mut self, id: TopicId) -> Option<&mut Topic> {
         self.by_id.get_mut(&id)
+    }
+
+    pub fn subscribers_mut(&mut self, id: TopicId) -> Option<&mut Subscribers> {
+        self.cache.clear();
+        self.get_mut(id).map(|topic| &mut topic.subscribers)
     }
 
     /// The first topic whose id is at least `id`.
@@ -120,6 +167,7 @@ impl Topics {
 
     pub fn remove(&mut self, id: TopicId) -> Option<Topic> {
         let topic = self.by_id.remove(&id)?;
+        self.cache.clear();
         remove_nested(&mut self.by_name, &topic.namespace, &topic.name);
         Some(topic)
     }
@@ -132,10 +180,12 @@ impl Topics {
         key: u32,
         subscribed: Subscribed,
     ) {
+        self.cache.clear();
         self.filters.entry(namespace).or_default().entry(filter).or_default().insert(registration, (key, subscribed));
     }
 
     pub fn unsubscribe(&mut self, namespace: NamespaceId, filter: &Filter, registration: RegistrationId) {
+        self.cache.clear();
         if let Some(filters) = self.filters.get_mut(&namespace) {
             remove_nested(filters, filter, &registration);
             if filters.is_empty() {
@@ -148,25 +198,34 @@ impl Topics {
     /// [`RECIPIENT_SEARCH_LIMIT`]. Each has the strictest policy of its subscriptions that are not suspended, if there
     /// are any. Also returns the number of lookups, which counts against the entry's work budget even if nothing matched.
     pub fn recipients(
-        &self,
+        &mut self,
         namespace: NamespaceId,
         topic: &str,
         is_suspended: impl Fn(&Arc<Subject>, u32) -> bool,
     ) -> (Vec<(u32, Option<WhenFull>)>, usize) {
-        let mut found = Vec::new();
+        if let Some((_, cached)) = self.cache.get(topic).filter(|(owner, _)| *owner == namespace) {
+            debug_assert_eq!(*cached, self.search(namespace, topic));
+            return cached.recipients(is_suspended);
+        }
+        let matches = self.search(namespace, topic);
+        let recipients = matches.recipients(is_suspended);
+        if matches.subscriptions.len() <= CACHED_SUBSCRIPTIONS_MAX {
+            if self.cache.len() == CACHED_TOPICS_MAX {
+                self.cache.clear();
+            }
+            self.cache.insert(topic.into(), (namespace, matches));
+        }
+        recipients
+    }
+
+    fn search(&self, namespace: NamespaceId, topic: &str) -> Matches {
+        let mut subscriptions = Vec::new();
         let prefixes_visited = self.visit_matches(namespace, topic, &mut |_, subscribers| {
             // The oldest N subscribers overall are among the oldest N of each filter.
-            found.extend(subscribers.iter().take(RECIPIENT_SEARCH_LIMIT).map(
-                |(id, (key, Subscribed { when_full, by }))| {
-                    (*id, by.as_ref().is_some_and(|by| is_suspended(by, *key)), *when_full, *key)
-                },
-            ));
+            let oldest = subscribers.iter().take(RECIPIENT_SEARCH_LIMIT);
+            subscriptions.extend(oldest.map(|(id, (key, subscribed))| (*id, *key, subscribed.clone())));
         });
-        let lookups = prefixes_visited + found.len();
-        found.sort();
-        found.dedup_by_key(|(id, ..)| *id);
-        let found = found.into_iter().take(RECIPIENT_SEARCH_LIMIT);
-        (found.map(|(_, is_suspended, when_full, key)| (key, (!is_suspended).then_some(when_full))).collect(), lookups)
+        Matches { lookups: prefixes_visited + subscriptions.len(), subscriptions }
     }
 
     /// The subscriptions that match a topic, with the subscriber's key and the filter: of each filter, the first `limit`
@@ -277,6 +336,24 @@ mod tests {
             topics.unsubscribe(NAMESPACE, &filter.as_str().into(), Id(n as u64));
         }
         assert!(topics.filters.is_empty());
+    }
+
+    #[test]
+    fn recipients_follow_every_change_to_a_subscription() {
+        let mut topics = Topics::default();
+        let count = |topics: &mut Topics, namespace| topics.recipients(namespace, "a", |_, _| false).0.len();
+        topics.insert(Id(9), Topic::new(NAMESPACE, Name::new("a").unwrap(), 0));
+        assert_eq!(count(&mut topics, NAMESPACE), 0);
+        topics.subscribe(NAMESPACE, "*".into(), Id(1), 1, SKIP);
+        assert_eq!(count(&mut topics, NAMESPACE), 1);
+        assert_eq!(count(&mut topics, NamespaceId(7)), 0);
+        assert_eq!(count(&mut topics, NAMESPACE), 1);
+        topics.subscribers_mut(Id(9)).unwrap().insert(Id(2), (2, SKIP));
+        assert_eq!(count(&mut topics, NAMESPACE), 2);
+        topics.unsubscribe(NAMESPACE, &"*".into(), Id(1));
+        assert_eq!(count(&mut topics, NAMESPACE), 1);
+        topics.remove(Id(9));
+        assert_eq!(count(&mut topics, NAMESPACE), 0);
     }
 
     #[test]

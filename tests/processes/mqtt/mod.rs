@@ -2,7 +2,7 @@
 //!
 //! To show that a message does not arrive, a test sends a later one and expects that first.
 
-mod client;
+pub mod client;
 
 use mqtt_proto::v5::{self, ConnectReasonCode, DisconnectReasonCode as Code, Packet, SubscribeReasonCode};
 use mqtt_proto::{QoS, QosPid};
@@ -203,6 +203,25 @@ fn shared_subscription_reassigns_at_qos_1_but_not_at_qos_2() {
 }
 
 #[test]
+fn group_queue_is_deleted_with_a_last_member_that_is_connected() {
+    let (_cluster, address) = single();
+    let api = Api(address.clone());
+    let take_over = || Client::connect(&address, &clean("member"), false).disconnect();
+    let deregister = || _ = api.bodiless("DELETE", "/clients/member", 204);
+    for remove in [&take_over as &dyn Fn(), &deregister] {
+        let mut member = Client::connect(&address, &persistent("member"), false);
+        member.subscribe("$share/g/jobs", QoS::Level1);
+        // A delivery shows that its consumer is attached, and a later publish that its ack is applied.
+        Client::connect(&address, &clean("publisher"), false).publish("jobs", "x");
+        member.take();
+        member.publish("other", "x");
+        remove();
+        member.expect_disconnect(Code::SessionTakenOver);
+        assert_eq!(api.get("/queues")["queues"], json!([]));
+    }
+}
+
+#[test]
 fn queue_keeps_the_unacked_messages_of_a_session_that_ends() {
     let (_cluster, address) = single();
     let api = Api(address.clone());
@@ -307,6 +326,35 @@ fn backlog_beyond_every_window_is_accepted() {
     assert!(matches!(publisher.next(), Packet::Connack(_)));
     (1..=5000).for_each(|id| publisher.expect(v5::Pubrec::new_success(pid(id))));
     publisher.publish("t", &"x".repeat(1 << 20));
+}
+
+#[test]
+fn connack_imposes_nothing_that_clients_mishandle() {
+    let (_cluster, address) = single();
+    let mut connect = v5::Connect { keep_alive: u16::MAX, clean_start: false, ..clean("amqtt/1") };
+    connect.properties.topic_alias_max = Some(10);
+    let (mut client, v5::Connack { properties, .. }) = Client::try_connect(&address, &connect);
+    assert_eq!((properties.receive_max, properties.server_keep_alive, properties.max_qos), (None, None, None));
+    assert_eq!((properties.assigned_client_id, properties.server_reference), (None, None));
+    // MQTT.js resends into a new session.
+    client.publish_packet(v5::Publish { dup: true, ..retained("t", "x") });
+    client.subscribe("t", QoS::Level0);
+    assert_eq!(client.receive().properties.topic_alias, None);
+    // Without an expiry the session ends with its connection, although Clean Start is 0.
+    client.disconnect();
+    Client::connect(&address, &connect, false);
+}
+
+#[test]
+fn server_without_a_leader_closes_without_a_connack() {
+    let mut cluster = ready_cluster(3, &[], &[]);
+    [1, 2].into_iter().for_each(|server| cluster.kill(server));
+    let mut client = Client::open(&cluster.address(0));
+    client.send(persistent("device"));
+    assert_eq!(client.try_next(), None);
+    cluster.start_server(1);
+    let (_, connack) = Client::try_connect(&cluster.address(0), &persistent("device"));
+    assert_eq!(connack.reason_code, ConnectReasonCode::Success);
 }
 
 #[test]

@@ -11,6 +11,7 @@ use mqtt_proto::{Pid, Protocol, QosPid, TopicName};
 use restante_broker::{OutgoingMessage, leading_run};
 use restante_proto::client::OutcomeRun;
 use restante_proto::{ProducerId, SendOutcome, SendRejection, Sequence, frame};
+use rustc_hash::FxHashMap;
 
 use crate::codec::Encoder;
 use crate::failure::{Failure, reason_string};
@@ -22,6 +23,8 @@ pub(crate) const TOPIC_ALIAS_MAX: u16 = 64;
 const IN_FLIGHT_MAX: usize = 1024;
 /// Memory that a waiting message takes besides its content, in bytes.
 const MESSAGE_OVERHEAD_BYTES: usize = 256;
+/// The usual size of a send command without its content, in bytes.
+const COMMAND_BYTES: usize = 64;
 
 /// The publishes of one connection.
 #[derive(Debug)]
@@ -39,7 +42,7 @@ pub(super) struct Inbound {
     /// Whether a send has failed, so that nothing is submitted until [`Self::resume`].
     is_paused: bool,
     /// The QoS 2 packet ids that are not released, and whether each one's message is stored.
-    received: BTreeMap<u16, bool>,
+    received: FxHashMap<u16, bool>,
     aliases: BTreeMap<u16, TopicName>,
     /// The reason for the latest denial.
     denial: Option<String>,
@@ -119,7 +122,10 @@ impl Inbound {
 
     /// Appends the commands for the messages that may be submitted now.
     pub fn submit(&mut self, commands: &mut Vec<Bytes>) {
-        let end = self.messages.len().min(self.in_flight_max);
+        let (end, mut encoded) = (self.messages.len().min(self.in_flight_max), BytesMut::new());
+        if !self.is_paused && self.submitted < end {
+            encoded.reserve(self.messages.range(self.submitted..end).map(|it| it.content.len() + COMMAND_BYTES).sum());
+        }
         while !self.is_paused && self.submitted < end {
             let numbers =
                 (self.producer, Sequence(self.confirmed + 1 + self.submitted as u64), Sequence(self.confirmed));
@@ -127,11 +133,9 @@ impl Inbound {
             else {
                 return;
             };
-            let contents: usize = run.iter().map(|message| message.content.len()).sum();
-            let mut encoded = BytesMut::with_capacity(contents + 64);
             frame::put_postcard(&mut encoded, &command);
             run.iter().for_each(|message| encoded.extend_from_slice(&message.content));
-            commands.push(encoded.freeze());
+            commands.push(encoded.split().freeze());
             self.submitted += run.len();
         }
     }
@@ -228,5 +232,6 @@ impl Inbound {
     pub fn shrink(&mut self) {
         self.messages.shrink_to_fit();
         self.ids.shrink_to_fit();
+        self.received.shrink_to_fit();
     }
 }

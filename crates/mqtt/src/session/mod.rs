@@ -10,7 +10,6 @@ mod subscriptions;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -21,6 +20,7 @@ use restante_proto::permission::Grants;
 use restante_proto::session::{Replay, SessionChange, SessionState, Source};
 use restante_proto::{ErrorCode, Name, ProducerId, RequestId, frame, limits};
 use restante_runtime::Instant;
+use rustc_hash::FxHashMap;
 
 use self::inbound::Inbound;
 pub(crate) use self::inbound::TOPIC_ALIAS_MAX;
@@ -81,8 +81,8 @@ pub struct Session {
     /// The commands that must be submitted in order.
     commands: Vec<Bytes>,
     last_request_id: RequestId,
-    requests: BTreeMap<RequestId, Request>,
-    answers: BTreeMap<RequestId, Answer>,
+    requests: FxHashMap<RequestId, Request>,
+    answers: FxHashMap<RequestId, Answer>,
     /// The PUBRELs to record.
     released: Vec<u16>,
     resend_at: Option<Instant>,
@@ -109,8 +109,8 @@ impl Session {
             subscriptions: Subscriptions(state.subscriptions.iter().cloned().collect()),
             commands: Vec::new(),
             last_request_id: terms.request_id,
-            requests: BTreeMap::new(),
-            answers: BTreeMap::new(),
+            requests: FxHashMap::default(),
+            answers: FxHashMap::default(),
             released: Vec::new(),
             resend_at: None,
             ending: None,
@@ -257,6 +257,8 @@ impl Session {
             }
             Reply::Fenced { .. } => {
                 let reason = "another connection has taken over the client id, or the client was deregistered";
+                // A clean takeover may first delete the queue of a group. That is not why the connection ends.
+                self.ending.take_if(|it| matches!(it, Ending::Failed(it) if it.code == Code::AdministrativeAction));
                 return Err(Failure::new(Code::SessionTakenOver, reason));
             }
             Reply::Rejected { request_id: Some(request_id), error_code } => self.on_rejected(request_id, error_code)?,
@@ -341,6 +343,8 @@ impl Session {
         if self.output.bytes.is_empty() {
             self.output.bytes = BytesMut::new();
         }
+        self.requests.shrink_to_fit();
+        self.answers.shrink_to_fit();
         self.inbound.shrink();
         self.outbound.shrink();
     }

@@ -6,9 +6,10 @@
 //! A message from a queue is sent under its lease, with an id from another range, and goes to another member if the
 //! connection ends. At QoS 2 that must not happen, so it is first claimed: moved into the inbox.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use litemap::LiteMap;
 use mqtt_proto::v5::{self, VarByteInt};
 use mqtt_proto::{Pid, QoS, QosPid};
 use restante_proto::client::{Delivery, DeliveryRun};
@@ -18,6 +19,7 @@ use restante_proto::session::{Copies, SessionState, Source};
 use restante_proto::sharing::Address;
 use restante_proto::{ConsumerId, Epoch, Name, Offset, RegistrationId, Tag, limits};
 use restante_runtime::Instant;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::subscriptions::{Match, Options, Subscriptions};
 use crate::codec::Encoder;
@@ -77,19 +79,19 @@ pub(super) struct Outbound {
     pub window: usize,
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
-    in_flight: BTreeMap<u16, Flight>,
+    in_flight: FxHashMap<u16, Flight>,
     /// Completed ids that the cluster may still list as releasing. Reusing one could draw a stray PUBREL after a failover.
-    completing: BTreeSet<u16>,
+    completing: FxHashSet<u16>,
     next_lease_id: u16,
     copies: VecDeque<Copies>,
-    /// The offsets that the broker has delivered and that must not be acked yet, and the last that it has delivered.
-    unfinished: BTreeSet<Offset>,
+    /// The offsets that the broker has delivered and that must not be acked yet, in order, and the last that it has delivered.
+    unfinished: VecDeque<Offset>,
     last_arrived: Offset,
     /// The offsets to ack.
     finished: Vec<Offset>,
     /// The last offset that was sent to the client.
     pub last_sent: Offset,
-    pub consumers: BTreeMap<ConsumerId, Shared>,
+    pub consumers: LiteMap<ConsumerId, Shared>,
     to_claim: VecDeque<(ConsumerId, Tag)>,
     /// Number of claims that await their reply.
     pub claiming: usize,
@@ -101,6 +103,12 @@ pub(super) struct Outbound {
 fn pid(id: u16) -> Pid {
     // Only a session that was not opened over MQTT can hold the id 0.
     Pid::try_from(id).unwrap_or_default()
+}
+
+fn remove_offset(sorted: &mut VecDeque<Offset>, offset: Offset) {
+    if let Ok(index) = sorted.binary_search(&offset) {
+        sorted.remove(index);
+    }
 }
 
 impl Outbound {
@@ -115,15 +123,15 @@ impl Outbound {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             in_flight: state.releasing.iter().map(|id| (*id, Flight::AwaitingPubcomp)).collect(),
-            completing: BTreeSet::new(),
+            completing: FxHashSet::default(),
             // Some clients send the acks of one connection on the next, where they must not match.
             next_lease_id: (state.producer.index() as u16).wrapping_mul(4099),
             copies: state.copies.iter().cloned().collect(),
-            unfinished: BTreeSet::new(),
+            unfinished: VecDeque::new(),
             last_arrived: state.acked,
             finished: Vec::new(),
             last_sent: state.acked,
-            consumers: BTreeMap::new(),
+            consumers: LiteMap::new(),
             to_claim: VecDeque::new(),
             claiming: 0,
             delivered: Vec::new(),
@@ -150,7 +158,7 @@ impl Outbound {
             let place =
                 lease.map_or(Place::Inbox(delivery.offset), |(id, first)| Place::Lease(id, Tag(first.0 + index)));
             if let Place::Inbox(offset) = place {
-                self.unfinished.insert(offset);
+                self.unfinished.push_back(offset);
                 self.last_arrived = offset;
             }
             let content = contents.split_to(delivery.content_bytes as usize);
@@ -175,7 +183,7 @@ impl Outbound {
             if let Place::Inbox(offset) = waiting.place
                 && is_dropped(waiting.place)
             {
-                self.unfinished.remove(&offset);
+                remove_offset(&mut self.unfinished, offset);
             }
             self.waiting_bytes -= if is_dropped(waiting.place) { waiting.content.len() } else { 0 };
             !is_dropped(waiting.place)
@@ -332,7 +340,7 @@ impl Outbound {
     fn finish(&mut self, place: Place, nack: Option<Nack>) -> bool {
         match place {
             Place::Inbox(offset) => {
-                self.unfinished.remove(&offset);
+                remove_offset(&mut self.unfinished, offset);
                 self.finished.push(offset);
             }
             Place::Lease(consumer, tag) => {
@@ -394,7 +402,7 @@ impl Outbound {
     pub fn on_recorded(&mut self, delivered: &[(Offset, u16)], completed: &[u16], output: &mut Encoder) {
         for (offset, id) in delivered {
             // Only now may a cumulative ack cover it: that could succeed although recording the PUBREC fails.
-            self.unfinished.remove(offset);
+            remove_offset(&mut self.unfinished, *offset);
             self.in_flight.insert(*id, Flight::AwaitingPubcomp);
             output.put(v5::Pubrel::new_success(pid(*id)));
         }
@@ -419,7 +427,7 @@ impl Outbound {
         if self.finished.is_empty() {
             return Vec::new();
         }
-        let up_to = self.unfinished.first().map_or(self.last_arrived, |first| Offset(first.0 - 1));
+        let up_to = self.unfinished.front().map_or(self.last_arrived, |first| Offset(first.0 - 1));
         self.finished.sort_unstable();
         let mut ranges = Vec::<(Offset, Offset)>::new();
         for offset in self.finished.drain(..).filter(|offset| *offset > up_to) {
@@ -436,6 +444,9 @@ impl Outbound {
     /// Frees the memory of a past burst.
     pub fn shrink(&mut self) {
         self.waiting.shrink_to_fit();
+        self.in_flight.shrink_to_fit();
+        self.completing.shrink_to_fit();
+        self.unfinished.shrink_to_fit();
         self.finished.shrink_to_fit();
         self.to_claim.shrink_to_fit();
     }

@@ -1,7 +1,6 @@
 //! A session's subscriptions, and how they decide the delivery of a message.
 
-use std::collections::BTreeMap;
-
+use litemap::LiteMap;
 use mqtt_proto::QoS;
 use restante_proto::session::{SessionSubscription, Source, matches_subscription};
 
@@ -49,14 +48,14 @@ pub(super) enum Match {
 
 /// The subscriptions that the cluster has confirmed.
 #[derive(Debug, Default)]
-pub(super) struct Subscriptions(pub BTreeMap<Source, SessionSubscription>);
+pub(super) struct Subscriptions(pub LiteMap<Source, SessionSubscription>);
 
 impl Subscriptions {
     /// Matches a message that was published to the inbox. Overlapping subscriptions deliver it once, at their highest
     /// QoS and with one identifier, because libmosquitto disconnects on a second one.
     pub fn match_published(&self, topic: &str, is_own: bool) -> Match {
         let mut found = Match::Unknown;
-        for (source, subscription) in &self.0 {
+        for (source, subscription) in self.0.iter() {
             let Source::Topics(filter) = source else { continue };
             if !matches_subscription(topic, filter, subscription.includes_parent) {
                 continue;

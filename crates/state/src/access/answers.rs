@@ -101,7 +101,7 @@ impl StateMachine {
             }
             AccessQuery::Check { user: None, permission } => AccessAnswer::Check(grants.includes(permission)),
             AccessQuery::Check { user: Some(name), permission } => {
-                AccessAnswer::Check(self.grants_of(&stored_subject(id, user(name)?.0), id).includes(permission))
+                AccessAnswer::Check(self.access.grants_of(&stored_subject(id, user(name)?.0), id).includes(permission))
             }
         })
     }

@@ -7,7 +7,7 @@ use restante_proto::auth::{AuthFailure, Login, Proof, Subject, TokenHash, TokenI
 use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::{Id, Name, NamespaceId, Timestamp};
 
-use super::{Namespace, Token, User};
+use super::{Access, Namespace, Token, User};
 use crate::StateMachine;
 use crate::registry::{Destination, Role};
 
@@ -158,15 +158,17 @@ impl StateMachine {
     /// [`AuthFailure`] if the login has ended, or cannot act in that namespace.
     pub fn grants(&self, login: &Login, namespace: NamespaceId, now: Timestamp) -> Result<Grants, AuthFailure> {
         self.check_login(login, now)?;
-        let grants = self.grants_of(&login.subject, namespace);
+        let grants = self.access.grants_of(&login.subject, namespace);
         if namespace != login.subject.namespace && !grants.is_cluster_admin() {
             return Err(AuthFailure::OtherNamespace);
         }
         self.check_namespace(namespace).map(|()| grants).map_err(|_| AuthFailure::Revoked)
     }
+}
 
+impl Access {
     pub(super) fn grants_of(&self, subject: &Arc<Subject>, namespace: NamespaceId) -> Grants {
-        let home = self.access.namespaces.get(&subject.namespace).into_iter();
+        let home = self.namespaces.get(&subject.namespace).into_iter();
         let roles = home.flat_map(|home| home.roles_of(subject).iter().filter_map(|role| home.role(role)));
         Grants::new(namespace, subject.clone(), roles.flatten())
     }

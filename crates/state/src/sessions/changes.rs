@@ -7,7 +7,7 @@ use restante_proto::limits::{FANOUT_ENTRY_MAX, SESSION_COPIES_MAX, SESSION_SUBSC
 use restante_proto::queue::{LeaseStatus, QueueSetting, RetrySetting};
 use restante_proto::session::{Copied, Copies, Replay, SessionChange, SessionSubscription, Source, plain_filters};
 use restante_proto::sharing::{ClientUpdate, WhenFull};
-use restante_proto::{ConsumerId, ErrorCode, Id, Name, Offset, ProducerId, Tag};
+use restante_proto::{ConsumerId, ErrorCode, Name, Offset, ProducerId, Tag};
 
 use super::{Link, Session};
 use crate::StateMachine;
@@ -208,13 +208,10 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Whether a queue has no messages, no subscriptions and no connected consumer.
+    /// Whether a queue has no messages and no subscriptions.
     fn is_unused(&self, key: u32) -> bool {
         let queue = self.registry.get(key);
-        let mut consumers = self.consumers.of_queue(queue.log_id(), Id(0)).filter_map(|id| self.consumers.get(id));
-        queue.inbox.used_slots() == 0
-            && queue.config.as_ref().is_none_or(|config| config.len() == 0)
-            && consumers.all(|consumer| consumer.server().is_none())
+        queue.inbox.used_slots() == 0 && queue.config.as_ref().is_none_or(|config| config.len() == 0)
     }
 
     fn record_progress(

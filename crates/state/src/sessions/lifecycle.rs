@@ -1,6 +1,7 @@
 //! Opens, disconnects and ends sessions, and publishes their wills.
 
 use std::io;
+use std::sync::Arc;
 
 use restante_proto::client::PresenceChange;
 use restante_proto::internal::{ANONYMOUS, is_reply_name};
@@ -140,7 +141,7 @@ impl StateMachine {
         let to = DelayedTo::publish(client.namespace, client.log_id(), Some(topic), *last_value);
         let (timestamp, due_at) = (self.utc, deadline.to_utc(self.stamp()));
         let run = self.messages.runs.get_mut(span.run)?;
-        let extra = run.extra.as_mut().ok_or_else(|| inconsistent("a will has no topic"))?;
+        let extra = run.extra.as_mut().map(Arc::make_mut).ok_or_else(|| inconsistent("a will has no topic"))?;
         (extra.due, extra.expires_at) = (Some(due_at), (*ttl_ms > 0).then(|| deadline.plus_ms(*ttl_ms)));
         (run.timestamp, stored.due) = (timestamp, Some(due));
         let delayed = Delayed { to, span, key: None, history: None };

@@ -9,6 +9,7 @@ mod lifecycle;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use litemap::LiteMap;
 use restante_proto::session::{Copies, SessionSubscription, Source, Will};
 use restante_proto::{Epoch, Id, MessageId, Name, NamespaceId, ProducerId, Time};
 use serde::{Deserialize, Serialize};
@@ -49,7 +50,8 @@ pub(crate) struct Session {
     /// How long it outlives a connection; `None` for ever.
     pub expiry_ms: Option<u64>,
     pub will: Option<Box<StoredWill>>,
-    pub subscriptions: BTreeMap<Source, SessionSubscription>,
+    /// Most sessions have a few, for which a B-tree would take three times the memory.
+    pub subscriptions: LiteMap<Source, SessionSubscription>,
     pub received: BTreeSet<u16>,
     pub releasing: Vec<u16>,
     pub copies: Vec<Copies>,
