@@ -28,7 +28,7 @@ pub use self::model::model;
 pub use self::mqtt::mqtt;
 pub use self::peer::peer;
 pub use self::plan::plan;
-pub use self::queues::queues;
+pub use self::queues::{client_sessions, queues};
 pub use self::records::records;
 pub use self::segments::segments;
 pub use self::session::session;
@@ -41,12 +41,13 @@ pub use self::wire::wire;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every fuzz target.
-pub const TARGETS: [Target; 17] = [
+pub const TARGETS: [Target; 18] = [
     ("wire", wire),
     ("peer", peer),
     ("state_machine", state_machine),
     ("model", model),
     ("queues", queues),
+    ("client_sessions", client_sessions),
     ("records", records),
     ("checkpoint", checkpoint),
     ("segments", segments),

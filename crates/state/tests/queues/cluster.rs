@@ -11,7 +11,7 @@ use restante_proto::client::Delivery;
 use restante_proto::command::Command;
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
-use restante_proto::{ConsumerId, ErrorCode, IdBase, NamespaceId, Origin, Tag, Time};
+use restante_proto::{ConsumerId, ErrorCode, IdBase, Name, NamespaceId, Origin, Tag, Time};
 use restante_state::{
     Change, Content, Effect, IdRenewal, MemoryStore, PendingRun, RecordStore, RecordVisitor, RequestError,
     StateMachine, content_key, last_catalog_key, restored_record,
@@ -69,6 +69,13 @@ impl Cluster {
         let state = StateMachine::load(disk.clone()).expect("a consistent backup");
         let unflushed = StateMachine::load(backup.clone()).expect("a consistent backup");
         Self { state, disk, unflushed, backup, log: Vec::new(), flushing: None, time }
+    }
+
+    /// Makes `server` the only member. Flush before a restart, because this is not in the log.
+    pub fn bootstrap(&mut self, server: &str) {
+        for state in [&mut self.state, &mut self.unflushed] {
+            state.bootstrap([(1, Name::new(server).expect("a name"), "address".to_owned())].into_iter(), None);
+        }
     }
 
     /// Applies commands with their contents as one entry.

@@ -1,4 +1,4 @@
-//! Checks queues, retained topics and operations: against a naive model on generated histories, and by example. The
+//! Checks queues, retained topics, sessions and operations: against a naive model on generated histories, and by example. The
 //! fuzzer in `fuzz/` reuses the model and the runner.
 
 mod cluster;
@@ -11,6 +11,7 @@ mod model;
 mod monitoring;
 mod rules;
 mod run;
+mod sessions;
 mod work;
 
 use std::collections::BTreeSet;
@@ -37,6 +38,11 @@ proptest! {
     #[test]
     fn extreme_arguments_leave_the_replicas_equal((mix, steps) in history()) {
         hostile::commands(mix, &steps);
+    }
+
+    #[test]
+    fn sessions_leave_the_state_consistent((_, steps) in history()) {
+        sessions::check(&steps);
     }
 
     #[test]
