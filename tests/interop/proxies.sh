@@ -1,7 +1,7 @@
 # Runs the files in deploy/proxies in front of a cluster that is set up as docs/how-to/run-behind-a-proxy.md says.
 source "$(dirname "${BASH_SOURCE[0]}")/lib.bash"
 need_program curl
-need_python httpx==0.28.1 httpx-sse==0.4.3 websockets==17.4
+need_python httpx==0.28.1 httpx-sse==0.4.3 paho-mqtt==2.2.0 websockets==17.4
 
 IFS=, read -r a b c <<<"$(free_ports 3)"
 dir=$work/cluster

@@ -66,7 +66,10 @@ resources:
 
 service:
   type: ClusterIP
+  # Serves every protocol, including MQTT.
   port: 8080
+  # A second port for devices that expect MQTT on 8883, or on 1883 without TLS. 0 means none.
+  mqttPort: 0
   annotations: {}
 
 # For the console and the HTTP API. Unless tls.byProxy is set, tell the controller to use HTTPS towards the pods.

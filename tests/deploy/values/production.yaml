@@ -14,6 +14,7 @@ persistence: { size: 1Ti, storageClass: ssd }
 service:
   type: LoadBalancer
   port: 443
+  mqttPort: 8883
   annotations: { example.com/internal: "true" }
 serviceMonitor:
   enabled: true

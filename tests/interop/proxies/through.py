@@ -5,6 +5,7 @@ import csv
 import itertools
 import json
 import os
+import queue
 import signal
 import socket
 import ssl
@@ -18,6 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import httpx
+import paho.mqtt.client as mqtt
 from httpx_sse import connect_sse
 from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect
@@ -113,6 +115,26 @@ def streams_a_message(proxy, client):
         return any(event.event == "message" and event.json()["payload"] == payload for event in events)
 
 
+def receives_own_publish(proxy, transport, address):
+    """Whether an MQTT client receives what it has published. It reconnects and resends by itself."""
+    name, received = uuid.uuid4().hex, queue.Queue()
+    client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, name, clean_session=False, transport=transport)
+    client.tls_set_context(proxy.tls)
+    client.ws_set_options(path="/mq/mqtt")
+    client.username_pw_set("token", os.environ["RESTANTE_TOKEN"])
+    client.reconnect_delay_set(0.1, 1)
+    client.on_connect = lambda *_: client.subscribe(name, qos=1)
+    client.on_subscribe = lambda *_: client.publish(name, "hello", qos=1)
+    client.on_message = lambda _client, _data, message: received.put(message.payload)
+    client.connect_async("localhost", int(address.rsplit(":", 1)[1]))
+    client.loop_start()
+    try:
+        return received.get(timeout=TIMEOUT) == b"hello"
+    finally:
+        client.disconnect()
+        client.loop_stop()
+
+
 # unittest runs the tests in name order, and the last ones kill servers.
 class Through(unittest.TestCase):
     @through_each
@@ -177,6 +199,12 @@ class Through(unittest.TestCase):
 
         self.assertEqual(wait_for("a message", receive), "hello")
 
+    @through_each
+    def test_mqtt_passes(self, proxy):
+        self.assertTrue(receives_own_publish(proxy, "websockets", proxy.origin))
+        if proxy.native:
+            self.assertTrue(receives_own_publish(proxy, "tcp", proxy.native))
+
     def test_x_drained_server_is_avoided(self):
         PROXIES[0].command("server", "drain", "b").check_returncode()
         self.check_service()
@@ -210,6 +238,7 @@ class Through(unittest.TestCase):
         wait_for("twelve sends in a row", serves_without_retries)
         wait_for("an event", lambda: streams_a_message(proxy, client))
         if proxy.native:
+            self.assertTrue(receives_own_publish(proxy, "tcp", proxy.native))
             name = uuid.uuid4().hex
             proxy.command("register", name).check_returncode()
             proxy.command("send", "--to", name, "native").check_returncode()

@@ -13,6 +13,11 @@ spec:
     - name: restante
       port: {{ .Values.service.port }}
       targetPort: restante
+    {{- with .Values.service.mqttPort }}
+    - name: mqtt
+      port: {{ . }}
+      targetPort: restante
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service
