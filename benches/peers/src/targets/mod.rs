@@ -51,9 +51,9 @@ pub async fn start(options: &Options) -> Result<Arc<dyn Target>> {
         #[cfg(feature = "etcd")]
         "etcd" if !tuned => Arc::new(etcd::Etcd::start().await?),
         #[cfg(feature = "mqtt")]
-        "mosquitto" if !tuned => Arc::new(mqtt::Mqtt::start_mosquitto().await?),
+        "mosquitto" if !tuned => Arc::new(mqtt::Mqtt::start_mosquitto(workload).await?),
         #[cfg(feature = "mqtt")]
-        "restante-mqtt" if !tuned => Arc::new(mqtt::Mqtt::Restante(restante::Restante::start(options).await?.into())),
+        "restante-mqtt" if !tuned => Arc::new(mqtt::Mqtt::start_restante(options).await?),
         _ => bail!("unknown target {:?}: RabbitMQ, etcd and MQTT need `setup.sh build all`", options.target),
     })
 }

@@ -16,13 +16,20 @@ use tokio::time::{sleep, timeout};
 use super::restante::{self, Restante};
 use crate::cluster::{Cluster, home, port, version};
 use crate::ledger::Sink;
+use crate::options::{Options, Workload};
 use crate::target::{Consumer, Description, Producer, PublishAck, RECONNECT_DELAY, Target};
 use crate::workloads::MAX_IN_FLIGHT;
 
 const PORT: u16 = 11_883;
 const PACKET_BYTES_MAX: usize = 16 << 20;
 
-pub enum Mqtt {
+pub struct Mqtt {
+    server: Server,
+    /// Whether Nagle's algorithm is off. That lowers the latency of single messages, but costs both brokers throughput.
+    no_delay: bool,
+}
+
+enum Server {
     Mosquitto(Cluster),
     Restante(Box<Restante>),
 }
@@ -31,13 +38,8 @@ fn program() -> String {
     format!("{}/bin/mosquitto", home())
 }
 
-fn client(port: u16, id: &str, clean_session: bool) -> (AsyncClient, EventLoop) {
-    let mut options = MqttOptions::new(id, "127.0.0.1", port);
-    options.set_clean_session(clean_session).set_keep_alive(Duration::from_secs(30));
-    options.set_inflight(MAX_IN_FLIGHT as u16).set_max_packet_size(PACKET_BYTES_MAX, PACKET_BYTES_MAX);
-    let (client, mut events) = AsyncClient::new(options, 2 * MAX_IN_FLIGHT);
-    events.network_options.set_tcp_nodelay(true);
-    (client, events)
+fn measures_latency(workload: Workload) -> bool {
+    matches!(workload, Workload::Latency | Workload::LatencyUnderLoad | Workload::Failover)
 }
 
 /// Polls `events` until a packet arrives for which `is_expected` holds.
@@ -52,15 +54,27 @@ async fn wait_for(events: &mut EventLoop, is_expected: fn(&Packet) -> bool) -> R
 }
 
 impl Mqtt {
-    /// The port for the `index`th producer or consumer. They are spread over the servers.
-    fn port(&self, index: usize) -> u16 {
-        match self {
-            Self::Mosquitto(_) => PORT,
-            Self::Restante(_) => port(restante::PORT, index),
-        }
+    /// The client of the `index`th producer or consumer. They are spread over the servers.
+    fn client(&self, index: usize, id: &str, clean_session: bool) -> (AsyncClient, EventLoop) {
+        let port = match &self.server {
+            Server::Mosquitto(_) => PORT,
+            Server::Restante(_) => port(restante::PORT, index),
+        };
+        let mut options = MqttOptions::new(id, "127.0.0.1", port);
+        options.set_clean_session(clean_session).set_keep_alive(Duration::from_secs(30));
+        options.set_inflight(MAX_IN_FLIGHT as u16).set_max_packet_size(PACKET_BYTES_MAX, PACKET_BYTES_MAX);
+        let (client, mut events) = AsyncClient::new(options, 2 * MAX_IN_FLIGHT);
+        events.network_options.set_tcp_nodelay(self.no_delay);
+        (client, events)
     }
 
-    pub async fn start_mosquitto() -> Result<Self> {
+    pub async fn start_restante(options: &Options) -> Result<Self> {
+        let server = Server::Restante(Restante::start(options).await?.into());
+        Ok(Self { server, no_delay: measures_latency(options.workload) })
+    }
+
+    pub async fn start_mosquitto(workload: Workload) -> Result<Self> {
+        let no_delay = measures_latency(workload);
         let cluster = Cluster::new("mosquitto")?;
         std::fs::create_dir(format!("{}/data", cluster.directory))?;
         let config: &[&str] = &[
@@ -72,7 +86,7 @@ impl Mqtt {
             &format!("persistence_location {}/data/", cluster.directory),
             "max_queued_messages 0",
             "max_inflight_messages 512",
-            "set_tcp_nodelay true",
+            &format!("set_tcp_nodelay {no_delay}"),
             "log_type error",
             "log_type warning\n",
         ];
@@ -80,33 +94,33 @@ impl Mqtt {
         command.arg("-c").arg(cluster.write("mosquitto.conf", &config.join("\n"))?);
         cluster.add(command, PORT)?;
         cluster.start().await?;
-        Ok(Self::Mosquitto(cluster))
+        Ok(Self { server: Server::Mosquitto(cluster), no_delay })
     }
 }
 
 #[async_trait]
 impl Target for Mqtt {
     fn cluster(&self) -> &Cluster {
-        match self {
-            Self::Mosquitto(cluster) => cluster,
-            Self::Restante(restante) => restante.cluster(),
+        match &self.server {
+            Server::Mosquitto(cluster) => cluster,
+            Server::Restante(restante) => restante.cluster(),
         }
     }
 
     fn describe(&self) -> Description {
-        match self {
-            Self::Mosquitto(_) => Description {
+        match &self.server {
+            Server::Mosquitto(_) => Description {
                 version: version(&program(), "-h"),
                 publish_ack_means: "in the memory of one server, saved every 30 minutes",
                 settings: "MQTT 3.1.1, QoS 1, unlimited queues, 512 deliveries in flight".into(),
             },
-            Self::Restante(restante) => Description { settings: "MQTT 3.1.1, QoS 1".into(), ..restante.describe() },
+            Server::Restante(restante) => Description { settings: "MQTT 3.1.1, QoS 1".into(), ..restante.describe() },
         }
     }
 
     async fn create_inboxes(&self, inboxes: &[String]) -> Result<()> {
         for inbox in inboxes {
-            let (client, mut events) = client(self.port(0), inbox, false);
+            let (client, mut events) = self.client(0, inbox, false);
             client.subscribe(inbox, QoS::AtLeastOnce).await?;
             wait_for(&mut events, |packet| matches!(packet, Packet::SubAck(_))).await?;
             client.disconnect().await?;
@@ -117,7 +131,7 @@ impl Target for Mqtt {
 
     async fn producer(&self, index: usize) -> Result<Box<dyn Producer>> {
         // The server assigns a unique client id in place of the empty one.
-        let (client, mut events) = client(self.port(index), "", true);
+        let (client, mut events) = self.client(index, "", true);
         wait_for(&mut events, |packet| matches!(packet, Packet::ConnAck(_))).await?;
         let (acks, queue) = mpsc::unbounded_channel();
         tokio::spawn(complete_sends(events, queue));
@@ -126,7 +140,7 @@ impl Target for Mqtt {
 
     async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
         let topic = inbox.to_owned();
-        let (client, mut events) = client(self.port(index), inbox, false);
+        let (client, mut events) = self.client(index, inbox, false);
         wait_for(&mut events, |packet| matches!(packet, Packet::ConnAck(_))).await?;
         Ok(Consumer::spawn(async move {
             loop {
@@ -144,16 +158,16 @@ impl Target for Mqtt {
     }
 
     async fn backlog(&self, inboxes: &[String]) -> Result<u64> {
-        match self {
-            Self::Mosquitto(_) => Ok(0),
-            Self::Restante(restante) => restante.backlog(inboxes).await,
+        match &self.server {
+            Server::Mosquitto(_) => Ok(0),
+            Server::Restante(restante) => restante.backlog(inboxes).await,
         }
     }
 
     async fn leader(&self, inboxes: &[String]) -> Result<usize> {
-        match self {
-            Self::Mosquitto(_) => Ok(0),
-            Self::Restante(restante) => restante.leader(inboxes).await,
+        match &self.server {
+            Server::Mosquitto(_) => Ok(0),
+            Server::Restante(restante) => restante.leader(inboxes).await,
         }
     }
 }
