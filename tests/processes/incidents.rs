@@ -92,10 +92,12 @@ fn death_and_return_of_a_leader_are_shown_and_logged() {
         wait_for("the leader to be logged", || has_seen_leader().then_some(()));
     }
     cluster.kill(dead);
+    // While a follower still counts the dead leader's last heartbeat, the view reports only a broken link.
+    let headline = format!("{name} is unreachable; one more failure stops the cluster");
     let view = wait_for_view(&witness, "a new leader", |view| {
-        view["health"] == "degraded" && view["problems"].as_array().is_some_and(|problems| problems.len() == 1)
+        view["headline"] == headline && view["problems"].as_array().is_some_and(|problems| problems.len() == 1)
     });
-    assert_eq!(view["headline"], format!("{name} is unreachable; one more failure stops the cluster"));
+    assert_eq!(view["health"], "degraded");
     assert!(view["problems"][0]["action"].as_str().is_some_and(|action| action.starts_with("Start")), "{view:#}");
     let server = row(&view, &name);
     assert!(
