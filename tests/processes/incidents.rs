@@ -92,7 +92,8 @@ fn death_and_return_of_a_leader_are_shown_and_logged() {
         wait_for("the leader to be logged", || has_seen_leader().then_some(()));
     }
     cluster.kill(dead);
-    // While a follower still counts the dead leader's last heartbeat, the view reports only a broken link.
+    // Wait for the final headline. Until the followers notice that the leader is dead, the health view reports a
+    // broken link instead.
     let headline = format!("{name} is unreachable; one more failure stops the cluster");
     let view = wait_for_view(&witness, "a new leader", |view| {
         view["headline"] == headline && view["problems"].as_array().is_some_and(|problems| problems.len() == 1)

@@ -123,7 +123,7 @@ impl Accepted {
         Ok(())
     }
 
-    /// Detects the protocol and serves it. For MQTT, it returns the future that does so.
+    /// Detects the protocol and serves it. For MQTT, it instead returns a future that serves the connection.
     async fn dispatch<'a>(
         &mut self,
         broker: &'a Broker,

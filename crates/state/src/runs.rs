@@ -63,15 +63,16 @@ pub(super) struct Extra {
     pub priority: u8,
 }
 
-/// The [`Extra`] of the plain publishes to each recent topic, which their runs share.
+/// Caches one [`Extra`] per topic. Publishes without options share it, which saves two allocations per run.
 #[derive(Debug, Default)]
 pub(super) struct TopicExtras(FxHashMap<Name, Arc<Extra>>);
 
 impl TopicExtras {
-    /// All topics are forgotten when there are this many.
+    /// The cache is cleared when it holds this many topics.
     const TOPICS_MAX: usize = 1024;
 
-    /// Adds `topic` to `extra`, and returns the result unless it is empty.
+    /// Returns `extra` with its topic set, from the cache if it has no other field set. Returns `None` if there is
+    /// nothing to store.
     pub fn share(&mut self, topic: Option<&str>, extra: Extra) -> Option<Arc<Extra>> {
         let is_plain = extra == Extra::default();
         let Some(topic) = topic else { return (!is_plain).then(|| Arc::new(extra)) };
@@ -169,7 +170,8 @@ impl Run {
         self.extra.as_ref().is_some_and(|extra| extra.tracked.is_some())
     }
 
-    /// The progress towards a delivery receipt, if there is any. Asking does not copy a shared [`Extra`].
+    /// Returns the run's delivery receipt state for modification, or `None` if no receipt is outstanding. In that case
+    /// a shared [`Extra`] is not cloned.
     pub fn tracked_mut(&mut self) -> Option<&mut Option<Tracked>> {
         self.extra.as_mut().filter(|extra| extra.tracked.is_some()).map(|extra| &mut Arc::make_mut(extra).tracked)
     }

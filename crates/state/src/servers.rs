@@ -146,7 +146,8 @@ impl Servers {
         if history.entry.is_none() || history.removed_by == request_id {
             return Ok(());
         }
-        // A server cannot join through one that was removed, so those that have not joined yet never could.
+        // Keep at least one member that has joined. Join requests relayed by a removed server are rejected, so without
+        // such a member no server could ever join.
         let joined = self.members().filter(|(_, entry)| entry.replica_id.is_some());
         if others == 0 || joined.map(|(member, _)| member.as_str()).eq([name]) {
             return Err(ErrorCode::LastServer);

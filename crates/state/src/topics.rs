@@ -32,9 +32,9 @@ pub(super) struct Subscribed {
 
 /// Recipient searches stop one past the fan-out limit, which is enough to detect that it is exceeded.
 const RECIPIENT_SEARCH_LIMIT: usize = FANOUT_MAX + 1;
-/// The cache of matches is emptied when it has this many topics.
+/// The cache of matching subscriptions is cleared when it holds this many topics.
 const CACHED_TOPICS_MAX: usize = 1024;
-/// A topic with more subscriptions is not cached. Its search is cheap beside its fan-out.
+/// A topic with more matching subscriptions than this is not cached, because its fan-out costs more than the search.
 const CACHED_SUBSCRIPTIONS_MAX: usize = 16;
 
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(super) struct Topic {
     pub name: Name,
     /// The request that created the topic.
     pub request_id: RequestId,
-    /// Changed only through [`Topics::subscribers_mut`].
+    /// Private, so that every change goes through [`Topics::subscribers_mut`], which clears the cache.
     subscribers: Subscribers,
     pub observed: Observed,
 }
@@ -64,16 +64,17 @@ pub(super) struct Topics {
     by_id: BTreeMap<TopicId, Topic>,
     by_name: BTreeMap<NamespaceId, BTreeMap<Name, TopicId>>,
     filters: BTreeMap<NamespaceId, Filters>,
-    /// The matches of recently published topics. Every change to a subscription empties it.
+    /// The matching subscriptions of recently published topics. Any change to a subscription clears this cache.
     cache: FxHashMap<Box<str>, (NamespaceId, Matches)>,
 }
 
 /// The subscriptions that match a topic.
 #[derive(Debug, PartialEq, Eq)]
 struct Matches {
-    /// Each with the id and the key of its subscriber.
+    /// The subscriber's id, its registry key and the subscription.
     subscriptions: Vec<(Id, u32, Subscribed)>,
-    /// The work of finding them. A cached result counts the same, so that the cache has no effect on the state.
+    /// Number of lookups that the search took. A cache hit charges the same number to the entry's work budget, so
+    /// replicas agree whatever their caches hold.
     lookups: usize,
 }
 

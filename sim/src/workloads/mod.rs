@@ -265,7 +265,8 @@ fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, Str
     settings.log_entries_kept = plan.retain_entries;
     settings.unflushed_bytes = plan.payload_cache;
     settings.log_bytes_kept = plan.segment_bytes / 2;
-    // As in production. The tiny segments of other plans would leave no pipelining to test.
+    // Limit a follower's unwritten appends to half a WAL segment, as in production. Plans without a full disk skip
+    // this, because their tiny segments would prevent pipelined appends.
     if plan.fills_disks() {
         settings.append_bytes = settings.append_bytes.min(plan.segment_bytes as usize / 2);
     }

@@ -100,7 +100,7 @@ impl Client {
                 // Its arrival makes the checker require every message that was stored before it.
                 let last = self.publish(MqttRoute::Everyone, 2, false).await;
                 self.wait_until(|session| session.received.contains(&last) && session.unanswered.is_empty()).await;
-                // The server must release every message that it has sent at QoS 2, or its id could never be used again.
+                // Every QoS 2 delivery must get its PUBREL, or the client could never accept that packet id again.
                 self.wait_until(|session| session.unreleased.is_empty()).await;
                 let is_drained = |_: &Session| ctx.journal.read_from(0, |entries| is_group_drained(entries, last));
                 let _ = runtime::timeout(DRAIN_TIMEOUT, self.wait_until(is_drained)).await;

@@ -211,7 +211,8 @@ fn group_queue_is_deleted_with_a_last_member_that_is_connected() {
     for remove in [&take_over as &dyn Fn(), &deregister] {
         let mut member = Client::connect(&address, &persistent("member"), false);
         member.subscribe("$share/g/jobs", QoS::Level1);
-        // A delivery shows that its consumer is attached, and a later publish that its ack is applied.
+        // Receiving a message proves that the member's consumer is attached. The PUBACK for the member's own publish
+        // then proves that its earlier ack is applied, so the queue is empty.
         Client::connect(&address, &clean("publisher"), false).publish("jobs", "x");
         member.take();
         member.publish("other", "x");
@@ -336,7 +337,7 @@ fn connack_imposes_nothing_that_clients_mishandle() {
     let (mut client, v5::Connack { properties, .. }) = Client::try_connect(&address, &connect);
     assert_eq!((properties.receive_max, properties.server_keep_alive, properties.max_qos), (None, None, None));
     assert_eq!((properties.assigned_client_id, properties.server_reference), (None, None));
-    // MQTT.js resends into a new session.
+    // A PUBLISH with the DUP flag must be accepted in a new session, because MQTT.js sends such packets.
     client.publish_packet(v5::Publish { dup: true, ..retained("t", "x") });
     client.subscribe("t", QoS::Level0);
     assert_eq!(client.receive().properties.topic_alias, None);

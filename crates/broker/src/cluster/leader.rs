@@ -88,7 +88,7 @@ async fn check_quarantine(replica: &Replica, server: &Name) -> Result<(), ErrorC
 }
 
 /// Whether the voter `id` accepts a handshake. A server with a replaced disk, or one about to quarantine itself,
-/// rejects it. This server has just accepted one, from the server that asks.
+/// rejects it. The leader counts as available, because it has just accepted the requester's handshake.
 async fn is_available(replica: &Replica, id: ReplicaId) -> bool {
     if id == replica.me.replica_id {
         return true;

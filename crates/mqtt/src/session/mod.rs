@@ -257,7 +257,8 @@ impl Session {
             }
             Reply::Fenced { .. } => {
                 let reason = "another connection has taken over the client id, or the client was deregistered";
-                // A clean takeover may first delete the queue of a group. That is not why the connection ends.
+                // A takeover with Clean Start may first delete a shared subscription's queue. Report the takeover as the
+                // reason for the DISCONNECT, not that deletion.
                 self.ending.take_if(|it| matches!(it, Ending::Failed(it) if it.code == Code::AdministrativeAction));
                 return Err(Failure::new(Code::SessionTakenOver, reason));
             }

@@ -84,8 +84,9 @@ pub(super) struct Outbound {
     completing: FxHashSet<u16>,
     next_lease_id: u16,
     copies: VecDeque<Copies>,
-    /// The offsets that the broker has delivered and that must not be acked yet, in order, and the last that it has delivered.
+    /// The offsets that the broker has delivered and that must not be acked yet, in ascending order.
     unfinished: VecDeque<Offset>,
+    /// The last offset that the broker has delivered.
     last_arrived: Offset,
     /// The offsets to ack.
     finished: Vec<Offset>,

@@ -50,7 +50,8 @@ pub(crate) struct Session {
     /// How long it outlives a connection; `None` for ever.
     pub expiry_ms: Option<u64>,
     pub will: Option<Box<StoredWill>>,
-    /// Most sessions have a few, for which a B-tree would take three times the memory.
+    /// The subscriptions, in a sorted vector. Most sessions have only a few, and a B-tree node would take three times
+    /// the memory.
     pub subscriptions: LiteMap<Source, SessionSubscription>,
     pub received: BTreeSet<u16>,
     pub releasing: Vec<u16>,

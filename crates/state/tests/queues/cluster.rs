@@ -71,7 +71,8 @@ impl Cluster {
         Self { state, disk, unflushed, backup, log: Vec::new(), flushing: None, time }
     }
 
-    /// Makes `server` the only member. Flush before a restart, because this is not in the log.
+    /// Makes `server` the cluster's only member. The bootstrap is not a log entry, so a restart loses it unless a
+    /// checkpoint is flushed first.
     pub fn bootstrap(&mut self, server: &str) {
         for state in [&mut self.state, &mut self.unflushed] {
             state.bootstrap([(1, Name::new(server).expect("a name"), "address".to_owned())].into_iter(), None);

@@ -28,7 +28,7 @@ const CLIENTS: [&str; 3] = ["alice", "bob", "carol"];
 const TOPICS: [&str; 2] = ["a", "a.b"];
 const FILTERS: [&str; 3] = ["a", "a.>", "*.b"];
 const QUEUES: [&str; 3] = ["jobs", "$share/g/a", "$share/g/a/#"];
-/// A client that subscribes to everything and acks nothing.
+/// A client that subscribes to all topics and never acks, so that its inbox records every published will.
 const WATCHER: &str = "watcher";
 const SERVER: &str = "a";
 const WILL: &str = "will";

@@ -159,7 +159,8 @@ pub(super) async fn every_command(episode: &mut Episode, kinds: &[&str]) -> Step
         let may_be_malformed = is_malformed || matches!(command, Command::Consume { .. } | Command::OpenSession { .. });
         match episode.native_frame(&what, &bytes).await? {
             Reply::Rejected { error_code: ErrorCode::Malformed(_), .. } if may_be_malformed => {}
-            // The cluster raises its level only once every server has declared its own.
+            // A command may need a higher feature level than the cluster has yet. The level rises only after every
+            // server has declared the level that it supports.
             Reply::Rejected { error_code: ErrorCode::FeatureLevel { required, current }, .. }
                 if required == command.feature_level() && current < required => {}
             reply if !is_malformed && !matches!(reply, Reply::Rejected { request_id: None, .. }) => {}
