@@ -202,6 +202,9 @@ impl Runner<'_> {
             self.advance_faults(self.sim.elapsed());
             self.step()?;
         }
+        // A fault that is due within the last tick must start now, because it could not be ended if it started after
+        // the core has healed.
+        self.advance_faults(duration);
         let is_bootstrapped = |core: &Vec<String>| self.scenario.is_bootstrapped(&self.view(core));
         let core = self.plan.viable_core().filter(|core| self.scenario.is_replicated() && is_bootstrapped(core));
         if let Some(core) = core {
