@@ -11,6 +11,7 @@ import socket
 import ssl
 import subprocess
 import sys
+import threading
 import time
 import unittest
 import urllib.parse
@@ -29,6 +30,20 @@ BEARER = {"Authorization": f"Bearer {os.environ['RESTANTE_TOKEN']}"}
 TIMEOUT = 60
 
 
+class Transport(httpx.HTTPTransport):
+    """Reports a connection that closes without a response as a 502.
+
+    If a server dies during a request on a reused connection, HAProxy 2.6 closes the client's connection too, and httpx
+    does not retry. See https://github.com/haproxy/haproxy/issues/1109.
+    """
+
+    def handle_request(self, request):
+        try:
+            return super().handle_request(request)
+        except (httpx.RemoteProtocolError, httpx.ReadError):
+            return httpx.Response(502)
+
+
 class Proxy:
     def __init__(self, name, origin, native, ca):
         self.name, self.origin, self.native, self.ca = name, origin, native, ca
@@ -36,7 +51,7 @@ class Proxy:
         self.http = self.client(BEARER)
 
     def client(self, headers, source="127.0.0.1"):
-        transport = httpx.HTTPTransport(verify=self.tls, local_address=source)
+        transport = Transport(verify=self.tls, local_address=source)
         return httpx.Client(base_url=f"{self.origin}/mq", headers=headers, transport=transport, timeout=TIMEOUT)
 
     def call(self, method, path, http=None, **options):
@@ -100,7 +115,10 @@ def log_in_at_native_port(proxy, source):
 
 
 def kill(server):
-    os.kill(int(os.environ.pop(f"PID_{server}")), signal.SIGKILL)
+    """Freezes a server and kills it a moment later, so that it dies with the next requests unanswered."""
+    process = int(os.environ.pop(f"PID_{server}"))
+    os.kill(process, signal.SIGSTOP)
+    threading.Timer(0.5, os.kill, (process, signal.SIGKILL)).start()
 
 
 def streams_a_message(proxy, client):
