@@ -89,8 +89,10 @@ impl SocketConsumer {
                     return Err(format!("unexpected first WebSocket frame: {first}"));
                 }
                 Ok(Ok(Err(404))) if profile.reregisters => {}
-                // A concurrent attach, a temporary error or a lost connection: retry.
-                Ok(Ok(Err(409 | 429 | 503 | 504) | Ok(_)) | Err(_)) | Err(_) => {}
+                // A concurrent attach or a rate limit: retry.
+                Ok(Ok(Err(409 | 429))) => {}
+                // The server may stay drained or cut off, so retry at another one.
+                Ok(Ok(Err(503 | 504) | Ok(_)) | Err(_)) | Err(_) => sender.http.avoid(&server),
                 Ok(Ok(Err(status))) => return Err(format!("the WebSocket upgrade returned {status}")),
             }
             sender.http.write(Observation::Ended { session, inbox });
