@@ -99,6 +99,7 @@ impl Plan {
         plan.mix.draw_quota_changes(&mut seeded_rng(seed, "plan: quota changes"));
         plan.draw_balancer(&mut seeded_rng(seed, "plan: balancer"));
         plan.limit_majority_clock_jumps();
+        plan.extend_bounds_for_slow_checkpoints();
         plan
     }
 
@@ -356,6 +357,12 @@ impl Plan {
         if rng.random_bool(0.3) {
             self.mix.checkpoint_sync_ms = *[20, 100, 300].choose(rng).unwrap_or(&100);
         }
+    }
+
+    /// Allows for a majority that depends on a server which is installing a snapshot. An installation makes about 32
+    /// checkpoint syncs, and each is delayed by half of `checkpoint_sync_ms` on average.
+    fn extend_bounds_for_slow_checkpoints(&mut self) {
+        self.stall_timeout.0 += 16 * self.mix.checkpoint_sync_ms;
     }
 
     /// Sometimes uses wide-area latency, at which connecting takes longer than a heartbeat interval.
