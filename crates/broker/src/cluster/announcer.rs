@@ -77,9 +77,12 @@ impl AddressAnnouncer {
         } else if replica.raft.is_leader()
             && replica.member(replica.me.replica_id).is_some_and(|me| me.address != address)
         {
-            // Servers that are still bootstrapping accept no entries and know only the original addresses.
-            let missing = replica.servers().into_iter().filter(|row| !row.reachable);
-            runtime::spawn(announce(replica.clone(), missing.map(|row| row.server).collect()));
+            // The log does not bring the new address to a server that is still bootstrapping, or to a damaged one that
+            // has stopped applying entries.
+            let is_damaged = |id| replica.reachability.storage_health(id).is_damaged;
+            let mut uninformed = replica.servers();
+            uninformed.retain(|row| !row.reachable || row.replica_id.is_some_and(is_damaged));
+            runtime::spawn(announce(replica.clone(), uninformed.into_iter().map(|row| row.server).collect()));
         }
         match (address_matches, has_no_leader()) {
             // An initial member may have moved before receiving its first entry, so it is not listed yet.
