@@ -722,9 +722,9 @@ impl StateMachine {
         self.server(name).is_some_and(|server| server.drained)
     }
 
-    /// Whether the disk joined earlier and has since been retired.
-    pub fn has_retired(&self, disk: RequestId) -> bool {
-        self.servers.disks.get(&disk).is_some_and(|replica_id| self.is_retired(*replica_id))
+    /// Returns the replica id of a disk that joined earlier and has since been retired.
+    pub fn retired_replica(&self, disk: RequestId) -> Option<ReplicaId> {
+        self.servers.disks.get(&disk).copied().filter(|replica_id| self.is_retired(*replica_id))
     }
 
     /// Whether the replica's disk was replaced or its server removed.

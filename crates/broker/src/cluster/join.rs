@@ -62,7 +62,7 @@ async fn may_replace(replica: &Replica, name: &Name, disk: RequestId) -> Result<
     let has_another = {
         let state = replica.store.state_machine.lock();
         // A retired disk gets its answer from `allocate_replica_id`.
-        !state.has_retired(disk) && state.server(name).is_some_and(|server| server.replica_id.is_some())
+        state.retired_replica(disk).is_none() && state.server(name).is_some_and(|server| server.replica_id.is_some())
     };
     if !has_another {
         return Ok(());
@@ -87,10 +87,15 @@ async fn allocate_replica_id(
 ) -> BootstrapReply {
     let (retired, listed) = {
         let state = replica.store.state_machine.lock();
-        (state.has_retired(disk), state.server(name).is_some())
+        (state.retired_replica(disk), state.server(name).is_some())
     };
-    if retired {
-        return BootstrapReply::Retired;
+    if let Some(replica_id) = retired {
+        // A replica stops when it gets `Retired`. It may be a voter without knowing it, so the quorum can depend on it
+        // until it has left the membership.
+        return match replica.retirement_of(replica_id, name) {
+            Some(_) => BootstrapReply::Retired,
+            None => BootstrapReply::Rejected(format!("replica {replica_id} of {name} is still being removed; retry")),
+        };
     }
     // The peer retries constantly, so do not log an entry for each hopeless attempt.
     if !listed {
@@ -104,7 +109,6 @@ async fn allocate_replica_id(
     let answer = registry.propose(disk, &Command::Join { server: name, address, disk });
     match runtime::timeout(JOIN_TIMEOUT, answer).await {
         Ok(Ok(Response::Joined { replica_id })) => BootstrapReply::Joined { cluster: replica.me.cluster, replica_id },
-        Ok(Ok(Response::Rejected(ErrorCode::DiskRetired))) => BootstrapReply::Retired,
         Ok(Ok(Response::Rejected(rejection))) => BootstrapReply::Rejected(rejection.to_string()),
         _ => no_leader,
     }
