@@ -69,6 +69,8 @@ struct Contact {
     /// The last connection attempt was refused, and the peer has not responded since.
     refuses: bool,
     sending: Sending,
+    /// The term in which the last snapshot for the peer failed, unless a later one succeeded.
+    failed_snapshot_term: Option<u64>,
     /// What the peer reported in its last reply to an append.
     storage: StorageHealth,
     /// The term for which the peer granted this server's last pre-vote, and when.
@@ -127,6 +129,17 @@ impl Reachability {
         let mut servers = self.servers.lock();
         let sending = &mut servers.entry(server).or_default().sending;
         *sending = update(*sending);
+    }
+
+    /// Records the end of a snapshot transfer, with the current term if it failed.
+    fn record_snapshot_end(&self, server: ReplicaId, failed_term: Option<u64>) {
+        let mut servers = self.servers.lock();
+        let contact = servers.entry(server).or_default();
+        (contact.sending, contact.failed_snapshot_term) = (Sending::Idle, failed_term);
+    }
+
+    fn has_snapshot_failed(&self, server: ReplicaId, term: u64) -> bool {
+        self.servers.lock().get(&server).is_some_and(|contact| contact.failed_snapshot_term == Some(term))
     }
 
     /// Returns whether entries or a snapshot are on their way to `server`, and not yet overdue.

@@ -49,17 +49,24 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         (self.link, *self.connecting.get_mut()) = (None, None);
         let mut link = self.take_link(Purpose::Snapshot).await.map_err(|e| unreachable_peer(&e))?;
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
+        // Only the first attempt of a term explains why nothing commits. Otherwise a leader whose snapshots never arrive
+        // would always look busy, and would not be replaced.
+        let term = vote.leader_id.term;
+        let is_retry = self.reachability.has_snapshot_failed(self.target, term);
         let on_progress = |progress| {
             if progress == Progress::Installing {
                 self.reachability.record_snapshot_progress(self.target);
             }
-            let until = runtime::now() + KEEPALIVE_TIMEOUT;
-            self.reachability.update_sending(self.target, |_| Sending::Until(until));
+            if !is_retry {
+                let until = runtime::now() + KEEPALIVE_TIMEOUT;
+                self.reachability.update_sending(self.target, |_| Sending::Until(until));
+            }
         };
         let sending = send_snapshot(&mut link, vote, snapshot, self.failure.clone(), self.chunk_bytes, on_progress);
         futures::pin_mut!(sending, cancel);
         let ended = futures::future::select(sending, cancel).await;
-        self.reachability.update_sending(self.target, |_| Sending::Idle);
+        let has_failed = matches!(ended, futures::future::Either::Left((Err(_), _)));
+        self.reachability.record_snapshot_end(self.target, has_failed.then_some(term));
         match ended {
             futures::future::Either::Left((sent, _)) => {
                 let vote = sent.map_err(|e| network(&e))?;
