@@ -9,7 +9,6 @@ use restante_runtime as runtime;
 
 use crate::cluster::reassignment::is_down;
 use crate::replica::Replica;
-use crate::replica::servers::CAUGHT_UP_LAG;
 
 /// Timeout for a request to the leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -123,7 +122,7 @@ async fn transfer_leadership(replica: &Replica, server: &Name) -> Result<(), Err
         return Err(ErrorCode::DrainedCannotLead);
     }
     let target = row.replica_id.filter(|_| row.voter && row.reachable).ok_or(ErrorCode::CannotLead)?;
-    if row.lag.is_none_or(|lag| lag > CAUGHT_UP_LAG) {
+    if !replica.is_caught_up(row) {
         return Err(ErrorCode::CannotLead);
     }
     replica.report_transfer(target, "an operator requested it");

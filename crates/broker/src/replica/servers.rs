@@ -119,8 +119,17 @@ impl Replica {
     pub fn caught_up_voters_except(&self, server: &Name) -> Vec<ServerInfo> {
         let mut rows = self.servers();
         rows.retain(|row| row.server.name != *server && row.voter && row.reachable);
-        rows.retain(|row| row.lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG));
+        rows.retain(|row| self.is_caught_up(row));
         rows
+    }
+
+    /// Whether, as the leader sees it, a server lacks only a few entries that are all still in the log. A snapshot takes
+    /// long however small the lag, and a leadership transfer would start it again.
+    pub fn is_caught_up(&self, server: &ServerInfo) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let in_log = metrics.last_log_index.unwrap_or(0).saturating_sub(metrics.purged.map_or(0, |id| id.index));
+        server.lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG.min(in_log))
     }
 
     /// Counts, as the leader, the voters other than `server` that could lead and serve immediately.
