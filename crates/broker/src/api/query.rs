@@ -22,7 +22,7 @@ use crate::api::queues::truncate_error;
 use crate::api::session::Session;
 use crate::delivery::contents::{into_contents, split_run};
 use crate::delivery::expiry::set_ttls;
-use crate::delivery::failure::MessageList;
+use crate::delivery::failure::{MessageList, ReadFailure};
 use crate::metrics::limits::Limit;
 use crate::monitoring::history::read_history;
 use crate::random::new_request_id;
@@ -144,11 +144,14 @@ impl Session {
             let grants = self.grants()?;
             let change = {
                 let state = self.state();
-                // A failure to read is handled when the query is repeated.
-                let Ok(answered) = answer_from(&state, &grants, &with_message_limit(query, 1), Time(0), 0) else {
-                    break;
+                let (answer, runs) = match answer_from(&state, &grants, &with_message_limit(query, 1), Time(0), 0) {
+                    Ok(answered) => answered?,
+                    Err(error) => {
+                        // The checkpoint reports the cause of an I/O error only once. The caller repeats the query.
+                        ReadFailure::record_query(&self.node.replica.store, &state, &error);
+                        break;
+                    }
                 };
-                let (answer, runs) = answered?;
                 match answer {
                     Answer::Read { next, .. } if skip_empty_page(query, &answer, !runs.is_empty()) => {
                         self.next_change(next.log)
