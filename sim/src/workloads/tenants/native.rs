@@ -160,7 +160,18 @@ impl Session {
                 Command::SendWithOptions { producer, sequence, confirmed, to, options }
             }
         };
-        self.call(tenant, call, command_frame(&command, &content)).await
+        let mut reply = self.exchange(tenant, command_frame(&command, &content)).await?.0;
+        // A server that is catching up also reports the producer's earlier sends, which went through other servers.
+        while let Reply::PublishAcks { first, outcomes, .. } = &mut reply
+            && *first < sequence
+        {
+            let own = outcomes.iter().flat_map(|run| run.iter()).nth((sequence.0 - first.0) as usize);
+            match own {
+                Some(outcome) => (*first, *outcomes) = (sequence, vec![outcome.into()]),
+                None => reply = runtime::timeout(CALL_TIMEOUT, self.next_reply(tenant)).await.ok()??.0,
+            }
+        }
+        finish(tenant, call, reply)
     }
 
     /// Becomes a consumer of an inbox, or of a queue over the consumer's `connection`th connection.
@@ -200,13 +211,17 @@ impl Session {
     pub async fn exchange(&mut self, tenant: &Tenant, mut frame: BytesMut) -> Option<(Reply, Bytes)> {
         let exchange = async {
             self.connection.writer.send(&mut frame).await.ok()?;
-            loop {
-                if let Some(reply) = self.receive(tenant).await? {
-                    return Some(reply);
-                }
-            }
+            self.next_reply(tenant).await
         };
         runtime::timeout(CALL_TIMEOUT, exchange).await.ok()?
+    }
+
+    async fn next_reply(&mut self, tenant: &Tenant) -> Option<(Reply, Bytes)> {
+        loop {
+            if let Some(reply) = self.receive(tenant).await? {
+                return Some(reply);
+            }
+        }
     }
 
     /// Waits for the consumer's first lease.
