@@ -25,6 +25,8 @@ const UNREGISTERED_NAME: &str = "absent";
 const MAX_ABANDON_WAIT_MS: u64 = 40;
 /// Maximum number of messages in one `send_batch` call.
 const BATCH_MESSAGES_MAX: u64 = 8;
+/// Maximum pause before a send or a batch. The pauses after the faults count against the plan's liveness limit.
+const MAX_PAUSE: Duration = Duration::from_secs(5);
 /// A TTL that outlasts any run.
 const LONG_TTL: Duration = Duration::from_secs(3600);
 
@@ -83,7 +85,7 @@ impl Program {
         };
         let pace =
             self.ctx.rng.random_range(self.ctx.plan.send_interval.start().0..=self.ctx.plan.send_interval.end().0);
-        runtime::sleep(Duration::from_millis(pace * batch.unwrap_or(1))).await;
+        runtime::sleep(Duration::from_millis(pace * batch.unwrap_or(1)).min(MAX_PAUSE)).await;
         if self.ctx.stages.current() != stage {
             self.open = Some(producer);
             return Ok(false);
