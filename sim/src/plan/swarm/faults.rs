@@ -320,10 +320,15 @@ impl Plan {
         self.faults.iter().any(|interval| matches!(interval.fault, Fault::Disk(DiskFault::FullDisk(..))))
     }
 
-    /// Allows for an MTU black hole that first shows when the core is asked to serve. The leader outside the core is then
-    /// replaced, and keeps its clients until it has fallen behind as a follower.
+    /// Allows for an MTU black hole or a dropping firewall that first shows when the core is asked to serve. The leader
+    /// outside the core is then replaced, and keeps its clients until it has fallen behind as a follower.
     pub(super) fn extend_bounds_for_black_holes(&mut self) {
-        let is_black_hole = |interval: &Interval| matches!(interval.fault, Fault::Network(NetworkFault::Mtu(..)));
+        let is_black_hole = |interval: &Interval| {
+            matches!(
+                interval.fault,
+                Fault::Network(NetworkFault::Mtu(..) | NetworkFault::Filter { action: FilterAction::Drop, .. })
+            )
+        };
         if !self.core.is_empty() && self.faults.iter().any(is_black_hole) {
             self.service_timeout.0 += 3000;
             // A stage must outlast an unanswered request, which waits for two service timeouts.
