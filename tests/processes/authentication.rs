@@ -321,7 +321,8 @@ fn hash_in_the_data_directory_restores_access_and_a_revoked_token_stays_revoked(
     second.change(AccessChange::RevokeToken { token: hash_token(&admin_token()).id() });
     cluster.kill(0);
     start(&mut cluster);
-    // Without a leader the server judges a login by its checkpoint, and allows only status requests. A query awaits one.
+    // Wait for a leader by making a query. Until then the server checks logins against its last checkpoint, which may
+    // predate the revocation, and allows only status requests.
     second.identity();
     assert_eq!(admin.failure(), AuthFailure::UnknownToken);
 

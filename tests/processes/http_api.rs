@@ -61,7 +61,8 @@ pub(super) fn ready_cluster(servers: usize, names: &[&str], arguments: &[&str]) 
             (request(&address, "GET", "/health/ready", &[], None).status == 200).then_some(())
         });
     }
-    // The leader raises the feature level just after the servers are ready. Tests that count log entries must not see that.
+    // The leader writes an entry to raise the feature level just after the servers are ready. Wait for it, so that tests
+    // that count log entries do not include it.
     let raised = format!("restante_feature_level {}", restante_proto::FeatureLevel::SUPPORTED.0);
     wait_for("the feature level to be raised", || {
         let metrics = request(&cluster.address(0), "GET", "/metrics", &[], None).text;

@@ -25,7 +25,7 @@ const UNREGISTERED_NAME: &str = "absent";
 const MAX_ABANDON_WAIT_MS: u64 = 40;
 /// Maximum number of messages in one `send_batch` call.
 const BATCH_MESSAGES_MAX: u64 = 8;
-/// Maximum pause before a send or a batch. The pauses after the faults count against the plan's liveness limit.
+/// Maximum pause before a send or a batch. A longer one could exceed the time that a run has to finish after its faults.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 /// A TTL that outlasts any run.
 const LONG_TTL: Duration = Duration::from_secs(3600);

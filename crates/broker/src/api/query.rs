@@ -147,7 +147,8 @@ impl Session {
                 let (answer, runs) = match answer_from(&state, &grants, &with_message_limit(query, 1), Time(0), 0) {
                     Ok(answered) => answered?,
                     Err(error) => {
-                        // The checkpoint reports the cause of an I/O error only once. The caller repeats the query.
+                        // Record the error now. After a failed read, redb 4.6 returns only `PreviousIo` (see its
+                        // `StorageError`), so the caller's retry of the query would not learn the cause.
                         ReadFailure::record_query(&self.node.replica.store, &state, &error);
                         break;
                     }

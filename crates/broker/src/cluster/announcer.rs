@@ -77,8 +77,8 @@ impl AddressAnnouncer {
         } else if replica.raft.is_leader()
             && replica.member(replica.me.replica_id).is_some_and(|me| me.address != address)
         {
-            // The log does not bring the new address to a server that is still bootstrapping, or to a damaged one that
-            // has stopped applying entries.
+            // Servers normally learn the leader's new address from the log. Send it directly to those that may not
+            // apply entries: a server that is still bootstrapping, or one with a damaged checkpoint.
             let is_damaged = |id| replica.reachability.storage_health(id).is_damaged;
             let mut uninformed = replica.servers();
             uninformed.retain(|row| !row.reachable || row.replica_id.is_some_and(is_damaged));

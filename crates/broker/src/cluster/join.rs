@@ -90,8 +90,8 @@ async fn allocate_replica_id(
         (state.retired_replica(disk), state.server(name).is_some())
     };
     if let Some(replica_id) = retired {
-        // A replica stops when it gets `Retired`. It may be a voter without knowing it, so the quorum can depend on it
-        // until it has left the membership.
+        // The `Retired` reply makes the replica exit, so send it only once the committed Raft membership excludes that
+        // replica. It may have been promoted to voter without learning of it, and the quorum may need its vote.
         return match replica.retirement_of(replica_id, name) {
             Some(_) => BootstrapReply::Retired,
             None => BootstrapReply::Rejected(format!("replica {replica_id} of {name} is still being removed; retry")),

@@ -69,7 +69,7 @@ struct Contact {
     /// The last connection attempt was refused, and the peer has not responded since.
     refuses: bool,
     sending: Sending,
-    /// The term in which the last snapshot for the peer failed, unless a later one succeeded.
+    /// The Raft term of the last snapshot transfer to this peer if that transfer failed, otherwise `None`.
     failed_snapshot_term: Option<u64>,
     /// What the peer reported in its last reply to an append.
     storage: StorageHealth,
@@ -131,7 +131,8 @@ impl Reachability {
         *sending = update(*sending);
     }
 
-    /// Records the end of a snapshot transfer, with the current term if it failed.
+    /// Records that a snapshot transfer to `server` has ended. `failed_term` is the leader's Raft term if the transfer
+    /// failed, and `None` if it succeeded or was cancelled.
     fn record_snapshot_end(&self, server: ReplicaId, failed_term: Option<u64>) {
         let mut servers = self.servers.lock();
         let contact = servers.entry(server).or_default();

@@ -123,8 +123,8 @@ impl Replica {
         rows
     }
 
-    /// Whether, as the leader sees it, a server lacks only a few entries that are all still in the log. A snapshot takes
-    /// long however small the lag, and a leadership transfer would start it again.
+    /// Whether `server` is at most [`CAUGHT_UP_LAG`] entries behind this leader and can catch up from the log. A follower
+    /// that needs a snapshot does not count, because transferring the leadership to it would restart that snapshot.
     pub fn is_caught_up(&self, server: &ServerInfo) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

@@ -320,8 +320,9 @@ impl Plan {
         self.faults.iter().any(|interval| matches!(interval.fault, Fault::Disk(DiskFault::FullDisk(..))))
     }
 
-    /// Allows for an MTU black hole or a dropping firewall that first shows when the core is asked to serve. The leader
-    /// outside the core is then replaced, and keeps its clients until it has fallen behind as a follower.
+    /// Extends the time limits of a plan that silently drops packets, through an MTU or a firewall, and that heals only a
+    /// majority of the servers (the core). A leader that is still faulty may be detected only when clients send again.
+    /// Electing another leader and moving the old one's clients then takes longer than the usual limits allow.
     pub(super) fn extend_bounds_for_black_holes(&mut self) {
         let is_black_hole = |interval: &Interval| {
             matches!(

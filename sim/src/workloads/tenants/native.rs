@@ -161,7 +161,8 @@ impl Session {
             }
         };
         let mut reply = self.exchange(tenant, command_frame(&command, &content)).await?.0;
-        // A server that is catching up also reports the producer's earlier sends, which went through other servers.
+        // Skip the publish acks of earlier sequences. A lagging follower emits them as it applies this producer's older
+        // sends, even if those were made through another server.
         while let Reply::PublishAcks { first, outcomes, .. } = &mut reply
             && *first < sequence
         {

@@ -49,8 +49,8 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         (self.link, *self.connecting.get_mut()) = (None, None);
         let mut link = self.take_link(Purpose::Snapshot).await.map_err(|e| unreachable_peer(&e))?;
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
-        // Only the first attempt of a term explains why nothing commits. Otherwise a leader whose snapshots never arrive
-        // would always look busy, and would not be replaced.
+        // A snapshot transfer pauses the timeout after which a leader that commits nothing is replaced. A retry in the
+        // same Raft term must not pause it, or a leader whose transfers always fail would never be replaced.
         let term = vote.leader_id.term;
         let is_retry = self.reachability.has_snapshot_failed(self.target, term);
         let on_progress = |progress| {
