@@ -19,6 +19,7 @@ use restante_proto::client::{ClientInfo, Delivery, DeliveryRun, OutcomeRun, REPL
 use restante_proto::command::{self, Command};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
+use restante_proto::query::{Answer, Page, Query};
 use restante_proto::sharing::Target;
 use restante_proto::{
     ClusterId, Epoch, ErrorCode, Id, Name, Offset, ProducerId, SendOutcome, SendRejection, Sequence, ServerAddress,
@@ -164,7 +165,7 @@ impl Session {
                 });
             }
             Request::Ping(n) => self.reply(&Reply::Pong(n)),
-            Request::ListClients { request_id, after, limit } => {
+            Request::Query { request_id, query: Query::Clients { after, limit }, .. } => {
                 let state = Rc::clone(&self.state);
                 let state = state.borrow();
                 let mut rows =
@@ -183,7 +184,8 @@ impl Session {
                 };
                 let clients = rows.by_ref().take(limit as usize).filter_map(row).collect();
                 let more = rows.next().is_some();
-                self.reply(&Reply::Clients { request_id, clients, more });
+                let answer = Box::new(Answer::Clients(Page { items: clients, more }));
+                self.reply(&Reply::Answer { request_id, answer, messages: Vec::new() });
             }
             Request::Flush => {}
             Request::Goodbye => return None,

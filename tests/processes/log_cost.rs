@@ -7,6 +7,7 @@ use futures::future::try_join_all;
 use restante_client::{Cursor, InboxSettings, Offset};
 use restante_proto::client::{REQUEST_KIND, Reply, Request};
 use restante_proto::command::Command;
+use restante_proto::query::Query;
 use restante_proto::{Id, frame};
 use serde_json::json;
 
@@ -58,8 +59,8 @@ async fn reads_write_nothing_on_any_server() {
         // A native client polls like this while it waits for a delivery receipt.
         let mut raw = Raw::welcome(address);
         raw.command(&Command::CollectReceipts { producer, up_to: 0 }, &[]);
-        raw.request(&Request::Inbox { request_id: 1, client: name("bob") });
-        raw.until("the settings", |reply, _| matches!(reply, Reply::Inbox { .. }).then_some(()));
+        raw.request(&Request::Query { request_id: 1, query: Query::Inbox(name("bob")), wait_ms: 0 });
+        raw.until("the settings", |reply, _| matches!(reply, Reply::Answer { .. }).then_some(()));
     }
     let written = last_index(&cluster) - before;
     // A busy machine can cause an election, whose winner writes one entry.
@@ -71,7 +72,7 @@ fn pipelined_read_sees_the_commands_before_it() {
     let cluster = ready_cluster(3, &[], &[]);
     for (index, address) in cluster.addresses().iter().enumerate() {
         let (client, mut frames) = (name(&format!("client{index}")), BytesMut::new());
-        let inbox = |request_id| Request::Inbox { request_id, client: client.clone() };
+        let inbox = |request_id| Request::Query { request_id, query: Query::Inbox(client.clone()), wait_ms: 0 };
         frame::put(&mut frames, REQUEST_KIND, &inbox(1), &[]);
         Command::Register { request_id: 2, name: &client, server: &cluster.name(index) }.put(&mut frames, &[]);
         frame::put(&mut frames, REQUEST_KIND, &inbox(3), &[]);
@@ -79,7 +80,7 @@ fn pipelined_read_sees_the_commands_before_it() {
         raw.write(&frames);
         let mut is_found = |id| {
             raw.until("a reply", |reply, _| match reply {
-                Reply::Inbox { request_id, .. } if *request_id == id => Some(true),
+                Reply::Answer { request_id, .. } if *request_id == id => Some(true),
                 Reply::Rejected { request_id, .. } if *request_id == Some(id) => Some(false),
                 _ => None,
             })

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use restante_proto::client::{DeliveryRun, Reply, Request};
 use restante_proto::command::{Command, Headers, decode_content, encode_content};
+use restante_proto::query::Query;
 use restante_proto::{Epoch, Offset, ProducerId, SendOutcome, SendRejection, Sequence};
 use serde_json::{Value, json};
 
@@ -171,10 +172,14 @@ fn runs_are_delivered_from_the_checkpoint_over_every_protocol() {
     }
 
     let mut raw = Raw::welcome(&address);
-    raw.request(&Request::Peek { request_id: 1, client: name("bob"), after: Offset(598), limit: 5 });
+    raw.request(&Request::Query {
+        request_id: 1,
+        query: Query::Backlog { client: name("bob"), after: Offset(598), limit: 5 },
+        wait_ms: 0,
+    });
     let peeked = raw.until("a page", |reply, contents| match reply {
-        Reply::Peeked { messages, .. } => {
-            Some(split_payloads(messages.iter().map(|message| message.content_bytes), contents.clone()))
+        Reply::Answer { messages, .. } => {
+            Some(split_payloads(messages.iter().flat_map(|run| run.sizes()), contents.clone()))
         }
         _ => None,
     });

@@ -95,6 +95,5 @@ pub use monitoring::view::Survey;
 pub use pool::{Holder, PoolPermit};
 pub use recovery::RecoveredState;
 pub use registry::outbox::{Permit, SessionEvent};
-pub use registry::presence::PresenceChanges;
 pub use restante_state::TokenUse;
 pub use restante_storage::ADMIN_TOKEN_FILE;

@@ -16,7 +16,7 @@ use super::query::{Answer, Query};
 use super::queue::{History, LeaseStatus, Tags};
 use super::quota::ClusterQuota;
 use super::session::{Copied, SessionState};
-use super::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings};
+use super::sharing::{DeliveryOutcome, DeliveryReceipt};
 pub use super::status::{DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, ServerInfo, Status, StatusDetail};
 use super::time::Timestamp;
 use super::types::{
@@ -48,15 +48,6 @@ pub enum Request {
     },
     /// Keepalive, answered immediately with [`Reply::Pong`].
     Ping(u64),
-    /// Lists clients in name order. Linearizable. Answered with [`Reply::Clients`].
-    ListClients {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// Start after this name.
-        after: Option<Name>,
-        /// Maximum number of results.
-        limit: u32,
-    },
     /// Asks for what the server itself knows about the cluster. Answered with [`Reply::Status`].
     Status {
         /// Identifies the request.
@@ -117,65 +108,6 @@ pub enum Request {
     },
     /// Forwards lingering acks immediately, because the client is waiting for them. Has no reply.
     Flush,
-    /// Lists topics in name order. Linearizable. Answered with [`Reply::Topics`].
-    ListTopics {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// Start after this name.
-        after: Option<Name>,
-        /// Maximum number of results.
-        limit: u32,
-    },
-    /// Lists a topic's subscribers in registration order. Linearizable. Answered with [`Reply::Subscribers`].
-    ListSubscribers {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The topic's name.
-        topic: Name,
-        /// Start after this registration.
-        after: Option<RegistrationId>,
-        /// Maximum number of results.
-        limit: u32,
-    },
-    /// Lists an inbox's retained messages in offset order. Linearizable. Answered with [`Reply::Retained`].
-    ListRetained {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The inbox's owner.
-        client: Name,
-        /// First offset to return.
-        from: Offset,
-        /// Maximum number of results.
-        limit: u32,
-    },
-    /// Reads an inbox's settings. Linearizable. Answered with [`Reply::Inbox`].
-    Inbox {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The inbox's owner.
-        client: Name,
-    },
-    /// Long-polls for presence changes. Answered with [`Reply::Presence`].
-    Presence {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// Return changes after this cursor. With `None`, the reply is immediate and carries the current cursor.
-        since: Option<u64>,
-        /// Maximum wait in milliseconds, capped at [`crate::limits::PRESENCE_WAIT_MAX`].
-        wait_ms: u32,
-    },
-    /// Lists an inbox's unacked messages in offset order, without consuming or marking them. Linearizable. Answered
-    /// with [`Reply::Peeked`].
-    Peek {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The inbox's client.
-        client: Name,
-        /// Return only messages after this offset.
-        after: Offset,
-        /// Maximum number of results.
-        limit: u32,
-    },
     /// Changes the cluster's limits for inboxes. Answered with [`Reply::Done`].
     SetInboxQuota {
         /// Identifies the request.
@@ -189,8 +121,8 @@ pub enum Request {
         request_id: RequestId,
         /// The question.
         query: Query,
-        /// How long a [`Query::Read`] at the end of its topic waits for a message, in milliseconds. Capped at
-        /// [`crate::limits::READ_WAIT_MAX`].
+        /// How long a [`Query::Read`] or a [`Query::Presence`] waits for something to report, in milliseconds. Capped
+        /// at [`crate::limits::READ_WAIT_MAX`].
         wait_ms: u32,
     },
     /// Sets or removes a user's password. Answered with [`Reply::Done`].
@@ -241,7 +173,6 @@ impl Request {
             Self::Cluster { .. } => 6,
             Self::Hello { .. }
             | Self::Ping(_)
-            | Self::ListClients { .. }
             | Self::Status { .. }
             | Self::Goodbye
             | Self::AddServer { .. }
@@ -251,12 +182,6 @@ impl Request {
             | Self::ReadBackup { .. }
             | Self::SetDrained { .. }
             | Self::Flush
-            | Self::ListTopics { .. }
-            | Self::ListSubscribers { .. }
-            | Self::ListRetained { .. }
-            | Self::Inbox { .. }
-            | Self::Presence { .. }
-            | Self::Peek { .. }
             | Self::SetInboxQuota { .. }
             | Self::SetPassword { .. }
             | Self::CreateToken { .. } => 5,
@@ -381,15 +306,6 @@ pub enum Reply {
         /// Why this server cannot continue.
         reason: ErrorCode,
     },
-    /// Reply to [`Request::ListClients`].
-    Clients {
-        /// The request being answered.
-        request_id: RequestId,
-        /// The clients, in name order.
-        clients: Vec<ClientInfo>,
-        /// Whether more results follow.
-        more: bool,
-    },
     /// Reply to [`Request::Status`].
     Status {
         /// The request being answered.
@@ -442,67 +358,6 @@ pub enum Reply {
         epoch: Epoch,
         /// The withdrawn message's offset.
         offset: Offset,
-    },
-    /// Reply to [`Request::ListTopics`].
-    Topics {
-        /// The request being answered.
-        request_id: RequestId,
-        /// The topics, in name order.
-        topics: Vec<TopicInfo>,
-        /// Whether more results follow.
-        more: bool,
-    },
-    /// Reply to [`Request::ListSubscribers`].
-    Subscribers {
-        /// The request being answered.
-        request_id: RequestId,
-        /// The subscribers, in registration order.
-        subscribers: Vec<Subscriber>,
-        /// Whether more results follow.
-        more: bool,
-    },
-    /// Reply to [`Request::ListRetained`]. The contents follow this header, concatenated.
-    Retained {
-        /// The request being answered.
-        request_id: RequestId,
-        /// The inbox.
-        registration: RegistrationId,
-        /// The retained messages, in offset order.
-        messages: Vec<Delivery>,
-        /// Whether more results follow.
-        more: bool,
-    },
-    /// Reply to [`Request::Inbox`].
-    Inbox {
-        /// The request being answered.
-        request_id: RequestId,
-        /// The inbox.
-        registration: RegistrationId,
-        /// The inbox's settings.
-        settings: InboxSettings,
-        /// Number of acked messages currently retained.
-        retained: u64,
-    },
-    /// Reply to [`Request::Presence`].
-    Presence {
-        /// The request being answered.
-        request_id: RequestId,
-        /// The cursor to pass as `since` in the next request.
-        up_to: u64,
-        /// The changes, in order. `None` if the cursor is too old or from another cluster: list all clients, then
-        /// continue from `up_to`.
-        events: Option<Vec<PresenceEvent>>,
-    },
-    /// Reply to [`Request::Peek`]. The contents follow this header, concatenated.
-    Peeked {
-        /// The request being answered.
-        request_id: RequestId,
-        /// The registration that the offsets belong to.
-        registration: RegistrationId,
-        /// The messages, in offset order.
-        messages: Vec<Delivery>,
-        /// Number of unacked messages after these.
-        remaining: u64,
     },
     /// Reply to [`super::command::Command::ReadClock`].
     Clock {
@@ -699,7 +554,7 @@ pub enum PresenceChange {
     Deregistered,
 }
 
-/// A topic in [`Reply::Topics`].
+/// A topic in [`Answer::Topics`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicInfo {
     /// The topic's name.
@@ -710,7 +565,7 @@ pub struct TopicInfo {
     pub retained: Option<u64>,
 }
 
-/// A subscriber in [`Reply::Subscribers`].
+/// A subscriber in [`Answer::Subscribers`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subscriber {
     /// The client's name.
@@ -884,7 +739,7 @@ impl From<SendOutcome> for OutcomeRun {
     }
 }
 
-/// A client in [`Reply::Clients`].
+/// A client in [`Answer::Clients`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientInfo {
     /// The client's name.

@@ -109,6 +109,8 @@ pub const SETTLEMENTS_MAX: usize = 1024;
 pub const RESULTS_MAX: usize = 32;
 /// Maximum number of results in the answer to a query.
 pub const QUERY_RESULTS_MAX: usize = 500;
+/// Maximum clients, topics or subscribers in one page. Their rows are smaller than those of other queries.
+pub const QUERY_NAMES_MAX: usize = 1000;
 /// Maximum number of items that an overview skips before its page.
 pub const OVERVIEW_OFFSET_MAX: u32 = 100_000;
 /// Maximum number of ages that one overview reads from the checkpoint in order to sort by them.

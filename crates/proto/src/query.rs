@@ -1,18 +1,19 @@
-//! Linearizable reads of queues, subscriptions, retained topics, cursors and scheduled messages.
+//! Linearizable reads of clients, inboxes, queues, topics, subscriptions, cursors and scheduled messages.
 //!
 //! A query travels in a [`Request::Query`](crate::client::Request::Query) and writes nothing to the log. A `limit` is
-//! raised to at least 1 and capped at [`crate::limits::QUERY_RESULTS_MAX`].
+//! raised to at least 1 and capped at [`crate::limits::QUERY_RESULTS_MAX`], unless it states another cap.
 
 use serde::{Deserialize, Serialize};
 
 use crate::access::{AccessAnswer, AccessQuery};
+use crate::client::{ClientInfo, PresenceEvent, Subscriber, TopicInfo};
 use crate::history::{History, Subject};
 use crate::overview::{Overview, OverviewQuery};
 use crate::queue::{QueueSettings, RetryPolicy};
 use crate::retention::{Bookmark, OpenCursor, Retention, Start};
-use crate::sharing::{Address, WhenFull};
+use crate::sharing::{Address, InboxSettings, WhenFull};
 use crate::time::Timestamp;
-use crate::types::{ConsumerId, Id, Name, Offset, Quotas};
+use crate::types::{ConsumerId, Id, Name, Offset, Quotas, RegistrationId};
 
 /// A question about the state. Each is answered by the [`Answer`] of the same name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +109,52 @@ pub enum Query {
     },
     /// Reads the cluster's quotas.
     Quotas,
+    /// Lists clients in name order.
+    Clients {
+        /// Start after this name.
+        after: Option<Name>,
+        /// Maximum number of results, capped at [`crate::limits::QUERY_NAMES_MAX`].
+        limit: u32,
+    },
+    /// Lists topics in name order.
+    Topics {
+        /// Start after this name.
+        after: Option<Name>,
+        /// Maximum number of results, capped at [`crate::limits::QUERY_NAMES_MAX`].
+        limit: u32,
+    },
+    /// Lists the clients that subscribe to a topic by name, in registration order.
+    Subscribers {
+        /// The topic's name.
+        topic: Name,
+        /// Start after this registration. The query is rejected if it has ended.
+        after: Option<RegistrationId>,
+        /// Maximum number of results, capped at [`crate::limits::QUERY_NAMES_MAX`].
+        limit: u32,
+    },
+    /// Reads an inbox's unacked messages in offset order, without consuming or marking them.
+    Backlog {
+        /// The inbox's client.
+        client: Name,
+        /// Start after this offset.
+        after: Offset,
+        /// Maximum number of messages, capped at [`crate::limits::HTTP_INBOX_MESSAGES_MAX`].
+        limit: u32,
+    },
+    /// Reads the acked messages that an inbox retains, in offset order.
+    Retained {
+        /// The inbox's client.
+        client: Name,
+        /// Start after this offset.
+        after: Offset,
+        /// Maximum number of messages, capped at [`crate::limits::HTTP_INBOX_MESSAGES_MAX`].
+        limit: u32,
+    },
+    /// Long-polls for presence changes. Unlike other queries it may lag behind the leader, but it skips no change.
+    Presence {
+        /// Return changes after this cursor. With `None`, the answer is immediate and carries the current cursor.
+        since: Option<u64>,
+    },
 }
 
 impl Query {
@@ -125,6 +172,12 @@ impl Query {
             | Self::Cursors { .. }
             | Self::Cursor { .. }
             | Self::Scheduled { .. }
+            | Self::Clients { .. }
+            | Self::Topics { .. }
+            | Self::Subscribers { .. }
+            | Self::Backlog { .. }
+            | Self::Retained { .. }
+            | Self::Presence { .. }
             | Self::Totals
             | Self::Access(_) => 5,
             Self::Overview(_) | Self::History { .. } | Self::Quotas => 6,
@@ -192,6 +245,38 @@ pub enum Answer {
     History(History),
     /// The cluster's quotas.
     Quotas(Quotas),
+    /// A page of clients.
+    Clients(Page<ClientInfo>),
+    /// A page of topics.
+    Topics(Page<TopicInfo>),
+    /// A page of a topic's subscribers.
+    Subscribers(Page<Subscriber>),
+    /// A page of an inbox's unacked messages.
+    Backlog {
+        /// The registration that the offsets belong to.
+        registration: RegistrationId,
+        /// Number of unacked messages after these.
+        remaining: u64,
+    },
+    /// A page of an inbox's retained messages.
+    Retained {
+        /// The registration that the offsets belong to.
+        registration: RegistrationId,
+        /// Whether more messages follow.
+        more: bool,
+    },
+    /// The presence changes after a cursor.
+    Presence(PresenceChanges),
+}
+
+/// The presence changes after a cursor.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PresenceChanges {
+    /// The cursor to pass as `since` in the next poll.
+    pub up_to: u64,
+    /// The changes, in order. `None` if the cursor is too old or from another cluster: list all clients, then continue
+    /// from `up_to`.
+    pub events: Option<Vec<PresenceEvent>>,
 }
 
 /// Part of a listing.
@@ -312,6 +397,12 @@ pub struct QueueInfo {
 /// An inbox.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InboxInfo {
+    /// The registration of the inbox's client.
+    pub registration: RegistrationId,
+    /// The inbox's settings.
+    pub settings: InboxSettings,
+    /// Number of acked messages that it retains.
+    pub retained: u64,
     /// The inbox's retry policy.
     pub retry: RetryPolicy,
     /// The name of its dead-letter queue, which may not exist yet.

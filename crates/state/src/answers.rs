@@ -3,7 +3,7 @@
 use std::io;
 use std::ops::Bound;
 
-use restante_proto::limits::{QUERY_RESULTS_MAX, READ_MESSAGES_MAX};
+use restante_proto::limits::{HTTP_INBOX_MESSAGES_MAX, QUERY_NAMES_MAX, QUERY_RESULTS_MAX, READ_MESSAGES_MAX};
 use restante_proto::permission::{Action, Grants, Kind, Permission};
 use restante_proto::query::{
     Answer, ConsumerInfo, CursorInfo, InboxInfo, MessageState, Page, Query, QueueInfo, Scheduled, Stats, Subscription,
@@ -51,6 +51,10 @@ fn capped(limit: u32) -> usize {
     (limit as usize).clamp(1, QUERY_RESULTS_MAX)
 }
 
+fn capped_names(limit: u32) -> usize {
+    (limit as usize).clamp(1, QUERY_NAMES_MAX)
+}
+
 /// Maximum number of destinations that one page of scheduled messages passes over.
 const SKIPPED_PER_PAGE_MAX: usize = 4096;
 
@@ -87,8 +91,8 @@ impl StateMachine {
     /// `now` is the current elapsed time, for ages and rates. The messages and their metadata take at most `max_bytes`,
     /// except that the first one is always returned.
     ///
-    /// An overview takes several steps and a history is kept by the broker, so both are rejected here. See
-    /// [`Self::scan`] and [`Self::open_sample`].
+    /// An overview and a backlog take several steps, and the broker keeps the history and the presence changes, so these
+    /// are rejected here. See [`Self::scan`], [`Self::backlog`] and [`Self::open_sample`].
     ///
     /// # Errors
     /// [`RequestError`] if the query is rejected or the checkpoint cannot be read.
@@ -127,7 +131,9 @@ impl StateMachine {
                 let client =
                     self.registry.get(self.registry.client_key_of(namespace, name).ok_or(ErrorCode::NotRegistered)?);
                 let (retry, dead_letter_queue) = (client.retry_policy().clone(), client.dead_letter_queue());
-                Answer::Inbox(Box::new(InboxInfo { retry, dead_letter_queue, stats: self.stats(client, now)? }))
+                let (settings, retained) = self.inbox_settings_of(namespace, name).ok_or(ErrorCode::NotRegistered)?;
+                let (registration, stats) = (client.id, self.stats(client, now)?);
+                Answer::Inbox(Box::new(InboxInfo { registration, settings, retained, retry, dead_letter_queue, stats }))
             }
             Query::Topic(name) => {
                 self.topics.id_of(namespace, name).ok_or(ErrorCode::NoSuchTopic)?;
@@ -174,7 +180,30 @@ impl StateMachine {
                     MessagePage::answer(capped(*limit), max_bytes),
                 );
             }
-            Query::Overview(_) | Query::History { .. } => {
+            Query::Clients { after, limit } => {
+                let (items, more) = self.list_clients(grants, after.as_ref(), capped_names(*limit));
+                Answer::Clients(Page { items, more })
+            }
+            Query::Topics { after, limit } => {
+                let (items, more) = self.list_topics(grants, after.as_ref(), capped_names(*limit));
+                Answer::Topics(Page { items, more })
+            }
+            Query::Subscribers { topic, after, limit } => {
+                let found = self.list_subscribers(grants, topic, *after, capped_names(*limit));
+                let (items, more) = found.ok_or(ErrorCode::NoSuchTopic)?;
+                // A restore renews all ids, so an unknown one says nothing about where the previous page ended.
+                if after.is_some_and(|id| !self.registry.find(id).is_some_and(|client| is_visible(grants, client))) {
+                    return Err(ErrorCode::RegistrationEnded.into());
+                }
+                Answer::Subscribers(Page { items, more })
+            }
+            Query::Retained { client, after, limit } => {
+                let (from, limit) = (Offset(after.0.saturating_add(1)), HTTP_INBOX_MESSAGES_MAX.min(*limit as usize));
+                let found = self.retained(namespace, client, from, limit, max_bytes)?;
+                let (registration, runs, more) = found.ok_or(ErrorCode::NotRegistered)?;
+                return Ok((Answer::Retained { registration, more }, runs));
+            }
+            Query::Overview(_) | Query::History { .. } | Query::Backlog { .. } | Query::Presence { .. } => {
                 return Err(ErrorCode::Malformed("the state alone cannot answer this query".to_owned()).into());
             }
             Query::Quotas => Answer::Quotas(self.quotas),

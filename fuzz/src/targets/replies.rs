@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use arbitrary::Arbitrary;
 use restante_proto::client::{self, ClientInfo, DeliveryRun, OutcomeRun, Reply, SendFailure};
+use restante_proto::query::{Answer, Page};
 use restante_proto::queue::{LeaseStatus, Tags};
 use restante_proto::{
     ClusterId, Epoch, ErrorCode, Id, Name, Offset, RequestId, SendOutcome, SendRejection, Sequence, ServerAddress, Tag,
@@ -221,7 +222,8 @@ impl ArbitraryReply {
                     backlog_bytes: 0,
                     producers: 0,
                 };
-                Reply::Clients { request_id: request_id(n), clients: clients.into_iter().map(row).collect(), more }
+                let answer = Answer::Clients(Page { items: clients.into_iter().map(row).collect(), more });
+                Reply::Answer { request_id: request_id(n), answer: Box::new(answer), messages: Vec::new() }
             }
             Self::Done(n) => Reply::Done { request_id: request_id(n) },
             Self::Servers(servers) => Reply::Servers { servers: names(servers) },

@@ -12,6 +12,7 @@ use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailu
 use restante_proto::command::{self, Command};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
+use restante_proto::query::Query;
 use restante_proto::queue::Nack;
 use restante_proto::{CLIENT_MAGIC, ClusterId, Offset, RequestId, SendOutcome};
 
@@ -324,7 +325,7 @@ impl Run {
             }
             Step::ListClients => {
                 let token = self.token();
-                self.session.list_clients(now, None, 10, token);
+                self.session.query(now, Query::Clients { after: None, limit: 10 }, Duration::ZERO, token);
             }
             Step::Status => {
                 let token = self.token();
@@ -474,8 +475,7 @@ impl Run {
 
     fn check_request(&mut self, request: Request) {
         match request {
-            Request::ListClients { request_id, .. }
-            | Request::Status { request_id, .. }
+            Request::Status { request_id, .. }
             | Request::Cluster { request_id, .. }
             | Request::AddServer { request_id, .. }
             | Request::RemoveServer { request_id, .. }
@@ -484,13 +484,7 @@ impl Run {
             | Request::SetInboxQuota { request_id, .. }
             | Request::UpdateQuotas { request_id, .. }
             | Request::Backup { request_id }
-            | Request::ListTopics { request_id, .. }
-            | Request::ListSubscribers { request_id, .. }
-            | Request::ListRetained { request_id, .. }
-            | Request::Inbox { request_id, .. }
-            | Request::Presence { request_id, .. }
             | Request::Query { request_id, .. }
-            | Request::Peek { request_id, .. }
             | Request::SetPassword { request_id, .. }
             | Request::CreateToken { request_id, .. }
             | Request::ReadBackup { request_id, .. } => self.request_ids.push(request_id),

@@ -217,25 +217,9 @@ impl FrameInterpreter {
         Ok(match request {
             Request::Hello { .. } => FrameSummary::new(Traffic::Hello, "Hello"),
             Request::Ping(_) => FrameSummary::new(Traffic::Heartbeat, "Ping"),
-            Request::ListClients { .. } => FrameSummary::new(Traffic::Client, "ListClients"),
             Request::Status { .. } => FrameSummary::new(Traffic::Client, "Status"),
             Request::Cluster { .. } => FrameSummary::new(Traffic::Client, "Cluster"),
             Request::Flush => FrameSummary::new(Traffic::Client, "Flush"),
-            Request::ListTopics { .. } => FrameSummary::new(Traffic::Client, "ListTopics"),
-            Request::ListSubscribers { topic, .. } => {
-                FrameSummary::new(Traffic::Client, format!("Subscribers of {topic}"))
-            }
-            Request::ListRetained { client, from, .. } => {
-                FrameSummary::new(Traffic::Client, format!("Retained messages of {client} from {from}"))
-            }
-            Request::Inbox { client, .. } => FrameSummary::new(Traffic::Client, format!("Inbox settings of {client}")),
-            Request::Peek { client, after, .. } => {
-                FrameSummary::new(Traffic::Client, format!("Peek at {client} after {after}"))
-            }
-            Request::Presence { since, .. } => {
-                let since = since.map_or("now".to_owned(), |since| format!("entry {since}"));
-                FrameSummary::new(Traffic::Client, format!("Presence since {since}"))
-            }
             Request::Goodbye => FrameSummary::new(Traffic::Hello, "Goodbye"),
             Request::AddServer { server, .. } => {
                 FrameSummary::new(Traffic::Client, format!("Add server {} at {}", server.name, server.address))
@@ -286,18 +270,7 @@ impl FrameInterpreter {
             Reply::Withdrawn { registration, offset, .. } => {
                 client(format!("Offset {offset} of {} withdrawn", self.owner(registration)))
             }
-            Reply::Topics { topics, .. } => client(format!("{} topics", topics.len())),
-            Reply::Subscribers { subscribers: members, .. } => client(format!("{} subscribers", members.len())),
-            Reply::Retained { messages, .. } => client(format!("{} retained messages", messages.len())),
-            Reply::Inbox { settings, retained: kept, .. } => client(format!("{settings:?}, {kept} retained")),
             Reply::Clock { time, .. } => client(format!("Elapsed time {time} ms")),
-            Reply::Peeked { messages, .. } => client(format!("{} peeked messages", messages.len())),
-            Reply::Presence { up_to, events: Some(events), .. } => {
-                client(format!("{} presence events up to entry {up_to}", events.len()))
-            }
-            Reply::Presence { up_to, events: None, .. } => {
-                client(format!("Presence events up to entry {up_to} are unavailable"))
-            }
             Reply::Done { .. } => client("Done".to_owned()),
             Reply::BackupStarted { .. } => client("Backup started".to_owned()),
             Reply::BackupPart { last, .. } => {
@@ -346,7 +319,6 @@ impl FrameInterpreter {
             }
             Reply::Rejected { error_code, .. } => client(format!("Rejected: {error_code}")),
             Reply::Redirect { reason } => client(format!("Redirect: {reason}")),
-            Reply::Clients { clients, .. } => client(format!("{} clients", clients.len())),
             Reply::Status { .. } => client("Status".to_owned()),
             Reply::SessionOpened { session, .. } => client(format!("Session opened, epoch {}", session.epoch)),
             Reply::SessionUpdated { .. } => client("Session updated".to_owned()),

@@ -10,6 +10,7 @@ use futures::future::{join_all, select};
 use rand::seq::SliceRandom;
 use restante_proto::client::{REQUEST_KIND, Reply, Request};
 use restante_proto::command::{Command, encode_content};
+use restante_proto::query::Query;
 use restante_proto::{ErrorCode, Id, Name, Offset, Sequence, frame, limits};
 use restante_runtime as runtime;
 use restante_runtime::Connection;
@@ -203,7 +204,12 @@ fn put_send(frames: &mut BytesMut, n: u64, payload_bytes: usize) {
 
 fn peek(client: &str) -> io::Result<BytesMut> {
     let (mut frames, client) = (BytesMut::new(), Name::new(client).map_err(io::Error::other)?);
-    frame::put(&mut frames, REQUEST_KIND, &Request::Peek { request_id: 1, client, after: Offset(0), limit: 1 }, &[]);
+    frame::put(
+        &mut frames,
+        REQUEST_KIND,
+        &Request::Query { request_id: 1, query: Query::Backlog { client, after: Offset(0), limit: 1 }, wait_ms: 0 },
+        &[],
+    );
     Ok(frames)
 }
 
@@ -224,7 +230,7 @@ async fn http_outcome(connection: Connection) -> io::Result<Attempt> {
 async fn native_outcome(mut connection: RawConnection) -> io::Result<Attempt> {
     loop {
         return Ok(match connection.next().await? {
-            Reply::Peeked { .. } | Reply::SendFailed { .. } => Attempt::Served,
+            Reply::Answer { .. } | Reply::SendFailed { .. } => Attempt::Served,
             Reply::Rejected { error_code: ErrorCode::Busy, .. } => Attempt::Busy,
             Reply::Rejected { .. } | Reply::Redirect { .. } => Attempt::Unavailable,
             _ => continue,

@@ -231,13 +231,6 @@ fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
     let requests = [
         (Request::Ping(7), needs("")),
         (Request::Flush, needs("")),
-        (Request::ListClients { request_id, after: None, limit }, monitor_client().lists("{name}")),
-        (Request::Presence { request_id, since: Some(names.presence), wait_ms: 0 }, monitor_client().lists("{name}")),
-        (Request::Inbox { request_id, client: client() }, monitor_client()),
-        (Request::Peek { request_id, client: client(), after: Offset(0), limit }, needs("consume client:{name}")),
-        (Request::ListRetained { request_id, client: client(), from: Offset(0), limit }, needs("consume client:{name}")),
-        (Request::ListTopics { request_id, after: None, limit }, monitor_topic().lists("{topic}")),
-        (Request::ListSubscribers { request_id, topic: topic(), after: None, limit }, monitor_topic()),
         (Request::Status { request_id, detail: StatusDetail::default() }, monitor()),
         (Request::Cluster { request_id, digest: false }, monitor()),
         (Request::AddServer { request_id, server: ServerAddress { name: server(), address: "not an address".to_owned() } }, cluster_admin().may_fail()),
@@ -253,6 +246,12 @@ fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (Request::CreateToken { request_id, user: user(), token: Secret::token(rand::random()), description: String::new(), expires_at: None }, admin()),
     ];
     let queries = [
+        (Query::Clients { after: None, limit }, monitor_client().lists("{name}")),
+        (Query::Presence { since: Some(names.presence) }, monitor_client().lists("{name}")),
+        (Query::Backlog { client: client(), after: Offset(0), limit }, needs("consume client:{name}")),
+        (Query::Retained { client: client(), after: Offset(0), limit }, needs("consume client:{name}")),
+        (Query::Topics { after: None, limit }, monitor_topic().lists("{topic}")),
+        (Query::Subscribers { topic: topic(), after: None, limit }, monitor_topic()),
         (Query::Queues { after: None, limit }, monitor_queue().lists("{queue}")),
         (Query::Overview(OverviewQuery { name: Some(queue()), ..OverviewQuery::new(Listing::Queues, Sort::Age) }), monitor_queue().lists("{queue}")),
         (Query::History { subject: Subject::Queue(queue()), points: 1 }, monitor_queue()),
@@ -316,8 +315,8 @@ fn attempt(server: &Server, who: Who<'_>, input: Input<'_>, on_open: &dyn Fn()) 
         Reply::Rejected { error_code, .. } => return outcome_of(error_code),
         other => panic!("{other:?}"),
     }
-    // A revoked connection can still get an empty answer to these until it is closed, so a command goes first.
-    if matches!(input, Input::Request(Request::Presence { .. } | Request::ReadBackup { .. })) {
+    // A revoked connection can still get an answer to this until it is closed, so a command goes first.
+    if matches!(input, Input::Request(Request::ReadBackup { .. })) {
         raw.command(&Command::ReadClock { request_id: FENCE }, &[]);
         loop {
             match raw.reply().expect("a reply").0 {

@@ -27,18 +27,14 @@ pub(crate) enum Request<'a> {
     /// Sends on a producer that the server opens for the sender with this name.
     SendAs(&'a str, &'a [OutgoingMessage]),
     Query(&'a Query),
-    /// Lists or watches clients, or lists topics. The result has only what the caller may monitor.
-    List,
-    /// Reads a client's registration, subscriptions or inbox settings.
+    /// Reads a client's registration or subscriptions.
     DescribeClient(&'a str),
     /// Registers, deregisters or reassigns a client.
     ManageClient(&'a str),
-    /// Reads or acks the pending or retained messages of an inbox.
+    /// Reads or acks the messages of an inbox.
     ConsumeInbox(&'a str),
     /// Waits for a queue's messages.
     ConsumeQueue(&'a str),
-    /// Lists the subscribers of a topic.
-    DescribeTopic(&'a str),
     /// Reads the progress or the delivery receipts of one's own producer.
     ReadProducer,
     /// Reads a server's status, metrics or events.
@@ -102,12 +98,11 @@ pub(crate) fn check_request(checker: &mut Checker<'_>, request: Request<'_>) -> 
             messages.iter().try_for_each(|message| check_send(checker, &message.to.target(), &message.content))
         }
         Request::Query(query) => check_query(checker, query),
-        Request::List | Request::ReadProducer | Request::DeriveLogin => Ok(()),
+        Request::ReadProducer | Request::DeriveLogin => Ok(()),
         Request::DescribeClient(name) => checker.require(Need::On(Action::Monitor, Kind::Client, name)),
         Request::ManageClient(name) => checker.require(Need::On(Action::Manage, Kind::Client, name)),
         Request::ConsumeInbox(name) => checker.require(Need::On(Action::Consume, Kind::Client, name)),
         Request::ConsumeQueue(name) => checker.require(Need::On(Action::Consume, Kind::Queue, name)),
-        Request::DescribeTopic(name) => checker.require(Need::On(Action::Monitor, Kind::Topic, name)),
         Request::Monitor => checker.require(Need::MonitorCluster),
         Request::Admin(
             AdminRequest::AddServer { .. }
@@ -347,14 +342,23 @@ fn check_access_change(checker: &mut Checker<'_>, change: &AccessChange) -> Resu
 
 fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode> {
     let need = match query {
-        // The state machine leaves out what the caller may not see.
-        Query::Queues { .. } | Query::Scheduled { to: None, .. } | Query::Overview(_) => return Ok(()),
+        // The answer leaves out what the caller may not see.
+        Query::Clients { .. }
+        | Query::Topics { .. }
+        | Query::Presence { .. }
+        | Query::Queues { .. }
+        | Query::Scheduled { to: None, .. }
+        | Query::Overview(_) => return Ok(()),
         Query::Queue(queue) | Query::Consumers { queue, .. } => Need::On(Action::Monitor, Kind::Queue, queue),
         Query::Peek { queue, .. } => Need::On(Action::Consume, Kind::Queue, queue),
         Query::Inbox(client) => Need::On(Action::Monitor, Kind::Client, client),
-        Query::Topic(topic) | Query::Cursors { topic, .. } | Query::Cursor { topic, .. } => {
-            Need::On(Action::Monitor, Kind::Topic, topic)
+        Query::Backlog { client, .. } | Query::Retained { client, .. } => {
+            Need::On(Action::Consume, Kind::Client, client)
         }
+        Query::Topic(topic)
+        | Query::Subscribers { topic, .. }
+        | Query::Cursors { topic, .. }
+        | Query::Cursor { topic, .. } => Need::On(Action::Monitor, Kind::Topic, topic),
         Query::Read { topic, cursor, .. } => {
             cursor
                 .iter()

@@ -9,7 +9,7 @@ use restante_proto::client::{Reply, SendFailure};
 use restante_proto::command::{Command, REPLY_TO, encode_content};
 use restante_proto::operation::Operation;
 use restante_proto::permission::Permission;
-use restante_proto::query::{Answer, Query};
+use restante_proto::query::{Answer, Page, Query};
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::retention::{Retention, Start};
 use restante_proto::sharing::{ClientUpdate, Recipients, Target, WhenFull};
@@ -229,7 +229,7 @@ async fn producer_stops_sending_under_a_name_that_its_user_has_lost() {
 #[tokio::test(start_paused = true)]
 async fn ids_of_another_user_neither_leak_nor_disturb() {
     let server = start().await;
-    let all = ["manage client:*", "send client:*", "consume client:*"];
+    let all = ["manage client:*", "send client:*", "consume client:*", "manage topic:news"];
     let bob = user(&server.caller, "bob", &all).await;
     let registration = session(&bob).ensure_registered(&name("bob"), None).await.unwrap().0.registration;
     let mut owner = Connection::open(&bob);
@@ -239,7 +239,10 @@ async fn ids_of_another_user_neither_leak_nor_disturb() {
     let (epoch, closed) = (Epoch(1), RequestError::Producer(SendFailure::ProducerClosed));
 
     let elsewhere = tenant(&server, Vec::new()).await;
-    let (eve, namesake) = (user(&server.caller, "eve", &["send client:*"]).await, user(&elsewhere, "bob", &all).await);
+    let (eve, namesake) = (
+        user(&server.caller, "eve", &["send client:*", "manage topic:news"]).await,
+        user(&elsewhere, "bob", &all).await,
+    );
     for (other, shares_namespace) in [(eve, true), (namesake, false)] {
         // Its session is newer than the owner's, so it would take over any route that it shared.
         let mut connection = Connection::open(&other);
@@ -261,7 +264,10 @@ async fn ids_of_another_user_neither_leak_nor_disturb() {
         assert_eq!(other.send((producer, Sequence(1), Sequence(0)), &to_bob).await, Err(closed.clone()));
         let acked = other.ack(&name("bob"), (registration, epoch), Offset(9), Vec::new()).await;
         assert!(matches!(acked, Err(RequestError::Rejected(_))), "{acked:?}");
-        assert!(!other.has_registration(registration));
+        other.create_topic(&name("news")).await.unwrap();
+        let subscribers = Query::Subscribers { topic: name("news"), after: Some(registration), limit: 1 };
+        let listed = other.query(&subscribers, Duration::ZERO).await;
+        assert_eq!(listed.err(), Some(RequestError::Rejected(ErrorCode::RegistrationEnded)));
         drop(other.open_stream((registration, epoch)));
     }
 
@@ -417,7 +423,8 @@ async fn presence_traces_and_metrics_show_only_what_the_caller_may_monitor() {
         session(caller).send_pooled(&name(client), &message(Recipients::Client(name(client)), "")).await.unwrap();
     }
     let events = session(&watcher).presence(Some(since), Duration::ZERO).await.events.unwrap();
-    let clients = session(&watcher).clients(None, 10, false).await.unwrap().0;
+    let listed = session(&watcher).query(&Query::Clients { after: None, limit: 10 }, Duration::ZERO).await.unwrap();
+    let Answer::Clients(Page { items: clients, .. }) = listed.answer else { panic!("{listed:?}") };
     assert!(
         matches!((&events[..], &clients[..]), ([event], [client]) if event.client.registration == client.registration)
     );

@@ -78,23 +78,6 @@ impl Session {
         self.state().client(self.namespace(), name).ok_or(RequestError::Rejected(ErrorCode::NotRegistered))
     }
 
-    /// Lists up to `limit` of the clients that the caller may monitor after the name `after`, and whether more follow.
-    /// With `local` the read barrier is skipped, so the result may be slightly stale.
-    pub async fn clients(
-        &self,
-        after: Option<&Name>,
-        limit: usize,
-        local: bool,
-    ) -> Result<(Vec<ClientInfo>, bool), RequestError> {
-        if local {
-            self.authorize(Request::List).await?;
-        } else {
-            self.read_barrier(Request::List).await?;
-        }
-        let grants = self.grants()?;
-        Ok(self.state().list_clients(&grants, after, limit))
-    }
-
     /// Registers `name` on the selected server, or reassigns it there if it is already registered.
     pub async fn register(&self, name: &Name, assigned: &ServerSelector) -> Result<ServerAddress, RequestError> {
         check_not_reserved(name)?;

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use restante_proto::client::Delivery;
 use restante_proto::command::Command;
 use restante_proto::internal::is_reply_name;
-use restante_proto::sharing::InboxSettings;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, RequestId, limits};
 use restante_runtime as runtime;
 use restante_state::{ConsumerKind, ConsumerView, PendingRun, Response, StateMachine};
@@ -418,52 +417,5 @@ impl Session {
         let is_foreign =
             self.caller.login().is_some() && inbox.owner.is_some_and(|owner| owner != self.author().principal());
         (inbox.namespace == self.namespace() && inbox.name == *name && !is_foreign).then_some(inbox)
-    }
-
-    /// Returns the registration, a page of retained messages starting at `from`, whether more follow, and the page's
-    /// memory permit.
-    pub async fn retained(
-        &self,
-        name: &Name,
-        from: Offset,
-        limit: usize,
-    ) -> Result<(RegistrationId, Vec<(Delivery, Bytes)>, bool, Permit), RequestError> {
-        self.read_barrier(Request::ConsumeInbox(name)).await?;
-        let max = limit.min(limits::HTTP_INBOX_MESSAGES_MAX);
-        let bytes = self.node.replica.settings.batch_limits.response_bytes;
-        loop {
-            let Some(retained) =
-                self.read_state(|state| state.retained(self.namespace(), name, from, max, bytes)).await?
-            else {
-                continue;
-            };
-            let (registration, mut retained, more) =
-                retained.ok_or(RequestError::Rejected(ErrorCode::NotRegistered))?;
-            let count = count_messages(&retained);
-            let permit = self.reserve_response(&mut retained).await?;
-            let more = more || count_messages(&retained) < count;
-            if let Some(found) =
-                self.load_runs(MessageList::Retained(self.namespace(), name, registration), retained).await?
-            {
-                return Ok((registration, split_messages(found), more, permit));
-            }
-            if self.is_expired() {
-                return Err(RequestError::Busy);
-            }
-        }
-    }
-
-    /// Returns an inbox's settings and its number of retained messages.
-    pub async fn inbox_settings(&self, name: &Name) -> Result<(InboxSettings, u64), RequestError> {
-        self.inbox(name).await.map(|(_, settings, retained)| (settings, retained))
-    }
-
-    /// Like [`Self::inbox_settings`], preceded by the registration that they belong to.
-    pub async fn inbox(&self, name: &Name) -> Result<(RegistrationId, InboxSettings, u64), RequestError> {
-        self.read_barrier(Request::DescribeClient(name)).await?;
-        let state = self.state();
-        let found = state.registration(self.namespace(), name).zip(state.inbox_settings_of(self.namespace(), name));
-        let (view, (settings, retained)) = found.ok_or(RequestError::Rejected(ErrorCode::NotRegistered))?;
-        Ok((view.registration, settings, retained))
     }
 }

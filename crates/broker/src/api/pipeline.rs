@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use crate::api::broker::Broker;
 use crate::api::caller::Caller;
 use crate::api::session::{Position, Session};
-use crate::pool::{Holder, PoolPermit};
+use crate::pool::PoolPermit;
 use crate::registry::outbox::{Drained, Permit, SessionEvent};
 use crate::registry::{SessionId, SessionRegistry};
 use crate::replication::read_index::ReadMark;
@@ -139,8 +139,7 @@ impl Pipeline {
 
     /// Returns a handle that adds replies to this pipeline's events.
     pub fn replier(&self) -> Replier {
-        let holder = self.session.broker().holder().clone();
-        Replier { registry: self.session.node.registry.clone(), id: self.id, holder }
+        Replier { registry: self.session.node.registry.clone(), id: self.id }
     }
 
     /// Waits until the client has read enough of its events for more input to be accepted.
@@ -263,7 +262,6 @@ impl Drop for Pipeline {
 pub struct Replier {
     registry: Arc<SessionRegistry>,
     id: SessionId,
-    holder: Holder,
 }
 
 impl Replier {
@@ -287,10 +285,5 @@ impl Replier {
             outbox.ending = true;
         }
         registry.wake();
-    }
-
-    /// Reserves memory for a large reply. Without it, many clients could request one and never read it.
-    pub async fn reserve(&self) -> Permit {
-        Some(self.registry.reserve_reply(&self.holder).await)
     }
 }

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use restante_proto::limits::PRESENCE_WAIT_MAX;
+use restante_proto::query::PresenceChanges;
 use restante_runtime as runtime;
 
-use crate::api::access::Request;
 use crate::api::session::Session;
-use crate::registry::presence::PresenceChanges;
 
 /// With many sessions, changes are collected for this long before watchers are answered.
 const BATCHING_DELAY: Duration = Duration::from_millis(100);
@@ -16,7 +15,7 @@ impl Session {
     /// Waits up to `wait` for changes after the cursor `since`. Returns no events on timeout or if the server is
     /// unavailable, and asks for a resync if the cursor is too old or from another cluster. It reports only the
     /// clients that the caller may monitor.
-    pub async fn presence(&self, since: Option<u64>, wait: Duration) -> PresenceChanges {
+    pub(super) async fn presence(&self, since: Option<u64>, wait: Duration) -> PresenceChanges {
         // A cursor is a log index plus the id base. Another cluster's cursor therefore lies far outside this log.
         let base = self.node.replica.me.cluster.id_base().0;
         let mut changes = self.presence_after_index(since.map(|cursor| cursor.wrapping_sub(base)), wait).await;
@@ -32,7 +31,7 @@ impl Session {
         let last_index = || node.registry.lock().journal.last_index();
         if let Some(since) = since.filter(|since| *since > last_index()) {
             // Only a barrier tells whether this server is behind or the cursor is from another cluster.
-            if self.read_barrier(Request::List).await.is_err() {
+            if self.catch_up().await.is_err() {
                 return PresenceChanges { up_to: since, events: Some(Vec::new()) };
             }
             if since > last_index() {
@@ -71,8 +70,7 @@ impl Session {
             };
             if needs_resync {
                 // The poll may have outlasted this session's deadline, so the barrier gets its own.
-                let session = Session::pipelined(self.caller.clone(), node.clone());
-                return match session.read_barrier(Request::List).await {
+                return match self.with_new_deadline().catch_up().await {
                     Ok(()) => PresenceChanges { up_to: last_index(), events: None },
                     _ => PresenceChanges { up_to: since.unwrap_or(0), events: Some(Vec::new()) },
                 };

@@ -1,4 +1,4 @@
-//! Operations and queries on queues, retained topics, cursors and scheduled messages.
+//! Applies operations and answers queries.
 
 use std::io;
 use std::time::Duration;
@@ -13,11 +13,12 @@ use restante_proto::query::{Answer, Query};
 use restante_proto::retention::Start;
 use restante_proto::{RequestId, Time, limits};
 use restante_runtime as runtime;
-use restante_runtime::Instant;
+use restante_runtime::{BoxFuture, Instant};
 use restante_state::{PendingRun, Response, StateMachine};
 
 use crate::api::access::Request;
 use crate::api::error::RequestError;
+use crate::api::inbox::PeekOptions;
 use crate::api::queues::truncate_error;
 use crate::api::session::Session;
 use crate::delivery::contents::{into_contents, split_run};
@@ -67,7 +68,11 @@ fn answer_from(
 /// Copies a query with its number of messages capped at `max`.
 fn with_message_limit(query: &Query, max: usize) -> Query {
     let mut query = query.clone();
-    if let Query::Peek { limit, .. } | Query::Read { limit, .. } | Query::Scheduled { limit, .. } = &mut query {
+    if let Query::Peek { limit, .. }
+    | Query::Read { limit, .. }
+    | Query::Scheduled { limit, .. }
+    | Query::Retained { limit, .. } = &mut query
+    {
         *limit = max.min(*limit as usize) as u32;
     }
     query
@@ -109,8 +114,27 @@ impl Session {
     /// Answers a query. The read is linearizable, and a page may have fewer messages than its limit.
     ///
     /// A [`Query::Read`] leaves out expired messages. At the end of its topic it waits for a message, up to `wait` and
-    /// at most [`limits::READ_WAIT_MAX`]. Other queries ignore `wait`.
-    pub async fn query(&self, query: &Query, wait: Duration) -> Result<QueryResult, RequestError> {
+    /// at most [`limits::READ_WAIT_MAX`]. A [`Query::Presence`] waits likewise for a change. Other queries ignore `wait`.
+    pub fn query<'a>(&'a self, query: &'a Query, wait: Duration) -> BoxFuture<'a, Result<QueryResult, RequestError>> {
+        // Boxed, so that this large future is compiled once and is not part of every caller's.
+        Box::pin(self.run_query(query, wait))
+    }
+
+    /// Answers a query from this server's state without a read barrier, so the answer may be slightly stale.
+    pub fn query_local<'a>(&'a self, query: &'a Query) -> BoxFuture<'a, Result<QueryResult, RequestError>> {
+        Box::pin(async move {
+            self.authorize(Request::Query(query)).await?;
+            self.answer(query).await
+        })
+    }
+
+    async fn run_query(&self, query: &Query, wait: Duration) -> Result<QueryResult, RequestError> {
+        // The cursor orders a presence poll, so it needs no read barrier.
+        if let Query::Presence { since } = *query {
+            self.authorize(Request::Query(query)).await?;
+            let answer = Answer::Presence(self.presence(since, wait).await);
+            return Ok(QueryResult { answer, runs: Vec::new(), permit: None });
+        }
         let deadline = runtime::now() + wait.min(limits::READ_WAIT_MAX);
         let mut query = query.clone();
         // Like any other listing, that of tokens has what the caller may see.
@@ -170,13 +194,19 @@ impl Session {
         let (replica, registry) = (&self.node.replica, &self.node.registry);
         let (mut reply_permit, (max_messages, mut max_bytes)) = (None, self.response_limits());
         let mut limited = with_message_limit(query, max_messages);
-        if self.is_pipelined {
+        // A client describes an inbox in order to deregister it, which must not wait for memory.
+        if self.is_pipelined && !matches!(query, Query::Inbox(_)) {
             let reserved = self.with_deadline(registry.reserve_reply(self.broker().holder())).await;
             reply_permit = Some(reserved.map_err(|_| {
                 self.metrics().hit(Limit::Outbox);
                 RequestError::Busy
             })?);
             (limited, max_bytes) = (query.clone(), replica.settings.batch_limits.response_bytes);
+            if let Query::Clients { limit, .. } | Query::Topics { limit, .. } | Query::Subscribers { limit, .. } =
+                &mut limited
+            {
+                *limit = replica.settings.batch_limits.response_rows.min(*limit as usize) as u32;
+            }
         }
         let (max_bytes, grants) = (max_bytes.min(limits::QUERY_BYTES_MAX), self.grants()?);
         let without_messages = |answer, permit| QueryResult { answer, runs: Vec::new(), permit };
@@ -188,6 +218,16 @@ impl Session {
                 let history = read_history(replica, grants.namespace(), subject, *points);
                 return Ok(without_messages(Answer::History(history.map_err(RequestError::Rejected)?), reply_permit));
             }
+            Query::Backlog { client, after, limit } => {
+                let options = PeekOptions { after: *after, limit: (*limit).max(1) as usize, ..PeekOptions::default() };
+                let page = self.peek(client, options).await?;
+                let remaining = page.backlog.saturating_sub(page.messages.len() as u64);
+                return Ok(QueryResult {
+                    answer: Answer::Backlog { registration: page.registration, remaining },
+                    runs: page.messages.into_iter().map(|(delivery, content)| (delivery.into(), content)).collect(),
+                    permit: page.permit.or(reply_permit),
+                });
+            }
             _ => {}
         }
         while !self.is_expired() {
@@ -196,7 +236,10 @@ impl Session {
             let answered =
                 self.read_state(|state| answer_from(state, &grants, &limited, now.max(estimate), max_bytes)).await?;
             let Some((answer, mut runs)) = answered.transpose()? else { continue };
-            set_ttls(&mut runs, now);
+            // The TTL of an acked message no longer applies.
+            if !matches!(answer, Answer::Retained { .. }) {
+                set_ttls(&mut runs, now);
+            }
             let is_read = matches!(answer, Answer::Read { .. });
             runs.retain(|run| !is_read || run.deliveries.first.ttl_ms != Some(0));
             let permit = self.reserve_messages(&runs).await?;

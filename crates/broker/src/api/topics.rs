@@ -1,10 +1,8 @@
 //! Topics and subscriptions.
 
-use restante_proto::client::{Subscriber, TopicInfo};
 use restante_proto::command::Command;
-use restante_proto::permission::{Action, Kind};
 use restante_proto::sharing::ClientUpdate;
-use restante_proto::{ErrorCode, Name, RegistrationId};
+use restante_proto::{ErrorCode, Name};
 
 use crate::api::access::Request;
 use crate::api::error::RequestError;
@@ -26,33 +24,6 @@ impl Session {
     pub async fn delete_topic(&self, topic: &Name) -> Result<(), RequestError> {
         let request_id = new_request_id();
         self.propose(request_id, &Command::DeleteTopic { request_id, topic }).await.map(drop)
-    }
-
-    /// Lists up to `limit` topics after the name `after`, and whether more follow.
-    pub async fn topics(&self, after: Option<&Name>, limit: usize) -> Result<(Vec<TopicInfo>, bool), RequestError> {
-        self.read_barrier(Request::List).await?;
-        let grants = self.grants()?;
-        Ok(self.state().list_topics(&grants, after, limit))
-    }
-
-    /// Lists up to `limit` subscribers of a topic after the registration `after`, and whether more follow.
-    pub async fn subscribers(
-        &self,
-        topic: &Name,
-        after: Option<RegistrationId>,
-        limit: usize,
-    ) -> Result<(Vec<Subscriber>, bool), RequestError> {
-        self.read_barrier(Request::DescribeTopic(topic)).await?;
-        let grants = self.grants()?;
-        let subscribers = self.state().list_subscribers(&grants, topic, after, limit);
-        subscribers.ok_or(RequestError::Rejected(ErrorCode::NoSuchTopic))
-    }
-
-    /// Whether `registration` exists in this server's state, and the caller may monitor it. Call it after a
-    /// linearizable read.
-    pub fn has_registration(&self, registration: RegistrationId) -> bool {
-        let inbox = self.state().consumer(registration).filter(|inbox| inbox.namespace == self.namespace());
-        inbox.is_some_and(|inbox| self.caller.grants().allows(Action::Monitor, Kind::Client, &inbox.name))
     }
 
     /// Returns the topics and filters that a client subscribes to.

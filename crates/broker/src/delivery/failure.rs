@@ -6,7 +6,7 @@ use std::time::Duration;
 use restante_proto::permission::Grants;
 use restante_proto::query::Query;
 use restante_proto::queue::LeaseStatus;
-use restante_proto::{ConsumerId, Name, NamespaceId, RegistrationId, limits};
+use restante_proto::{ConsumerId, RegistrationId, limits};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_state::{RequestError, StateMachine, content_key};
@@ -23,8 +23,6 @@ pub(crate) const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) enum MessageList<'a> {
     /// The unacked messages of an inbox.
     Backlog(RegistrationId),
-    /// The retained messages of the client with this name and registration.
-    Retained(NamespaceId, &'a Name, RegistrationId),
     /// The messages that are leased to a queue consumer.
     Leases(ConsumerId),
     /// The messages that belong to the answer to a query.
@@ -35,10 +33,6 @@ impl MessageList<'_> {
     fn contains(self, state: &StateMachine, MissingRun { run, offset, tag }: MissingRun) -> io::Result<bool> {
         let runs = match self {
             Self::Backlog(registration) => state.backlog(registration, offset, 1, 0)?,
-            Self::Retained(namespace, name, registration) => match state.retained(namespace, name, offset, 1, 0)? {
-                Some((current, runs, _)) if current == registration => runs,
-                _ => Vec::new(),
-            },
             Self::Leases(consumer) => {
                 let status =
                     state.queue_consumer(consumer).map(|view| state.lease_status(view.principal, consumer, tag));

@@ -50,6 +50,10 @@ impl SessionEvent {
             Reply::Settled { statuses, .. } => size_of_val(&statuses[..]),
             Reply::Answer { answer, messages, .. } => {
                 let listed = match &**answer {
+                    Answer::Clients(page) => rows(&page.items),
+                    Answer::Topics(page) => rows(&page.items),
+                    Answer::Subscribers(page) => rows(&page.items),
+                    Answer::Presence(changes) => changes.events.as_deref().map_or(0, rows),
                     Answer::Queues(page) => rows(&page.items),
                     Answer::Consumers(page) => rows(&page.items),
                     Answer::Peek { states, .. } => rows(&states.items),
@@ -70,12 +74,7 @@ impl SessionEvent {
                 };
                 size_of::<Answer>() + listed + messages.iter().map(run_bytes).sum::<usize>()
             }
-            Reply::Retained { messages, .. } | Reply::Peeked { messages, .. } => size_of_val(&messages[..]),
             Reply::PublishAcks { outcomes, .. } => size_of_val(&outcomes[..]),
-            Reply::Clients { clients, .. } => rows(clients),
-            Reply::Topics { topics, .. } => rows(topics),
-            Reply::Subscribers { subscribers, .. } => rows(subscribers),
-            Reply::Presence { events: Some(events), .. } => rows(events),
             Reply::Welcome { servers, .. } | Reply::Servers { servers } => rows(servers),
             Reply::Cluster { view, .. } => size_of_val(&**view) + rows(&view.servers) + rows(&view.events),
             Reply::Status { status, .. } => size_of_val(&**status) + rows(&status.servers),

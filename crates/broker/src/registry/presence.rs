@@ -10,6 +10,7 @@ use restante_proto::NamespaceId;
 use restante_proto::client::{PresenceChange, PresenceEvent};
 use restante_proto::limits::{PAYLOAD_BYTES_MAX, PRESENCE_EVENTS_MAX};
 use restante_proto::permission::{Action, Grants, Kind};
+use restante_proto::query::PresenceChanges;
 
 /// Soft limit on events per response. The events of one entry are never split.
 const EVENTS_PER_RESPONSE: usize = 1000;
@@ -28,15 +29,6 @@ pub(crate) struct PresenceJournal {
     complete_after: Option<u64>,
     /// Index of the last applied entry.
     applied: u64,
-}
-
-/// The presence changes after a log index.
-#[derive(Debug, PartialEq, Eq)]
-pub struct PresenceChanges {
-    /// The index to pass as `since` in the next poll.
-    pub up_to: u64,
-    /// `None` if the journal does not reach back far enough and the watcher must resync.
-    pub events: Option<Vec<PresenceEvent>>,
 }
 
 impl PresenceJournal {

@@ -5,15 +5,17 @@ use std::time::Duration;
 
 use rand::Rng;
 
+use super::manage::mismatch;
 use crate::connection::dialer::Dialer;
 use crate::connection::driver;
 use crate::connection::shared::{Handle, ResponseFuture, Shared};
 use crate::error::Error;
 use crate::message::Registration;
-use crate::session::{Query, Response, Session};
+use crate::session::{Response, Session};
 use crate::settings::ClientSettings;
 use restante_proto::client::ClientInfo;
 use restante_proto::internal::is_reply_name;
+use restante_proto::query::{Answer, Query};
 use restante_proto::{ErrorCode, Name, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Host, RealNetwork, WatchReceiver, watch};
@@ -158,9 +160,7 @@ impl Client {
     pub async fn deregister(&self, name: &str) -> Result<(), Error> {
         let name = Name::new(name)?;
         let response = async {
-            let found =
-                self.request(|session, now, token| session.query(now, Query::Inbox(name.clone()), token)).await?;
-            let Response::Inbox { registration, .. } = found else { return unexpected(&found) };
+            let registration = self.inbox_info(&name).await?.registration;
             self.request(|session, now, token| session.deregister(now, &name, Some(registration), token))
                 .await
                 .map(drop)
@@ -184,22 +184,15 @@ impl Client {
     /// # Errors
     /// A timeout.
     pub async fn clients(&self) -> Result<Vec<ClientInfo>, Error> {
-        let mut all: Vec<ClientInfo> = Vec::new();
-        loop {
-            let after = all.last().map(|row| row.name.clone());
-            match self.request(|session, now, token| session.list_clients(now, after, CLIENTS_PAGE_SIZE, token)).await?
-            {
-                Response::Clients { clients, more } => {
-                    // Stop at an empty page, or a faulty server could keep this loop running forever.
-                    let more = more && !clients.is_empty();
-                    all.extend(clients);
-                    if !more {
-                        return Ok(all);
-                    }
-                }
-                other => return unexpected(&other),
-            }
-        }
+        let query = |last: Option<&ClientInfo>| Query::Clients {
+            after: last.map(|last| last.name.clone()),
+            limit: CLIENTS_PAGE_SIZE,
+        };
+        self.list(query, |answer| match answer {
+            Answer::Clients(page) => Ok(page),
+            other => Err(mismatch(&other)),
+        })
+        .await
     }
 
     /// Watches which server the client is connected to. The value is `None` while it is disconnected.

@@ -1,14 +1,16 @@
 //! Inbox settings and statistics, and reading an inbox without consuming it.
 
-use super::client::{Client, unexpected};
+use std::time::Duration;
+
+use super::client::Client;
 use super::manage::mismatch;
 use super::options::RetryOptions;
 use crate::error::Error;
 use crate::message::Delivery;
-use crate::session::{ClientChange, Query, Response};
+use crate::session::ClientChange;
 use restante_proto::limits;
 use restante_proto::operation::Operation;
-use restante_proto::query::{self, Answer, InboxInfo};
+use restante_proto::query::{Answer, InboxInfo, Query};
 use restante_proto::sharing::{Address, InboxSettings};
 use restante_proto::{ErrorCode, Name, Offset, RegistrationId};
 
@@ -31,11 +33,7 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`] if the name is not registered, or a timeout.
     pub async fn inbox_settings(&self, name: &str) -> Result<(InboxSettings, u64), Error> {
-        let name = Name::new(name)?;
-        match self.request(|session, now, token| session.query(now, Query::Inbox(name), token)).await? {
-            Response::Inbox { settings, retained, .. } => Ok((settings, retained)),
-            other => unexpected(&other),
-        }
+        self.inbox_info(name).await.map(|inbox| (inbox.settings, inbox.retained))
     }
 
     /// Changes how often and how soon an inbox's messages are [retried](Delivery::retry), and where they go afterwards.
@@ -50,12 +48,12 @@ impl Client {
         self.operate(Operation::UpdateInboxRetry { client, settings }).await.map(drop)
     }
 
-    /// Returns an inbox's retry policy and statistics.
+    /// Returns an inbox's settings, retry policy and statistics.
     ///
     /// # Errors
     /// [`Error::Rejected`] if the name is not registered, or a timeout.
     pub async fn inbox_info(&self, name: &str) -> Result<InboxInfo, Error> {
-        match self.query(query::Query::Inbox(Name::new(name)?)).await? {
+        match self.query(Query::Inbox(Name::new(name)?)).await? {
             Answer::Inbox(info) => Ok(*info),
             other => Err(mismatch(&other)),
         }
@@ -77,7 +75,7 @@ impl Client {
     /// [`Error::Rejected`] if the name is not registered or the cursor's registration has ended, or a timeout.
     pub async fn peek(&self, name: &str, after: Option<Cursor>, limit: u32) -> Result<InboxPage, Error> {
         let offset = after.map_or(Offset(0), |cursor| cursor.after);
-        self.read_page(Query::Peek { client: Name::new(name)?, after: offset, limit }, after).await
+        self.read_page(Query::Backlog { client: Name::new(name)?, after: offset, limit }, after).await
     }
 
     /// Reads an inbox's retained messages in offset order, from the cursor `after` or else from the start. Returns at
@@ -86,14 +84,16 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`] if the name is not registered or the cursor's registration has ended, or a timeout.
     pub async fn retained(&self, name: &str, after: Option<Cursor>, limit: u32) -> Result<InboxPage, Error> {
-        let from = Offset(after.map_or(1, |cursor| cursor.after.0.saturating_add(1)));
-        self.read_page(Query::Retained { client: Name::new(name)?, from, limit }, after).await
+        let offset = after.map_or(Offset(0), |cursor| cursor.after);
+        self.read_page(Query::Retained { client: Name::new(name)?, after: offset, limit }, after).await
     }
 
     async fn read_page(&self, query: Query, cursor: Option<Cursor>) -> Result<InboxPage, Error> {
-        let response = self.request(|session, now, token| session.query(now, query, token)).await?;
-        let Response::Messages { registration, messages, more, remaining } = response else {
-            return unexpected(&response);
+        let (answer, messages) = self.query_messages(query, Duration::ZERO).await?;
+        let (registration, more, remaining) = match answer {
+            Answer::Backlog { registration, remaining } => (registration, remaining > 0, Some(remaining)),
+            Answer::Retained { registration, more } => (registration, more, None),
+            other => return Err(mismatch(&other)),
         };
         if cursor.is_some_and(|cursor| cursor.registration != registration) {
             return Err(Error::Rejected(ErrorCode::RegistrationEnded));

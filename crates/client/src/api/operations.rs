@@ -37,7 +37,7 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`], or a timeout.
     pub async fn query_messages(&self, query: Query, wait: Duration) -> Result<(Answer, Vec<Delivery>), Error> {
-        match self.request(|session, now, token| session.query_state(now, query, wait, token)).await? {
+        match self.request(|session, now, token| session.query(now, query, wait, token)).await? {
             Response::Answer { answer, messages } => Ok((*answer, messages)),
             other => unexpected(&other),
         }

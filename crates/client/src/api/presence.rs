@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use super::client::Client;
 use super::client::unexpected;
+use super::manage::mismatch;
 use crate::connection::shared::ResponseFuture;
 use crate::error::Error;
-use crate::session::{Query, Response};
+use crate::session::Response;
 use restante_proto::client::ClientInfo;
 use restante_proto::client::{self as wire, PresenceEvent};
+use restante_proto::query::{Answer, PresenceChanges, Query};
 use restante_proto::{Name, RegistrationId};
 use restante_runtime::BoxFuture;
 
@@ -102,14 +104,14 @@ impl Presence {
                 self.since = Some(up_to);
                 continue;
             }
-            // The long poll must return before the request times out.
             let wait = if self.since.is_some() { self.client.timeout() / 2 } else { Duration::ZERO };
-            let query = Query::Presence { since: self.since, wait };
-            let request = || self.client.request(|session, now, token| session.query(now, query, token));
+            let query = Query::Presence { since: self.since };
+            let request = || self.client.request(|session, now, token| session.query(now, query, wait, token));
             let response = self.pending.get_or_insert_with(request).await;
             self.pending = None;
             let response = response?;
-            let Response::Presence { up_to, events } = response else { return unexpected(&response) };
+            let Response::Answer { answer, .. } = response else { return unexpected(&response) };
+            let Answer::Presence(PresenceChanges { up_to, events }) = *answer else { return Err(mismatch(&answer)) };
             match events {
                 Some(events) => {
                     events.into_iter().for_each(|event| apply_event(&mut self.known, event, &mut self.changes));

@@ -1,9 +1,9 @@
 //! The [`Topic`] handle, and the subscriptions of inboxes.
 
-use super::client::{Client, unexpected};
+use super::client::Client;
 use super::manage::{PAGE_SIZE, mismatch, parse_filter};
 use crate::error::Error;
-use crate::session::{ClientChange, Response, TopicRequest};
+use crate::session::{ClientChange, TopicRequest};
 use restante_proto::client::TopicInfo;
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{Answer, CursorInfo, Query, Subscription, TopicDetails};
@@ -33,21 +33,13 @@ impl Client {
     /// # Errors
     /// A timeout.
     pub async fn topics(&self) -> Result<Vec<TopicInfo>, Error> {
-        let mut all: Vec<TopicInfo> = Vec::new();
-        loop {
-            let after = all.last().map(|row| row.name.clone());
-            match self.request(|session, now, token| session.topics(now, after, PAGE_SIZE, token)).await? {
-                Response::Topics { topics, more } => {
-                    // Stop at an empty page, or a faulty server could keep this loop running forever.
-                    let more = more && !topics.is_empty();
-                    all.extend(topics);
-                    if !more {
-                        return Ok(all);
-                    }
-                }
-                other => return unexpected(&other),
-            }
-        }
+        let query =
+            |last: Option<&TopicInfo>| Query::Topics { after: last.map(|last| last.name.clone()), limit: PAGE_SIZE };
+        self.list(query, |answer| match answer {
+            Answer::Topics(page) => Ok(page),
+            other => Err(mismatch(&other)),
+        })
+        .await
     }
 
     /// Subscribes the inbox of client `name` to a topic or a filter. Later messages go there even while the client is

@@ -46,17 +46,17 @@ use self::producers::Producers;
 pub use self::producers::SendAttempt;
 pub use self::queue_consumers::NextJob;
 use self::queue_consumers::QueueConsumers;
-pub use self::requests::{AdminRequest, ClientChange, Query, SecretRequest, TopicRequest};
+pub use self::requests::{AdminRequest, ClientChange, SecretRequest, TopicRequest};
 use self::requests::{RequestKind, Requests};
 use crate::error::{AbortReason, Error, ReceiptError, SendError};
 use crate::message::{Delivery, PublishAck, Registration};
 use crate::settings::ClientSettings;
 use restante_proto::auth::TokenId;
-use restante_proto::client::{ClientInfo, PresenceEvent, REPLY_KIND, Reply, Status, StatusDetail, TopicInfo};
+use restante_proto::client::{REPLY_KIND, Reply, Status, StatusDetail};
 use restante_proto::frame::Frame;
 use restante_proto::operation::Outcome;
 use restante_proto::query::Answer;
-use restante_proto::sharing::{DeliveryOutcome, InboxSettings};
+use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{CLIENT_VERSIONS, ErrorCode, Name, RequestId, Sequence, ServerAddress};
 
 /// Identifies a waiting future. The session returns it unchanged in an [`Output`].
@@ -113,34 +113,10 @@ pub enum Response {
     Batch(Vec<Result<PublishAck, SendError>>),
     /// Success without a value.
     Done,
-    Clients {
-        clients: Vec<ClientInfo>,
-        more: bool,
-    },
     Status(Box<Status>),
     Cluster(Box<restante_proto::cluster::ClusterView>),
     Clock(restante_proto::Time),
     TokenCreated(TokenId),
-    Topics {
-        topics: Vec<TopicInfo>,
-        more: bool,
-    },
-    /// A page of pending or retained messages.
-    Messages {
-        registration: restante_proto::RegistrationId,
-        messages: Vec<Delivery>,
-        more: bool,
-        remaining: Option<u64>,
-    },
-    Inbox {
-        registration: restante_proto::RegistrationId,
-        settings: InboxSettings,
-        retained: u64,
-    },
-    Presence {
-        up_to: u64,
-        events: Option<Vec<PresenceEvent>>,
-    },
     /// The id with which to read the backup.
     BackupStarted(RequestId),
     BackupPart {
@@ -296,13 +272,6 @@ impl Session {
             Reply::AckDenied { registration, epoch, user } => self.on_ack_denied(registration, epoch, user),
             Reply::Withdrawn { registration, epoch, offset } => self.on_withdrawn(registration, epoch, offset),
             Reply::Fenced { registration, epoch, by } => self.on_fenced(registration, epoch, by),
-            Reply::Clients { request_id, clients, more } => {
-                self.respond_to(
-                    request_id,
-                    |kind| matches!(kind, RequestKind::ListClients { .. }),
-                    Response::Clients { clients, more },
-                )?;
-            }
             Reply::Status { request_id, status } => {
                 self.respond_to(request_id, |kind| matches!(kind, RequestKind::Status(_)), Response::Status(status))?;
             }
@@ -338,42 +307,6 @@ impl Session {
             }
             Reply::DeliveryReceipt { producer, receipt_index, sequence, outcome } => {
                 self.on_delivery_receipt(now, producer, receipt_index, sequence, outcome)?;
-            }
-            Reply::Topics { request_id, topics, more } => {
-                self.respond_to(
-                    request_id,
-                    |kind| matches!(kind, RequestKind::Topics { .. }),
-                    Response::Topics { topics, more },
-                )?;
-            }
-            // This client lists subscriptions with a query instead.
-            Reply::Subscribers { request_id, .. } => self.respond_to(request_id, |_| false, Response::Done)?,
-            Reply::Retained { request_id, registration, messages, more } => {
-                let messages = consumers::unpack_all(messages, contents)?;
-                let retained = Response::Messages { registration, messages, more, remaining: None };
-                self.respond_to(
-                    request_id,
-                    |kind| matches!(kind, RequestKind::Query(Query::Retained { .. })),
-                    retained,
-                )?;
-            }
-            Reply::Peeked { request_id, registration, messages, remaining } => {
-                let messages = consumers::unpack_all(messages, contents)?;
-                let page =
-                    Response::Messages { registration, messages, more: remaining > 0, remaining: Some(remaining) };
-                self.respond_to(request_id, |kind| matches!(kind, RequestKind::Query(Query::Peek { .. })), page)?;
-            }
-            Reply::Inbox { request_id, registration, settings, retained } => {
-                let inbox = Response::Inbox { registration, settings, retained };
-                self.respond_to(request_id, |kind| matches!(kind, RequestKind::Query(Query::Inbox(_))), inbox)?;
-            }
-            Reply::Presence { request_id, up_to, events } => {
-                let changed = Response::Presence { up_to, events };
-                self.respond_to(
-                    request_id,
-                    |kind| matches!(kind, RequestKind::Query(Query::Presence { .. })),
-                    changed,
-                )?;
             }
             Reply::Operated { request_id, outcome } => self.on_operated(request_id, outcome)?,
             Reply::Answer { request_id, answer, messages } => {
@@ -610,16 +543,8 @@ impl Session {
         self.request(now, RequestKind::ReadClock, token);
     }
 
-    pub fn list_clients(&mut self, now: Duration, after: Option<Name>, limit: u32, token: Token) {
-        self.request(now, RequestKind::ListClients { after, limit }, token);
-    }
-
     pub fn topic_request(&mut self, now: Duration, request: TopicRequest, token: Token) {
         self.request(now, RequestKind::Topic(request), token);
-    }
-
-    pub fn topics(&mut self, now: Duration, after: Option<Name>, limit: u32, token: Token) {
-        self.request(now, RequestKind::Topics { after, limit }, token);
     }
 
     pub fn admin_request(&mut self, now: Duration, operation: AdminRequest, token: Token) {
@@ -628,10 +553,6 @@ impl Session {
 
     pub fn secret_request(&mut self, now: Duration, request: SecretRequest, token: Token) {
         self.request(now, RequestKind::Secret(request), token);
-    }
-
-    pub fn query(&mut self, now: Duration, query: Query, token: Token) {
-        self.request(now, RequestKind::Query(query), token);
     }
 
     pub fn backup(&mut self, now: Duration, token: Token) {

@@ -1,4 +1,4 @@
-//! Operations on, and queries of, queues, retained topics and scheduled messages.
+//! Operations and queries.
 
 use std::iter::repeat_n;
 use std::time::Duration;
@@ -28,11 +28,11 @@ impl Session {
     }
 
     /// Runs a query that may be a long poll of up to `wait`. Completes with [`Response::Answer`].
-    pub fn query_state(&mut self, now: Duration, query: Query, wait: Duration, token: Token) {
+    pub fn query(&mut self, now: Duration, query: Query, wait: Duration, token: Token) {
         let wait = wait.min(limits::READ_WAIT_MAX);
         // The timeout starts when the wait is over.
         let until = now + wait;
-        self.request(until, RequestKind::QueryState { query: Box::new(query), wait, until }, token);
+        self.request(until, RequestKind::Query { query: Box::new(query), wait, until }, token);
     }
 
     pub(super) fn on_answer(
@@ -43,7 +43,7 @@ impl Session {
         contents: Bytes,
     ) -> Result<(), &'static str> {
         match self.requests.kind_of(request_id) {
-            Some(RequestKind::QueryState { query, .. }) if answers(&answer, query) => {}
+            Some(RequestKind::Query { query, .. }) if answers(&answer, query) => {}
             Some(_) => return Err("the reply does not match the request"),
             None => return Ok(()),
         }
@@ -75,6 +75,12 @@ fn answers(answer: &Answer, query: &Query) -> bool {
         Query::Scheduled { .. } => matches!(answer, Answer::Scheduled { .. }),
         Query::Overview(_) => matches!(answer, Answer::Overview(_)),
         Query::History { .. } => matches!(answer, Answer::History(_)),
+        Query::Clients { .. } => matches!(answer, Answer::Clients(_)),
+        Query::Topics { .. } => matches!(answer, Answer::Topics(_)),
+        Query::Subscribers { .. } => matches!(answer, Answer::Subscribers(_)),
+        Query::Backlog { .. } => matches!(answer, Answer::Backlog { .. }),
+        Query::Retained { .. } => matches!(answer, Answer::Retained { .. }),
+        Query::Presence { .. } => matches!(answer, Answer::Presence(_)),
         Query::Quotas => matches!(answer, Answer::Quotas(_)),
         Query::Totals => matches!(answer, Answer::Totals { .. }),
         Query::Access(_) => matches!(answer, Answer::Access(_)),

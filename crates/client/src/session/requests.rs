@@ -14,8 +14,8 @@ use restante_proto::queue::Nack;
 use restante_proto::quota::ClusterQuota;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, WhenFull};
 use restante_proto::{
-    CLIENT_VERSIONS, ConsumerId, ErrorCode, Id, InboxQuota, Name, Offset, ProducerId, RegistrationId, RequestId,
-    ServerAddress, Tag, Timestamp, VersionRange, frame,
+    CLIENT_VERSIONS, ConsumerId, ErrorCode, Id, InboxQuota, Name, ProducerId, RegistrationId, RequestId, ServerAddress,
+    Tag, Timestamp, VersionRange, frame,
 };
 
 /// The operation that a request performs.
@@ -48,10 +48,6 @@ pub(super) enum RequestKind {
     Barrier {
         consumer: usize,
     },
-    ListClients {
-        after: Option<Name>,
-        limit: u32,
-    },
     Status(StatusDetail),
     Cluster {
         digest: bool,
@@ -59,18 +55,13 @@ pub(super) enum RequestKind {
     Admin(AdminRequest),
     Secret(SecretRequest),
     Topic(TopicRequest),
-    Topics {
-        after: Option<Name>,
-        limit: u32,
-    },
-    Query(Query),
     Operate(Box<Operation>),
     /// Nacks a message in an inbox. It is sent while its consumer is attached, under the epoch of that time.
     Nack {
         hold: Hold,
         nack: Nack,
     },
-    QueryState {
+    Query {
         query: Box<restante_proto::query::Query>,
         /// The duration of the long poll, and the time at which it ends even if it is resent.
         wait: Duration,
@@ -109,15 +100,6 @@ pub enum AdminRequest {
 pub enum SecretRequest {
     SetPassword { user: Name, password: Option<Secret> },
     CreateToken { user: Name, token: Secret, description: String, expires_at: Option<Timestamp> },
-}
-
-/// A read-only request.
-#[derive(Debug, Clone)]
-pub enum Query {
-    Retained { client: Name, from: Offset, limit: u32 },
-    Peek { client: Name, after: Offset, limit: u32 },
-    Inbox(Name),
-    Presence { since: Option<u64>, wait: Duration },
 }
 
 /// A change to topics, subscriptions or inbox settings.
@@ -166,7 +148,6 @@ impl RequestKind {
             RequestKind::Attach { .. } => "attaching",
             RequestKind::Detach { .. } => "detaching",
             RequestKind::Barrier { .. } => "flushing acks",
-            RequestKind::ListClients { .. } => "listing clients",
             RequestKind::Status(_) | RequestKind::Cluster { .. } => "reading the status",
             RequestKind::Topic(TopicRequest::Create(_)) => "creating a topic",
             RequestKind::Topic(TopicRequest::Delete(_)) => "deleting a topic",
@@ -174,13 +155,8 @@ impl RequestKind {
                 "changing inbox settings"
             }
             RequestKind::Topic(TopicRequest::UpdateClient { .. }) => "changing a subscription",
-            RequestKind::Topics { .. } => "listing topics",
-            RequestKind::Query(Query::Retained { .. }) => "reading retained messages",
-            RequestKind::Query(Query::Peek { .. }) => "peeking at an inbox",
-            RequestKind::Query(Query::Inbox(_)) => "reading inbox settings",
-            RequestKind::Query(Query::Presence { .. }) => "polling presence",
             RequestKind::Operate(_) => "applying the operation",
-            RequestKind::QueryState { .. } => "the query",
+            RequestKind::Query { .. } => "the query",
             RequestKind::Consume { .. } => "starting a queue consumer",
             RequestKind::CloseConsumer { .. } => "closing a queue consumer",
             RequestKind::Nack { .. } => "nacking",
@@ -205,12 +181,9 @@ impl RequestKind {
             self,
             RequestKind::Start
                 | RequestKind::OpenProducer { .. }
-                | RequestKind::ListClients { .. }
                 | RequestKind::Status(_)
                 | RequestKind::Cluster { .. }
-                | RequestKind::Topics { .. }
-                | RequestKind::Query(_)
-                | RequestKind::QueryState { .. }
+                | RequestKind::Query { .. }
                 | RequestKind::ReadClock
                 | RequestKind::Backup
                 | RequestKind::ReadBackup { .. }
@@ -329,7 +302,7 @@ impl Requests {
     }
 
     pub(super) fn take_long_polls(&mut self) -> Vec<PendingRequest> {
-        self.take_if(|pending| matches!(pending.kind, RequestKind::QueryState { wait, .. } if !wait.is_zero()))
+        self.take_if(|pending| matches!(pending.kind, RequestKind::Query { wait, .. } if !wait.is_zero()))
     }
 
     pub(super) fn ids(&self) -> Vec<u64> {
@@ -461,10 +434,6 @@ impl Session {
                 self.consumers.make_ready(hold.consumer);
                 return Ok(());
             }
-            RequestKind::ListClients { after, limit } => {
-                let request = Request::ListClients { request_id, after: after.clone(), limit: *limit };
-                put_supported(control, versions, &request)?;
-            }
             RequestKind::Status(detail) => {
                 put_supported(control, versions, &Request::Status { request_id, detail: *detail })?;
             }
@@ -487,28 +456,10 @@ impl Session {
                 }
                 .put(control, &[]);
             }
-            RequestKind::Topics { after, limit } => {
-                let request = Request::ListTopics { request_id, after: after.clone(), limit: *limit };
-                put_supported(control, versions, &request)?;
-            }
-            RequestKind::Query(query) => {
-                let request = match query.clone() {
-                    Query::Retained { client, from, limit } => {
-                        Request::ListRetained { request_id, client, from, limit }
-                    }
-                    Query::Peek { client, after, limit } => Request::Peek { request_id, client, after, limit },
-                    Query::Inbox(client) => Request::Inbox { request_id, client },
-                    Query::Presence { since, wait } => {
-                        let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
-                        Request::Presence { request_id, since, wait_ms }
-                    }
-                };
-                put_supported(control, versions, &request)?;
-            }
             RequestKind::Operate(operation) => {
                 Command::Operate { request_id, operation: Operation::clone(operation) }.put(control, &[]);
             }
-            RequestKind::QueryState { query, wait, until } => {
+            RequestKind::Query { query, wait, until } => {
                 // On a new connection, the server's `Welcome` has just arrived.
                 let wait_ms = until.saturating_sub(self.link.alive_at()).min(*wait).as_millis() as u32;
                 let request = Request::Query { request_id, query: (**query).clone(), wait_ms };
@@ -592,7 +543,7 @@ impl Session {
             return self.drop_link(now, error_code.to_string());
         }
         let is_retried = match pending.kind {
-            RequestKind::QueryState { .. } | RequestKind::Secret(_) => error_code == ErrorCode::Busy,
+            RequestKind::Query { .. } | RequestKind::Secret(_) => error_code == ErrorCode::Busy,
             // These and internal requests are retried until they get a definite answer.
             RequestKind::Detach { .. }
             | RequestKind::Barrier { .. }

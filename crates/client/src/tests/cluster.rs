@@ -9,6 +9,7 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::{OutcomeRun, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure};
 use restante_proto::command::{self, Command};
 use restante_proto::permission::Grants;
+use restante_proto::query::Query;
 use restante_proto::{
     CLIENT_MAGIC, ClusterId, ConsumerId, Epoch, ErrorCode, Name, Offset, Origin, ProducerId, RegistrationId,
     ServerAddress, Tag, Time, frame, limits,
@@ -284,26 +285,14 @@ impl Handler {
                 }
             }
             Request::Ping(id) => Reply::Pong(id),
-            Request::ListClients { request_id, after, .. } => {
-                // One client per page, to exercise paging.
-                let (clients, more) = self.replica.lock().machine.list_clients(&everything(), after.as_ref(), 1);
-                Reply::Clients { request_id, clients, more }
-            }
-            Request::Inbox { request_id, client } => {
-                match self.replica.lock().machine.registration(NamespaceId::DEFAULT, &client) {
-                    Some(view) => Reply::Inbox {
-                        request_id,
-                        registration: view.registration,
-                        settings: Default::default(),
-                        retained: 0,
-                    },
-                    None => Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::NotRegistered },
-                }
-            }
             Request::Status { request_id, .. } => {
                 Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::Malformed("unsupported".into()) }
             }
-            Request::Query { request_id, query, .. } => {
+            Request::Query { request_id, mut query, .. } => {
+                // One client per page, to exercise paging.
+                if let Query::Clients { limit, .. } = &mut query {
+                    *limit = 1;
+                }
                 self.replica.lock().queries += 1;
                 let answered =
                     self.replica.lock().machine.answer(&everything(), &query, Time(0), limits::QUERY_BYTES_MAX);

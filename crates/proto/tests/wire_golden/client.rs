@@ -2,9 +2,8 @@
 
 use restante_proto::auth::{AuthFailure, Credentials, Secret, TokenId};
 use restante_proto::client::{
-    ClientInfo, Delivery, DeliveryRun, DiskCondition, DiskStatus, MemoryStatus, OutcomeRun, PresenceChange,
-    PresenceEvent, QuarantineInfo, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure, ServerInfo, Status,
-    StatusDetail, Subscriber, TopicInfo,
+    Delivery, DeliveryRun, DiskCondition, DiskStatus, MemoryStatus, OutcomeRun, QuarantineInfo, REPLY_KIND,
+    REQUEST_KIND, Reply, Request, SendFailure, ServerInfo, Status, StatusDetail,
 };
 use restante_proto::cluster::{
     ClusterEvent, ClusterTotals, ClusterView, Health, PeerRecord, Problem, Report, ServerDetails, ServerState,
@@ -17,7 +16,7 @@ use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::Bookmark;
 use restante_proto::session::{Copied, Copies, SessionState, SessionSubscription, Source};
 use restante_proto::sharing::WhenFull;
-use restante_proto::sharing::{Address, DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, Unreached};
+use restante_proto::sharing::{Address, DeliveryOutcome, DeliveryReceipt, Unreached};
 use restante_proto::{
     AccessKind, ClusterId, Epoch, ErrorCode, ExceededQuota, FeatureLevel, InboxQuota, Offset, SendOutcome,
     SendRejection, Sequence, Tag, Time, Timestamp, VersionRange, frame, limits,
@@ -30,9 +29,9 @@ const QUOTA: InboxQuota = InboxQuota { max_bytes: 1 << 40, max_messages: Some(30
 mod requests {
     use super::*;
     variants!(Request:
-        Hello, Ping, ListClients, Status, Goodbye, AddServer, RemoveServer, TransferLeadership, Backup, ReadBackup, SetDrained,
+        Hello, Ping, Status, Goodbye, AddServer, RemoveServer, TransferLeadership, Backup, ReadBackup, SetDrained,
         Flush,
-        ListTopics, ListSubscribers, ListRetained, Inbox, Presence, Peek, SetInboxQuota, Query, SetPassword, CreateToken,
+        SetInboxQuota, Query, SetPassword, CreateToken,
         UpdateQuotas, Cluster,
     );
 
@@ -61,8 +60,6 @@ mod requests {
                 },
             ),
             ("", Request::Ping(u64::MAX)),
-            (".first", Request::ListClients { request_id: REQUEST_ID, after: None, limit: 1000 }),
-            (".more", Request::ListClients { request_id: REQUEST_ID, after: Some(name("alice")), limit: 1 }),
             (".plain", Request::Status { request_id: REQUEST_ID, detail: StatusDetail::default() }),
             (".detail", Request::Status { request_id: REQUEST_ID, detail: StatusDetail { disk: true, digest: true } }),
             ("", Request::Cluster { request_id: REQUEST_ID, digest: true }),
@@ -96,21 +93,6 @@ mod requests {
             ("", Request::ReadBackup { request_id: REQUEST_ID, backup: 1, offset: 300 }),
             (".on", Request::SetDrained { request_id: REQUEST_ID, server: name("b"), drained: true }),
             (".off", Request::SetDrained { request_id: REQUEST_ID, server: name("b"), drained: false }),
-            (".first", Request::ListTopics { request_id: REQUEST_ID, after: None, limit: 1000 }),
-            (".more", Request::ListTopics { request_id: REQUEST_ID, after: Some(name("orders")), limit: 1 }),
-            (
-                ".first",
-                Request::ListSubscribers { request_id: REQUEST_ID, topic: name("orders"), after: None, limit: 1000 },
-            ),
-            (
-                ".more",
-                Request::ListSubscribers { request_id: REQUEST_ID, topic: name("orders"), after: Some(ID), limit: 1 },
-            ),
-            ("", Request::ListRetained { request_id: REQUEST_ID, client: name("bob"), from: Offset(300), limit: 1000 }),
-            ("", Request::Inbox { request_id: REQUEST_ID, client: name("bob") }),
-            (".first", Request::Presence { request_id: REQUEST_ID, since: None, wait_ms: 0 }),
-            (".more", Request::Presence { request_id: REQUEST_ID, since: Some(300), wait_ms: 5000 }),
-            ("", Request::Peek { request_id: REQUEST_ID, client: name("bob"), after: Offset(300), limit: 1000 }),
             ("", Request::Query { request_id: REQUEST_ID, query: Query::Queue(name("jobs")), wait_ms: 300 }),
         ] {
             golden.frame(&format!("{}{note}", variant(&value)), REQUEST_KIND, &value, b"");
@@ -124,9 +106,9 @@ mod replies {
     use super::*;
     variants!(Reply:
         Welcome, Pong, Registered, Deregistered, ProducerOpened, ProducerClosed, PublishAcks, SendFailed, Attached, Detached,
-        Deliver, Acked, Fenced, Rejected, Redirect, Clients, Status, Done, Servers,
-        BackupStarted, BackupPart, DeliveryReceipt, Withdrawn, Topics, Subscribers,
-        Retained, Inbox, Presence, Peeked, Clock, Operated, Answer, Consuming, Leased, Settled, LeasesExpired,
+        Deliver, Acked, Fenced, Rejected, Redirect, Status, Done, Servers,
+        BackupStarted, BackupPart, DeliveryReceipt, Withdrawn,
+        Clock, Operated, Answer, Consuming, Leased, Settled, LeasesExpired,
         ConsumerDetached, TokenCreated, SendDenied, AckDenied, Cluster, SessionOpened, SessionUpdated,
     );
 
@@ -307,19 +289,6 @@ mod replies {
         }
     }
 
-    fn client() -> ClientInfo {
-        ClientInfo {
-            name: name("bob"),
-            registration: ID,
-            server: name("b"),
-            online: true,
-            last_seen: Time(1_700_000_000_000),
-            backlog: 3,
-            backlog_bytes: 300,
-            producers: 2,
-        }
-    }
-
     fn examples() -> Vec<(&'static str, Reply, &'static [u8])> {
         let (request_id, registration, producer, epoch) = (REQUEST_ID, ID, ID, Epoch(2));
         let bare = Status {
@@ -342,21 +311,6 @@ mod replies {
             SendOutcome::Reached { inboxes: 300, full: 1 }.into(),
         ];
         let dropped = DeliveryOutcome { dropped: 300, ..DeliveryOutcome::default() };
-        let settings = InboxSettings {
-            overflow: Overflow::DropOldest,
-            retain_messages: 300,
-            retain_ms: 5000,
-            max_bytes: Some(1 << 40),
-        };
-        let event = |change| PresenceEvent { index: 300, change, client: client() };
-        let events = [
-            PresenceChange::Registered,
-            PresenceChange::Online,
-            PresenceChange::Offline,
-            PresenceChange::Moved { from: name("a") },
-            PresenceChange::Deregistered,
-        ];
-        let events = Some(events.map(event).to_vec());
         let servers = vec![server("a", 8080), server("b", 8081)];
         let deliveries =
             vec![DeliveryRun { first: delivery(1, false, 2), rest: vec![1, 2] }, delivery(200, true, 3).into()];
@@ -420,7 +374,6 @@ mod replies {
             (".request", Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::NotRegistered }, b""),
             (".connection", Reply::Rejected { request_id: None, error_code: ErrorCode::Stopping }, b""),
             ("", Reply::Redirect { reason: ErrorCode::NoLeader }, b""),
-            ("", Reply::Clients { request_id, clients: vec![client()], more: true }, b""),
             ("", Reply::Status { request_id, status: Box::new(status()) }, b""),
             (".bare", Reply::Status { request_id, status: Box::new(bare) }, b""),
             (".healthy", on_a_disk(DiskCondition::Healthy), b""),
@@ -432,44 +385,13 @@ mod replies {
             ("", Reply::BackupPart { request_id, offset: 300, last: true }, b"bytes"),
             (".not-yet", Reply::BackupPart { request_id, offset: 0, last: false }, b""),
             ("", Reply::DeliveryReceipt { producer, receipt_index: 300, sequence: Sequence(40), outcome }, b""),
-            (
-                "",
-                Reply::Topics {
-                    request_id,
-                    topics: vec![TopicInfo { name: name("orders"), subscribers: 300, retained: Some(2) }],
-                    more: true,
-                },
-                b"",
-            ),
-            (
-                "",
-                Reply::Subscribers {
-                    request_id,
-                    subscribers: vec![Subscriber { name: name("bob"), registration }],
-                    more: false,
-                },
-                b"",
-            ),
             ("", Reply::Withdrawn { registration, epoch, offset: Offset(77) }, b""),
             (
                 ".dropped",
                 Reply::DeliveryReceipt { producer, receipt_index: 1, sequence: Sequence(1), outcome: dropped },
                 b"",
             ),
-            (
-                "",
-                Reply::Retained { request_id, registration, messages: vec![delivery(3, true, 2)], more: true },
-                b"\x00x",
-            ),
             ("", Reply::Clock { request_id, time: Time(300) }, b""),
-            ("", Reply::Inbox { request_id, registration, settings, retained: 300 }, b""),
-            (".events", Reply::Presence { request_id, up_to: 301, events }, b""),
-            (".unknown", Reply::Presence { request_id, up_to: 301, events: None }, b""),
-            (
-                "",
-                Reply::Peeked { request_id, registration, messages: vec![delivery(3, true, 2)], remaining: 1 },
-                b"\x00x",
-            ),
             (".topic-and-receipt", Reply::Deliver { registration, epoch, deliveries: shared }, b"\x00x"),
             ("", Reply::Operated { request_id, outcome: Outcome::Created }, b""),
             ("", Reply::Answer { request_id, answer, messages: vec![delivery(3, false, 2).into()] }, b"\x00x"),

@@ -1,19 +1,20 @@
 //! Goldens of operations and queries, their results, and what they contain.
 
 use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery};
+use restante_proto::client::{ClientInfo, PresenceChange, PresenceEvent, Subscriber, TopicInfo};
 use restante_proto::history::{Counts, History, Latency, Point, Subject};
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::overview::{
     self, ClientDetails, DeadLetters, Details, Item, Listing, Overview, OverviewQuery, QueueDetails, Sort,
 };
 use restante_proto::query::{
-    Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, MessageState, Page, Query, QueueInfo, Rates, Scheduled,
-    Stats, Subscription, TopicDetails, TopicLog,
+    Answer, ConsumerInfo, Counters, CursorInfo, InboxInfo, MessageState, Page, PresenceChanges, Query, QueueInfo,
+    Rates, Scheduled, Stats, Subscription, TopicDetails, TopicLog,
 };
 use restante_proto::queue::{LeaseStatus, Nack, QueueSetting, QueueSettings, RetryPolicy, RetrySetting};
 use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
-use restante_proto::sharing::{Address, Overflow, WhenFull};
+use restante_proto::sharing::{Address, InboxSettings, Overflow, WhenFull};
 use restante_proto::{Epoch, Offset, Time, Timestamp};
 
 use crate::{Golden, ID, name, variants};
@@ -139,7 +140,7 @@ goldens!(cluster_quotas, "cluster-quotas.hex", ClusterQuota:
 
 goldens!(queries, "queries.hex", Query:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
-    Overview, History, Quotas; [
+    Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence; [
     Query::Queues { after: Some(name("jobs")), limit: 300 },
     Query::Queue(name("jobs")),
     Query::Consumers { queue: name("jobs"), after: Some(ID), limit: 300 },
@@ -153,6 +154,12 @@ goldens!(queries, "queries.hex", Query:
     Query::Scheduled { to: Some(Address::Queue(name("jobs"))), after: Some((1, 2)), limit: 300 },
     Query::Totals,
     Query::Quotas,
+    Query::Clients { after: Some(name("alice")), limit: 300 },
+    Query::Topics { after: Some(name("orders")), limit: 300 },
+    Query::Subscribers { topic: name("orders"), after: Some(ID), limit: 300 },
+    Query::Backlog { client: name("bob"), after: Offset(2), limit: 300 },
+    Query::Retained { client: name("bob"), after: Offset(2), limit: 300 },
+    Query::Presence { since: Some(300) },
     Query::Access(AccessQuery::Identity),
     Query::Overview(OverviewQuery {
         listing: Listing::Clients,
@@ -170,8 +177,21 @@ goldens!(queries, "queries.hex", Query:
 
 goldens!(answers, "answers.hex", Answer:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
-    Overview, History, Quotas;
+    Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence;
     answer_examples());
+
+fn client() -> ClientInfo {
+    ClientInfo {
+        name: name("bob"),
+        registration: ID,
+        server: name("b"),
+        online: true,
+        last_seen: Time(1_700_000_000_000),
+        backlog: 3,
+        backlog_bytes: 300,
+        producers: 2,
+    }
+}
 
 fn page<T>(item: T) -> Page<T> {
     Page { items: vec![item], more: true }
@@ -255,13 +275,34 @@ fn answer_examples() -> Vec<Answer> {
         }),
     ];
     let items = details.map(|details| Item { name: name("jobs"), id: ID, stats, details }).into();
+    let settings = InboxSettings {
+        overflow: Overflow::DropOldest,
+        retain_messages: 300,
+        retain_ms: 5000,
+        max_bytes: Some(1 << 40),
+    };
+    let changes = [
+        PresenceChange::Registered,
+        PresenceChange::Online,
+        PresenceChange::Offline,
+        PresenceChange::Moved { from: name("a") },
+        PresenceChange::Deregistered,
+    ];
+    let events = Some(changes.map(|change| PresenceEvent { index: 300, change, client: client() }).into());
     let point = Point { counts: Some(COUNTS), backlog: Some(7), latency: Some(Latency { p50_us: 8, p99_us: 9 }) };
     vec![
         Answer::Queues(page(queue.clone())),
         Answer::Queue(Box::new(queue)),
         Answer::Consumers(page(consumer)),
         Answer::Peek { id: ID, states: Page { items: states, more: false } },
-        Answer::Inbox(Box::new(InboxInfo { retry, dead_letter_queue: name("failed"), stats })),
+        Answer::Inbox(Box::new(InboxInfo {
+            registration: ID,
+            settings,
+            retained: 300,
+            retry,
+            dead_letter_queue: name("failed"),
+            stats,
+        })),
         Answer::Topic(Box::new(TopicDetails { name: name("events"), log })),
         Answer::Subscriptions(page(Subscription {
             subscriber,
@@ -281,6 +322,12 @@ fn answer_examples() -> Vec<Answer> {
         Answer::Access(AccessAnswer::Check(true)),
         Answer::Overview(Overview { total: 300, depth: 2, rates, is_approximate: true, items }),
         Answer::History(History { interval_ms: 300, end: INSTANT, points: vec![point] }),
+        Answer::Clients(page(client())),
+        Answer::Topics(page(TopicInfo { name: name("orders"), subscribers: 300, retained: Some(2) })),
+        Answer::Subscribers(page(Subscriber { name: name("bob"), registration: ID })),
+        Answer::Backlog { registration: ID, remaining: 300 },
+        Answer::Retained { registration: ID, more: true },
+        Answer::Presence(PresenceChanges { up_to: 301, events }),
         Answer::Quotas(restante_proto::Quotas {
             inbox_messages: 1,
             inbox_bytes: 2,

@@ -1,14 +1,10 @@
 //! Translates native requests into session calls, and their results into replies.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use restante_broker::metrics::limits::Limit;
-use restante_broker::{
-    AdminRequest, Caller, PeekOptions, Pipeline, PresenceChanges, QueryResult, Replier, RequestError, Session,
-};
+use restante_broker::{AdminRequest, Caller, Pipeline, QueryResult, Replier, RequestError};
 use restante_proto::RequestId;
 use restante_proto::client::{Reply, Request};
 use restante_proto::query::Query;
@@ -19,9 +15,6 @@ use crate::native::backup::{BackupRequest, BackupWorker};
 use crate::native::rejection::rejection;
 use crate::task::AbortOnDrop;
 
-/// How long a request waits for memory for its reply. The client's later frames, including acks, are not read
-/// meanwhile.
-const RESERVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum concurrent presence polls and views of the cluster per session.
 const POLLS_PER_SESSION: usize = 16;
 /// Maximum concurrent reads of retained topics per session.
@@ -60,8 +53,6 @@ impl<'a> RequestHandler<'a> {
     /// Answers a request. Presence polls, views of the cluster, reads of retained topics, new tokens and backups continue in the background,
     /// so that they do not block the client's other requests.
     pub async fn handle(&mut self, request: Request) {
-        let max_rows = self.caller.broker().settings().batch_limits.response_rows;
-        let rows = |limit: u32| max_rows.min(limit as usize);
         match request {
             Request::Status { request_id, detail } => {
                 let reply = self.caller.status_with(detail).await.map(|mut status| {
@@ -88,54 +79,6 @@ impl<'a> RequestHandler<'a> {
                     });
                 }));
             }
-            Request::ListClients { request_id, after, limit } => {
-                let query = |session: Session| async move {
-                    let (clients, more) = session.clients(after.as_ref(), rows(limit), false).await?;
-                    Ok((Reply::Clients { request_id, clients, more }, Vec::new()))
-                };
-                self.answer_large(request_id, query).await;
-            }
-            Request::ListTopics { request_id, after, limit } => {
-                let query = |session: Session| async move {
-                    let (topics, more) = session.topics(after.as_ref(), rows(limit)).await?;
-                    Ok((Reply::Topics { request_id, topics, more }, Vec::new()))
-                };
-                self.answer_large(request_id, query).await;
-            }
-            Request::ListSubscribers { request_id, topic, after, limit } => {
-                let query = |session: Session| async move {
-                    let (subscribers, more) = session.subscribers(&topic, after, rows(limit)).await?;
-                    Ok((Reply::Subscribers { request_id, subscribers, more }, Vec::new()))
-                };
-                self.answer_large(request_id, query).await;
-            }
-            Request::ListRetained { request_id, client, from, limit } => {
-                let query = |session: Session| async move {
-                    let (registration, page, more, _) = session.retained(&client, from, limit.max(1) as usize).await?;
-                    let (messages, contents) = page.into_iter().unzip();
-                    Ok((Reply::Retained { request_id, registration, messages, more }, contents))
-                };
-                self.answer_large(request_id, query).await;
-            }
-            Request::Peek { request_id, client, after, limit } => {
-                let query = |session: Session| async move {
-                    let options = PeekOptions { after, limit: limit.max(1) as usize, ..PeekOptions::default() };
-                    let page = session.peek(&client, options).await?;
-                    let remaining = page.backlog.saturating_sub(page.messages.len() as u64);
-                    let (messages, contents) = page.messages.into_iter().unzip();
-                    Ok((Reply::Peeked { request_id, registration: page.registration, messages, remaining }, contents))
-                };
-                self.answer_large(request_id, query).await;
-            }
-            Request::Inbox { request_id, client } => {
-                let reply = match self.pipeline.session().inbox(&client).await {
-                    Ok((registration, settings, retained)) => {
-                        Reply::Inbox { request_id, registration, settings, retained }
-                    }
-                    Err(error) => rejection(request_id, error),
-                };
-                self.replier.send(reply);
-            }
             Request::AddServer { request_id, server } => {
                 self.administer(request_id, AdminRequest::AddServer { server }).await
             }
@@ -154,8 +97,8 @@ impl<'a> RequestHandler<'a> {
             Request::TransferLeadership { request_id, server } => {
                 self.administer(request_id, AdminRequest::TransferLeadership { server }).await
             }
-            Request::Presence { request_id, since, wait_ms } => {
-                self.poll_presence(request_id, since, Duration::from_millis(wait_ms.into()))
+            Request::Query { request_id, query: query @ Query::Presence { .. }, wait_ms } => {
+                self.poll_presence(request_id, query, Duration::from_millis(wait_ms.into()))
             }
             Request::Query { request_id, query: query @ Query::Read { .. }, wait_ms } => {
                 self.start_read(request_id, query, Duration::from_millis(wait_ms.into()))
@@ -180,34 +123,20 @@ impl<'a> RequestHandler<'a> {
         self.replier.send(reply.unwrap_or_else(|error| rejection(request_id, error)));
     }
 
-    /// Runs a query whose reply may be large, after reserving memory for it.
-    async fn answer_large<F>(&self, request_id: RequestId, query: impl FnOnce(Session) -> F)
-    where
-        F: Future<Output = Result<(Reply, Vec<Bytes>), RequestError>>,
-    {
-        let Ok(permit) = runtime::timeout(RESERVE_TIMEOUT, self.replier.reserve()).await else {
-            return self.replier.send(rejection(request_id, RequestError::Busy));
-        };
-        match query(self.pipeline.session()).await {
-            Ok((reply, contents)) => self.replier.send_with(reply, contents, permit),
-            Err(error) => self.replier.send(rejection(request_id, error)),
-        }
-    }
-
     async fn administer(&self, request_id: RequestId, request: AdminRequest) {
         let done = self.pipeline.session().administer(request_id, request).await;
         self.answer(request_id, done.map(|()| Reply::Done { request_id }));
     }
 
-    fn poll_presence(&self, request_id: RequestId, since: Option<u64>, wait: Duration) {
+    fn poll_presence(&self, request_id: RequestId, query: Query, wait: Duration) {
         let Ok(slot) = self.poll_slots.clone().try_acquire_owned() else {
             return self.replier.send(rejection(request_id, RequestError::Busy));
         };
         let (session, replier) = (self.pipeline.session(), self.replier.clone());
         drop(runtime::spawn(async move {
-            let PresenceChanges { up_to, events } = session.presence(since, wait).await;
+            let result = session.query(&query, wait).await;
             drop(slot);
-            replier.send(Reply::Presence { request_id, up_to, events });
+            send_answer(&replier, request_id, result);
         }));
     }
 

@@ -10,6 +10,7 @@ use restante_proto::command::{Command, encode_content};
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::permission::Kind;
+use restante_proto::query::Query;
 use restante_proto::queue::{LeaseStatus, Nack, Settlement};
 use restante_proto::retention::{OpenCursor, Start};
 use restante_proto::sharing::{AckAndSend, Delivered, SendOptions, Target};
@@ -203,10 +204,15 @@ impl Scene<'_> {
         let reveals =
             |reply: &Reply| matches!(reply, Reply::Acked { .. } | Reply::Detached { .. } | Reply::Deliver { .. });
         self.intruder.forge("an inbox", &frames, reveals).await;
-        let peek =
-            Request::Peek { request_id: self.victim.request_id(), client: name(&client), after: Offset(0), limit: 9 };
+        let peek = Request::Query {
+            request_id: self.victim.request_id(),
+            query: Query::Backlog { client: name(&client), after: Offset(0), limit: 9 },
+            wait_ms: 0,
+        };
         let is_kept = |reply: &Reply| match reply {
-            Reply::Peeked { messages, .. } => messages.iter().any(|message| message.offset == offset),
+            Reply::Answer { messages, .. } => {
+                messages.iter().flat_map(|run| run.iter()).any(|message| message.offset == offset)
+            }
             _ => false,
         };
         self.victim.expect("find an unacked message", request_frame(&peek), is_kept).await?;

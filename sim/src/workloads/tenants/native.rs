@@ -200,10 +200,8 @@ impl Session {
     /// Sends the request of a call, and records its outcome and the messages in the reply.
     pub async fn call(&mut self, tenant: &Tenant, call: u64, frame: BytesMut) -> Option<Reply> {
         let (reply, content) = self.exchange(tenant, frame).await?;
-        match &reply {
-            Reply::Peeked { messages, .. } => show(tenant, call, messages.iter().cloned(), content),
-            Reply::Answer { messages, .. } => show(tenant, call, messages.iter().flat_map(DeliveryRun::iter), content),
-            _ => {}
+        if let Reply::Answer { messages, .. } = &reply {
+            show(tenant, call, messages.iter().flat_map(DeliveryRun::iter), content);
         }
         finish(tenant, call, reply)
     }
@@ -310,9 +308,9 @@ fn rejection(code: &ErrorCode) -> Option<AccessOutcome> {
 
 pub(super) fn listed_names(reply: &Reply) -> Vec<Name> {
     match reply {
-        Reply::Clients { clients, .. } => clients.iter().map(|client| client.name.clone()).collect(),
-        Reply::Topics { topics, .. } => topics.iter().map(|topic| topic.name.clone()).collect(),
         Reply::Answer { answer, .. } => match &**answer {
+            Answer::Clients(page) => page.items.iter().map(|client| client.name.clone()).collect(),
+            Answer::Topics(page) => page.items.iter().map(|topic| topic.name.clone()).collect(),
             Answer::Queues(page) => page.items.iter().map(|queue| queue.name.clone()).collect(),
             _ => Vec::new(),
         },
@@ -374,11 +372,11 @@ pub(super) fn attempt_frame(request_id: RequestId, attempt: &Attempt, server: &s
             Kind::Queue => Query::Queue(name(text)),
             Kind::Topic => Query::Topic(name(text)),
         }),
-        Attempt::List(Kind::Client) => request_frame(&Request::ListClients { request_id, after: None, limit }),
+        Attempt::List(Kind::Client) => query(Query::Clients { after: None, limit }),
         Attempt::List(Kind::Queue) => query(Query::Queues { after: None, limit }),
-        Attempt::List(Kind::Topic) => request_frame(&Request::ListTopics { request_id, after: None, limit }),
+        Attempt::List(Kind::Topic) => query(Query::Topics { after: None, limit }),
         Attempt::Read(Resource(kind, text)) => match kind {
-            Kind::Client => request_frame(&Request::Peek { request_id, client: name(text), after, limit }),
+            Kind::Client => query(Query::Backlog { client: name(text), after, limit }),
             Kind::Queue => query(Query::Peek { queue: name(text), after, limit }),
             Kind::Topic => query(Query::Read { topic: name(text), start: Start::Earliest, cursor: None, limit }),
         },

@@ -3,10 +3,12 @@
 use rand::RngExt as _;
 use rand::seq::IndexedRandom;
 use restante_proto::client::Request;
+use restante_proto::query::Query;
 use restante_proto::{Id, Offset, limits};
 use serde_json::{Value, json};
 
 use super::episode::{Episode, Step, Stop, contains, delete, get, name, next_event, post, put, text};
+use super::native::answer;
 
 impl Episode {
     /// Picks a voter that is reachable and not drained.
@@ -49,8 +51,8 @@ pub(super) async fn clients(episode: &mut Episode) -> Step {
     let second = json!({ "clients": [{ "name": b }], "more": true });
     episode.expect(get(format!("/v1/clients?after={a}&limit=1&local=false")), 200, second.clone()).await?;
     episode.poll(get(format!("/v1/clients?after={a}&limit=1&local=true")), |page| contains(page, &second)).await?;
-    let request = |request_id| Request::ListClients { request_id, after: Some(name(&a)), limit: 1 };
-    episode.expect_native(request, json!({ "Clients": second })).await?;
+    let request = Query::Clients { after: Some(name(&a)), limit: 1 };
+    episode.query(request, answer(json!({ "Clients": { "items": second["clients"], "more": true } }), &[])).await?;
 
     let deregister = |registration: &Value| delete(format!("/v1/clients/{b}?registration={}", text(registration)));
     episode.expect(deregister(&other), 409, json!({ "code": "registration_ended" })).await?;
@@ -75,10 +77,14 @@ pub(super) async fn presence(episode: &mut Episode) -> Step {
         return Err(stale());
     }
     for (since, wait_ms) in [(None, 0), (since.parse().ok(), 1000)] {
-        let reply =
-            episode.expect_native(|request_id| Request::Presence { request_id, since, wait_ms }, json!({})).await?;
+        let reply = episode
+            .expect_native(
+                |request_id| Request::Query { request_id, query: Query::Presence { since }, wait_ms },
+                json!({}),
+            )
+            .await?;
         // Without a cursor there are no events. With one, a server that restarted may have none either.
-        if reply["Presence"]["events"].is_null() != since.is_none() {
+        if reply["Answer"]["answer"]["Presence"]["events"].is_null() != since.is_none() {
             return Err(Stop::Abandoned(format!("the presence changes since {since:?} are {reply}")));
         }
     }
@@ -110,18 +116,18 @@ pub(super) async fn topics(episode: &mut Episode) -> Step {
     episode.expect_listed("/v1/topics", "topics", &x).await?;
     let second = json!({ "topics": [{ "name": y, "subscribers": 2 }], "more": true });
     episode.expect(get(format!("/v1/topics?after={x}&limit=1")), 200, second.clone()).await?;
-    let request = |request_id| Request::ListTopics { request_id, after: Some(name(&x)), limit: 1 };
-    episode.expect_native(request, json!({ "Topics": second })).await?;
-    let request = |request_id| Request::ListTopics { request_id, after: None, limit: 1 };
-    episode.expect_native(request, json!({ "Topics": { "topics": [{}], "more": true } })).await?;
+    let request = Query::Topics { after: Some(name(&x)), limit: 1 };
+    episode.query(request, answer(json!({ "Topics": { "items": second["topics"], "more": true } }), &[])).await?;
+    let request = Query::Topics { after: None, limit: 1 };
+    episode.query(request, answer(json!({ "Topics": { "items": [{}], "more": true } }), &[])).await?;
 
     let after_first = (format!("after={}", text(&first)), first.as_u64().map(Id));
     for ((query, after), client, more) in [(("limit=1".to_owned(), None), &a, true), (after_first, &b, false)] {
         let expected = json!({ "subscribers": [{ "client": client }], "more": more });
         episode.expect(get(format!("/v1/topics/{y}/subscribers?{query}")), 200, expected).await?;
-        let request = |request_id| Request::ListSubscribers { request_id, topic: name(&y), after, limit: 1 };
-        let expected = json!({ "Subscribers": { "subscribers": [{ "name": client }], "more": more } });
-        episode.expect_native(request, expected).await?;
+        let request = Query::Subscribers { topic: name(&y), after, limit: 1 };
+        let expected = answer(json!({ "Subscribers": { "items": [{ "name": client }], "more": more } }), &[]);
+        episode.query(request, expected).await?;
     }
 
     let (filter, subscriptions) = (episode.name("*"), format!("/v1/clients/{a}/subscriptions"));
@@ -158,6 +164,6 @@ pub(super) async fn wide_names(episode: &mut Episode) -> Step {
     episode.expect(publish, 201, json!({ "inboxes": 1 })).await?;
     let page = json!({ "messages": [{ "from": client, "topic": topic }] });
     episode.expect(get(format!("{path}/inbox")), 200, page.clone()).await?;
-    let request = |request_id| Request::Peek { request_id, client: name(&client), after: Offset(0), limit: 9 };
-    episode.expect_native(request, json!({ "Peeked": page })).await.map(drop)
+    let request = Query::Backlog { client: name(&client), after: Offset(0), limit: 9 };
+    episode.query(request, json!({ "Answer": { "messages": [{ "first": page["messages"][0] }] } })).await.map(drop)
 }

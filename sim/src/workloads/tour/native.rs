@@ -26,7 +26,7 @@ fn rejected(error_code: &str) -> Value {
 }
 
 /// An answer that contains `answer`, with runs that start at these offsets.
-fn answer(answer: Value, offsets: &[u64]) -> Value {
+pub(super) fn answer(answer: Value, offsets: &[u64]) -> Value {
     let runs: Value = offsets.iter().map(|offset| json!({ "first": { "offset": offset } })).collect();
     json!({ "Answer": { "answer": answer, "messages": runs } })
 }
@@ -41,7 +41,7 @@ impl Episode {
         self.expect_command(&Command::Operate { request_id, operation }, &[], expected).await
     }
 
-    async fn query(&mut self, query: Query, expected: Value) -> Step<Value> {
+    pub(super) async fn query(&mut self, query: Query, expected: Value) -> Step<Value> {
         self.expect_native(|request_id| Request::Query { request_id, query, wait_ms: 0 }, expected).await
     }
 

@@ -1,10 +1,11 @@
 //! Episodes about inboxes: reading, consuming, settings and the legacy routes.
 
 use restante_proto::Offset;
-use restante_proto::client::Request;
+use restante_proto::query::Query;
 use serde_json::{Value, json};
 
 use super::episode::{Episode, Step, Stop, contains, delete, exchange, get, name, post, put, text, verify};
+use super::native::answer;
 use super::sending::BINARY;
 use crate::workloads::address;
 
@@ -38,9 +39,9 @@ pub(super) async fn peeks(episode: &mut Episode) -> Step {
     episode.expect(peek("after=2"), 400, json!({ "code": "invalid" })).await?;
     episode.expect_wait(peek(&format!("after=4&registration={registration}&wait=1")), page(&[])).await?;
     for (after, offsets, remaining) in [(1, &[2, 3][..], 1), (3, &[4][..], 0)] {
-        let request = |request_id| Request::Peek { request_id, client: name(&a), after: Offset(after), limit: 2 };
-        let expected = json!({ "Peeked": { "messages": page(offsets)["messages"], "remaining": remaining } });
-        episode.expect_native(request, expected).await?;
+        let request = Query::Backlog { client: name(&a), after: Offset(after), limit: 2 };
+        let expected = answer(json!({ "Backlog": { "remaining": remaining } }), offsets);
+        episode.query(request, expected).await?;
     }
     episode.expect(peek(""), 200, page(&[1, 2, 3, 4])).await.map(drop)
 }
@@ -120,13 +121,13 @@ pub(super) async fn retention(episode: &mut Episode) -> Step {
     episode.take(&a, page(&[1, 2, 3, 4])["messages"].clone()).await?;
     episode.expect(get(&settings), 200, json!({ "retain_messages": 3, "retain_ms": 0, "retained": 3 })).await?;
     let expected = json!({ "Inbox": { "settings": { "retain_messages": 3 }, "retained": 3 } });
-    episode.expect_native(|request_id| Request::Inbox { request_id, client: name(&a) }, expected).await?;
+    episode.query(Query::Inbox(name(&a)), answer(expected, &[])).await?;
     episode.expect(retained(""), 200, page(&[2, 3, 4])).await?;
     let third = retained(&format!("from=3&limit=1&registration={}", text(&registration)));
     episode.expect(third, 200, json!({ "messages": [{ "offset": 3 }], "next": 4 })).await?;
     episode.expect(retained("from=3&registration=1"), 409, json!({ "code": "registration_ended" })).await?;
-    let request = |request_id| Request::ListRetained { request_id, client: name(&a), from: Offset(3), limit: 1 };
-    episode.expect_native(request, json!({ "Retained": { "messages": [{ "offset": 3 }], "more": true } })).await?;
+    let request = Query::Retained { client: name(&a), after: Offset(2), limit: 1 };
+    episode.query(request, answer(json!({ "Retained": { "more": true } }), &[3])).await?;
 
     let brief = json!({ "retain_messages": 3, "retain_ms": 300 });
     episode.expect(put(&settings, brief.clone()), 200, brief).await?;

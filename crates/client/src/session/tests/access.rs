@@ -129,7 +129,7 @@ fn revocation_ends_everything_and_leaves_transmitted_changes_unknown() {
     let mut harness = Harness::up(with_token());
     let (producer, consumer) = (harness.producer(5), harness.consumer(1));
     harness.send(producer, "transmitted");
-    harness.session.list_clients(harness.now, None, 1, 0);
+    harness.session.query(harness.now, restante_proto::query::Query::Totals, ms(0), 0);
     harness.sent();
     harness.delete_queue();
     harness.reply(&Reply::Rejected { request_id: None, error_code: UNKNOWN_TOKEN });

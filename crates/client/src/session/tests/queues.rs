@@ -384,7 +384,7 @@ fn ending_the_session_fails_every_settlement_once() {
 fn long_poll_outlasts_the_request_timeout_and_keeps_its_id() {
     let mut harness = Harness::up(settings());
     let read = query::Query::Read { topic: name("t"), start: retention::Start::Latest, cursor: None, limit: 9 };
-    harness.session.query_state(harness.now, read, ms(30_000), 0);
+    harness.session.query(harness.now, read, ms(30_000), 0);
     let [Sent::Query { request_id, wait_ms: 30_000 }] = harness.commands()[..] else { panic!("no Query") };
     harness.advance(ms(20_000));
     let sent = harness.fail_over();

@@ -1,9 +1,12 @@
 //! Client registration and server status.
 
+use std::time::Duration;
+
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Caller;
 use restante_proto::NameKind;
+use restante_proto::query::{self, Answer, Page};
 
 use crate::v1::extract::{ClientPath, Json};
 use crate::v1::model::cluster::Cluster;
@@ -57,9 +60,11 @@ pub(super) async fn status(Extension(caller): Extension<Caller>) -> Result<Reply
 )]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    let after = query.name("after")?;
-    let limit = query.limit()?;
-    let (rows, more) = session.clients(after.as_ref(), limit, query.flag("local")?).await?;
+    let list = query::Query::Clients { after: query.name("after")?, limit: query.limit()? as u32 };
+    let listed = if query.flag("local")? { session.query_local(&list) } else { session.query(&list, Duration::ZERO) };
+    let Answer::Clients(Page { items: rows, more }) = listed.await?.answer else {
+        return Err(Problem::unexpected_answer());
+    };
     let now = caller.broker().stamp();
     let clients = rows.into_iter().map(|row| Client::new(row, now)).collect();
     Ok(Reply::json(StatusCode::OK, &Clients { clients, more }))

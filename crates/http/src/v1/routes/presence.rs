@@ -1,11 +1,14 @@
 //! Presence changes, by long poll and as server-sent events.
 
+use std::time::Duration;
+
 use axum::Extension;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use bytes::Bytes;
-use restante_broker::{Caller, PresenceChanges, PushPermit};
+use restante_broker::{Caller, PushPermit};
 use restante_proto::ErrorCode;
+use restante_proto::query::{self, Answer, PresenceChanges};
 use restante_runtime::WatchReceiver;
 use serde_json::json;
 
@@ -33,8 +36,7 @@ use crate::v1::reply::Reply;
     ),
 )]
 pub(super) async fn get(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
-    let session = caller.connect()?;
-    let changed = session.presence(query.integer("since")?, query.wait()?).await;
+    let changed = poll_presence(&caller, query.integer("since")?, query.wait()?).await?;
     let now = caller.broker().stamp();
     let events = changed.events.map(|events| events.into_iter().map(|event| PresenceUpdate::new(event, now)).collect());
     Ok(Reply::json(StatusCode::OK, &Presence { up_to: changed.up_to, events }))
@@ -82,7 +84,7 @@ impl Watcher {
         let changed = tokio::select! {
             biased;
             _ = self.shutdown.changed() => Err(Problem::from(ErrorCode::Stopping)),
-            changed = poll_presence(&self.caller, self.since) => changed,
+            changed = poll_presence(&self.caller, self.since, POLL_INTERVAL) => changed,
         };
         match changed {
             Ok(PresenceChanges { up_to, events }) => {
@@ -118,6 +120,9 @@ impl Watcher {
     }
 }
 
-async fn poll_presence(caller: &Caller, since: Option<u64>) -> Result<PresenceChanges, Problem> {
-    Ok(caller.connect()?.presence(since, POLL_INTERVAL).await)
+async fn poll_presence(caller: &Caller, since: Option<u64>, wait: Duration) -> Result<PresenceChanges, Problem> {
+    match caller.connect()?.query(&query::Query::Presence { since }, wait).await?.answer {
+        Answer::Presence(changes) => Ok(changes),
+        _ => Err(Problem::unexpected_answer()),
+    }
 }

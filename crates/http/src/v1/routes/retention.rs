@@ -1,9 +1,10 @@
 //! Inbox settings, statistics and retained messages.
 
+use std::time::Duration;
+
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Caller;
-use restante_broker::RequestError;
 use restante_proto::operation::Operation;
 use restante_proto::sharing::ClientUpdate;
 use restante_proto::{ErrorCode, Offset, query};
@@ -32,8 +33,8 @@ pub(super) async fn settings(
     ClientPath(name): ClientPath,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    let (settings, retained) = session.inbox_settings(&name).await?;
-    Ok(Reply::json(StatusCode::OK, &InboxSettingsResponse::new(settings, retained)))
+    let inbox = ask!(session, Inbox, query::Query::Inbox(name))?;
+    Ok(Reply::json(StatusCode::OK, &InboxSettingsResponse::new(inbox.settings, inbox.retained)))
 }
 
 /// Replaces an inbox's overflow and retention settings. Idempotent.
@@ -58,8 +59,8 @@ pub(super) async fn set(
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
     session.update_client(&name, ClientUpdate::SetInbox(setting.settings()?)).await?;
-    let (settings, retained) = session.inbox_settings(&name).await.map_err(RequestError::after_partial_success)?;
-    Ok(Reply::json(StatusCode::OK, &InboxSettingsResponse::new(settings, retained)))
+    let inbox = ask!(session, Inbox, query::Query::Inbox(name)).map_err(Problem::after_partial_success)?;
+    Ok(Reply::json(StatusCode::OK, &InboxSettingsResponse::new(inbox.settings, inbox.retained)))
 }
 
 /// Returns an inbox's statistics and retry policy.
@@ -131,8 +132,12 @@ pub(super) async fn retained(
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
     let (from, expected) = (query.offset("from", Offset(1))?, query.registration()?);
-    let limit = query.limit()?;
-    let (registration, retained, more, permit) = session.retained(&name, from, limit).await?;
+    let (after, limit) = (Offset(from.0.saturating_sub(1)), query.limit()? as u32);
+    let mut result = session.query(&query::Query::Retained { client: name, after, limit }, Duration::ZERO).await?;
+    let query::Answer::Retained { registration, more } = result.answer else {
+        return Err(Problem::unexpected_answer());
+    };
+    let (retained, permit) = (result.take_messages(), result.permit);
     if expected.is_some_and(|expected| expected != registration) {
         return Err(ErrorCode::RegistrationEnded.into());
     }

@@ -36,8 +36,8 @@ use crate::v1::reply::Reply;
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let session = caller.connect()?;
     let after = query.name("after")?;
-    let limit = query.limit()?;
-    let (rows, more) = session.topics(after.as_ref(), limit).await?;
+    let limit = query.limit()? as u32;
+    let query::Page { items: rows, more } = ask!(session, Topics, query::Query::Topics { after, limit })?;
     let topics = rows
         .into_iter()
         .map(|row| Topic { name: row.name.to_string(), subscribers: row.subscribers, retained: row.retained })
@@ -130,13 +130,9 @@ pub(super) async fn subscribers(
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
     let after = query.integer("after")?.map(Id);
-    let limit = query.limit()?;
-    let (rows, more) = session.subscribers(&topic, after, limit).await?;
-    // A restore renews all ids, so an unknown one says nothing about where the previous page ended.
-    if after.is_some_and(|after| !session.has_registration(after)) {
-        let detail = "the registration in `after` has ended; list the subscribers again from the start";
-        return Err(Problem::new(StatusCode::CONFLICT, "registration_ended", detail));
-    }
+    let limit = query.limit()? as u32;
+    let query::Page { items: rows, more } =
+        ask!(session, Subscribers, query::Query::Subscribers { topic, after, limit })?;
     let subscriber = |row: restante_proto::client::Subscriber| Subscriber {
         client: row.name.to_string(),
         registration: row.registration.0,
