@@ -83,6 +83,15 @@ pub fn leading_run(
     })
 }
 
+/// How many sequences a send consumes. An ack-and-send is one send, however many results it has.
+pub(crate) fn send_count(send: &Command<'_>) -> u32 {
+    match send {
+        Command::SendBatch { sizes, .. } => sizes.len() as u32,
+        Command::DenySends { count, .. } => *count,
+        _ => 1,
+    }
+}
+
 /// The producer and the first sequence of a command that sends messages, or stands for denied ones.
 pub(crate) fn first_send(command: &Command<'_>) -> Option<(ProducerId, Sequence)> {
     match *command {

@@ -10,7 +10,7 @@ use restante_proto::command::Command;
 use restante_proto::{Id, ProducerId, Sequence, frame};
 use restante_state::{PendingRun, check_command};
 
-use crate::message::first_send;
+use crate::message::{first_send, send_count};
 
 /// Identifies a send in log output.
 pub(crate) struct SendId(pub ProducerId, pub Sequence);
@@ -28,14 +28,13 @@ fn is_enabled() -> bool {
 
 /// The sends that `command` consists of, if any.
 fn sends_of(command: &Command<'_>) -> impl Iterator<Item = SendId> {
-    // An ack-and-send is one send, however many ids it takes.
-    let count = if let Command::SendBatch { sizes, .. } = command { sizes.len() as u64 } else { 1 };
+    let count = u64::from(send_count(command));
     first_send(command).into_iter().flat_map(move |(producer, first)| {
         (0..count).map(move |index| SendId(producer, Sequence(first.0.saturating_add(index))))
     })
 }
 
-/// Logs the sends received from a native client.
+/// Logs the sends received from a client.
 pub(crate) fn received(command: &Command<'_>) {
     if is_enabled() {
         sends_of(command).for_each(|send| tracing::debug!(%send, "received from a client"));

@@ -148,7 +148,7 @@ impl Broker {
             usage.totals = node.replica.store.state_machine.lock().visible_totals();
             let registry = node.registry.lock();
             usage.pending_bytes = registry.batcher.bytes();
-            usage.requests = registry.sessionless.requests;
+            usage.requests = node.registry.requests();
         }
         usage
     }

@@ -18,7 +18,7 @@ use restante_proto::operation;
 use restante_proto::sharing::Target;
 use restante_proto::{ErrorCode, ExceededQuota, Id, ProducerId, RequestId, Sequence, frame};
 use restante_runtime as runtime;
-use restante_runtime::Probe;
+use restante_runtime::{BoxFuture, Probe};
 use restante_state::Response;
 
 use crate::api::access::{Request, check_request, not_for_clients};
@@ -28,15 +28,15 @@ use crate::api::error::RequestError;
 use crate::api::pipeline::{Overtake, SubmitError};
 use crate::api::session::Session;
 use crate::api::validate::{decode_command, validate_command};
-use crate::message::{OutgoingMessage, describe, first_send};
+use crate::message::{OutgoingMessage, describe, first_send, send_count};
 use crate::metrics::limits::Limit;
-use crate::metrics::sampler::Sender;
 use crate::registry::SessionId;
 use crate::registry::author::Author;
 use crate::registry::batcher::is_replay_unsafe;
 use crate::registry::cancel::CancelOnDrop;
 use crate::registry::commands::EncodedCommand;
 use crate::registry::reserve::may_overtake;
+use crate::registry::routes::Results;
 use crate::trace;
 
 /// How often a pipeline that waits for its namespace's rate looks whether the quota has changed.
@@ -146,12 +146,10 @@ impl Session {
 
     /// Checks that the caller has the permissions for a valid request.
     pub(crate) async fn authorize(&self, request: Request<'_>) -> Result<(), RequestError> {
-        let mut checked = self.caller.check(Some(&self.node), request, false);
-        if matches!(checked, Err(ErrorCode::PermissionDenied { .. })) {
-            self.catch_up().await?;
-            checked = self.caller.check(Some(&self.node), request, true);
+        match self.caller.check(Some(&self.node), request, false) {
+            Err(ErrorCode::PermissionDenied { .. }) => self.read_barrier(request).await,
+            checked => checked.map_err(|code| self.caller.refuse(code)),
         }
-        checked.map_err(|code| self.caller.refuse(code))
     }
 
     /// Authorizes a read, and waits until this server has applied every operation acked before the request, and the
@@ -162,7 +160,12 @@ impl Session {
     }
 
     /// The wait of [`Self::read_barrier`].
-    pub(crate) async fn catch_up(&self) -> Result<(), RequestError> {
+    pub(crate) fn catch_up(&self) -> BoxFuture<'_, Result<(), RequestError>> {
+        // Boxed, because it would be part of the future of every operation.
+        Box::pin(self.wait_until_current())
+    }
+
+    async fn wait_until_current(&self) -> Result<(), RequestError> {
         let (registry, read_index) = (&self.node.registry, &self.node.read_index);
         let current = async {
             // Requests that were received together share one round, although a pipeline executes them in turn.
@@ -206,21 +209,21 @@ impl Session {
         let mut cancel = CancelOnDrop { registry: &self.node.registry, request };
         let mut retried = false;
         loop {
-            let answered = self.with_deadline(self.node.registry.propose_as(author, request_id, command)).await;
-            if matches!(answered, Ok(Ok(_))) {
+            let answered = self.with_deadline(self.node.registry.propose(author, command).response()).await;
+            if matches!(answered, Ok(Some(_))) {
                 cancel.request = None;
             }
             match answered {
                 // The first attempt may have succeeded, with the rejection caused by later changes.
-                Ok(Ok(Response::Rejected(code))) if retried && !is_first_result(command, &code) => {
+                Ok(Some(Response::Rejected(code))) if retried && !is_first_result(command, &code) => {
                     return Err(RequestError::Unknown);
                 }
-                Ok(Ok(Response::Rejected(ErrorCode::Busy))) => return Err(RequestError::Busy),
-                Ok(Ok(Response::Rejected(code))) => return Err(RequestError::Rejected(code)),
-                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Some(Response::Rejected(ErrorCode::Busy))) => return Err(RequestError::Busy),
+                Ok(Some(Response::Rejected(code))) => return Err(RequestError::Rejected(code)),
+                Ok(Some(answer)) => return Ok(answer),
                 // A snapshot replaced the state, so the answer was lost.
-                Ok(Err(_)) if !self.is_expired() && is_retry_safe(command) => retried = true,
-                Ok(Err(_)) | Err(_) => return Err(RequestError::Unknown),
+                Ok(None) if !self.is_expired() && is_retry_safe(command) => retried = true,
+                Ok(None) | Err(_) => return Err(RequestError::Unknown),
             }
         }
     }
@@ -285,6 +288,26 @@ impl Session {
         self.wait_for_capacity().await
     }
 
+    /// Batches the command that sends admitted `messages`. Returns its results and its batch.
+    pub(crate) fn submit_sends(&self, send: &Command<'_>, messages: &[OutgoingMessage]) -> (Results, u64) {
+        let head = frame::encode(send);
+        let parts: Vec<&[u8]> =
+            [&head[..]].into_iter().chain(messages.iter().map(|message| &message.content[..])).collect();
+        trace::received(send);
+        self.sample(send, messages.first().map_or(0, |message| message.content.len()));
+        self.node.registry.propose_encoded(self.author(), send, &parts.concat())
+    }
+
+    /// Offers a send whose first message has about `bytes` bytes to the flow sampler.
+    fn sample(&self, command: &Command<'_>, bytes: usize) {
+        let sampler = &self.metrics().sampler;
+        if sampler.is_watched()
+            && let Some((producer, to)) = flow_sample(command)
+        {
+            sampler.record(self.namespace(), (self.author().principal(), producer), &to, bytes);
+        }
+    }
+
     /// Whether a send may use the disk's reserve. A worker that forwards its results atomically has no other way to
     /// ack, so rejecting it would keep the backlog that fills the disk. Results can be larger than what they free, so
     /// they stop while the WAL still has half a segment for plain acks.
@@ -301,7 +324,7 @@ impl Session {
         while let Some(denial) = self.admit_allowed(id, &mut rest, is_current).await? {
             if !std::mem::replace(&mut is_current, true) {
                 // Without a leader the pipeline is about to be closed, and its client will retry elsewhere.
-                if Session::pipelined(self.caller.clone(), self.node.clone()).catch_up().await.is_err() {
+                if self.with_new_deadline().catch_up().await.is_err() {
                     self.node.registry.end_session(id, Reply::Redirect { reason: ErrorCode::NoLeader });
                     return Err(SubmitError::Closed);
                 }
@@ -377,7 +400,7 @@ impl Session {
                 | Command::SendBatch { producer, sequence, confirmed, .. }),
                 ErrorCode::PermissionDenied { user, permission },
             ) => {
-                let count = if let Command::SendBatch { sizes, .. } = command { sizes.len() as u32 } else { 1 };
+                let count = send_count(command);
                 reply(Reply::SendDenied { producer, first: sequence, count, user, permission });
                 let replacement = Command::DenySends { producer, sequence, confirmed, count };
                 let encoded = frame::encode(&replacement);
@@ -528,12 +551,8 @@ impl Session {
             }
             trace::received(command);
             // Sample one message per call.
-            if replies == 0
-                && metrics.sampler.is_watched()
-                && let Some((producer, to)) = flow_sample(command)
-            {
-                let from = Sender::Producer(author.principal(), producer);
-                metrics.sampler.record(author.namespace(), from, &to, encoded.len() / command.id_count() as usize);
+            if replies == 0 {
+                self.sample(command, encoded.len() / send_count(command).max(1) as usize);
             }
             registry.submit(id, author, entry, &mut routed);
             replies += command.id_count() as usize;

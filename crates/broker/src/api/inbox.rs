@@ -96,7 +96,7 @@ impl Session {
             (_, Some(_)) => return Err(RequestError::Rejected(ErrorCode::RegistrationEnded)),
             (None, None) => return Err(RequestError::Rejected(ErrorCode::NotRegistered)),
         };
-        let wake = self.node.registry.lock().sessionless.watch(registration);
+        let wake = self.node.registry.lock().watchers.watch(registration);
         let _watch = Watch { session: self, id: registration };
         loop {
             // Register for the notification before checking, so that no wakeup is lost.
@@ -182,7 +182,8 @@ impl Session {
     async fn reserve_response(&self, pending: &mut Vec<PendingRun>) -> Result<Permit, RequestError> {
         let pool = &self.broker().0.response_pool;
         // A pipeline's page must fit one frame, metadata included.
-        let max = if self.is_pipelined { limits::CONTENT_BYTES_MAX } else { limits::HTTP_SMALL_BYTES + pool.share() };
+        let max =
+            if self.position.is_some() { limits::CONTENT_BYTES_MAX } else { limits::HTTP_SMALL_BYTES + pool.share() };
         let (mut count, mut bytes) = (0, 0);
         for size in pending.iter().flat_map(|run| run.deliveries.sizes()) {
             let total = bytes + size as usize + limits::DELIVERY_BYTES_MAX;
@@ -209,7 +210,7 @@ impl Session {
         let contents: u64 = runs.iter().map(|run| run.deliveries.content_bytes()).sum();
         let bytes = contents as usize + count_messages(runs) * limits::DELIVERY_BYTES_MAX;
         // A pipeline reserves memory for its replies before it runs the query.
-        if self.is_pipelined || bytes <= limits::HTTP_SMALL_BYTES {
+        if self.position.is_some() || bytes <= limits::HTTP_SMALL_BYTES {
             return Ok(None);
         }
         let acquired = pool.acquire(self.broker().holder(), bytes - limits::HTTP_SMALL_BYTES);

@@ -13,7 +13,7 @@ use crate::api::error::RequestError;
 use crate::auth::hash_token;
 use crate::lifecycle::survey::{cluster_view, local_report};
 use crate::metrics::event_log::ServerEvent;
-use crate::metrics::sampler::{Sample, Sender};
+use crate::metrics::sampler::Sample;
 use crate::monitoring::prometheus::render_page;
 
 impl Broker {
@@ -100,10 +100,8 @@ impl Caller {
             return None;
         }
         let state = node.replica.store.state_machine.lock();
-        let from = match &sample.from {
-            Sender::Client(name) => name.clone(),
-            Sender::Producer(principal, id) => state.producer(*id).filter(|open| open.principal == *principal)?.name,
-        };
+        let (principal, producer) = sample.from;
+        let from = state.producer(producer).filter(|open| open.principal == principal)?.name;
         let server = state.registration(sample.namespace, &sample.to)?.server;
         is_visible(&from).then_some((from, server))
     }

@@ -101,7 +101,7 @@ impl Caller {
                 registry.end_session(id, Reply::Rejected { request_id: None, error_code });
             }))
         });
-        Ok(Pipeline { session: Session::pipelined(self.clone(), node), id, wake, received, _revocation: revocation })
+        Ok(Pipeline { session: Session::new(self.clone(), node), id, wake, received, _revocation: revocation })
     }
 }
 
@@ -126,7 +126,7 @@ impl Pipeline {
     pub fn session(&self) -> Session {
         let node = &self.session.node;
         let last_batch = node.registry.lock().session(self.id).map_or(0, |outbox| outbox.pending.last_batch());
-        let mut session = Session::pipelined(self.session.caller.clone(), node.clone());
+        let mut session = Session::new(self.session.caller.clone(), node.clone());
         session.position = Some(Position { received: *self.received.lock(), last_batch });
         session
     }

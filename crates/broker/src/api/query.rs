@@ -195,7 +195,7 @@ impl Session {
         let (mut reply_permit, (max_messages, mut max_bytes)) = (None, self.response_limits());
         let mut limited = with_message_limit(query, max_messages);
         // A client describes an inbox in order to deregister it, which must not wait for memory.
-        if self.is_pipelined && !matches!(query, Query::Inbox(_)) {
+        if self.position.is_some() && !matches!(query, Query::Inbox(_)) {
             let reserved = self.with_deadline(registry.reserve_reply(self.broker().holder())).await;
             reply_permit = Some(reserved.map_err(|_| {
                 self.metrics().hit(Limit::Outbox);

@@ -69,14 +69,14 @@ struct Claim {
 
 impl Claim {
     fn new(registry: Arc<SessionRegistry>, queue: Id, messages: u64) -> Self {
-        *registry.lock().sessionless.receiving.entry(queue).or_default() += messages;
+        *registry.lock().watchers.receiving.entry(queue).or_default() += messages;
         Self { registry, queue, messages }
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        let waiters = &mut self.registry.lock().sessionless;
+        let waiters = &mut self.registry.lock().watchers;
         let others = waiters.receiving.remove(&self.queue).unwrap_or(0).saturating_sub(self.messages);
         waiters.receiving.extend((others > 0).then_some((self.queue, others)));
         // The receive may have taken fewer messages than it asked for.
@@ -162,7 +162,7 @@ impl Session {
                     state.id_of(self.namespace(), &address).ok_or(RequestError::Rejected(ErrorCode::NoSuchQueue))?;
                 // Watch first, because a claim ends without the state's lock.
                 let change = self.next_change(id);
-                let claimed = registry.lock().sessionless.receiving.get(&id).copied().unwrap_or(0);
+                let claimed = registry.lock().watchers.receiving.get(&id).copied().unwrap_or(0);
                 if state.leasable_in(self.namespace(), queue).unwrap_or(0) > if is_last { 0 } else { claimed } {
                     return Ok(Some(Claim::new(registry.clone(), id, wanted.min(max_messages) as u64)));
                 }

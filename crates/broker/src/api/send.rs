@@ -1,10 +1,11 @@
 //! Sending messages and collecting their delivery receipts.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
-use restante_proto::internal::{ANONYMOUS, internal_request_id};
+use restante_proto::internal::ANONYMOUS;
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{
     ErrorCode, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence, Timestamp, limits,
@@ -19,10 +20,9 @@ use crate::api::session::Session;
 use crate::api::watch::Watch;
 use crate::message::{OutgoingMessage, leading_run};
 use crate::metrics::limits::Limit;
-use crate::metrics::sampler::Sender;
 use crate::random::new_request_id;
-use crate::registry::producer_pool::PooledSender;
-use crate::registry::sessionless::{PooledSend, SendResult};
+use crate::registry::producer_pool::InternalProducer;
+use crate::registry::routes::SendResult;
 use crate::trace::SendId;
 
 /// Where an accepted message was stored.
@@ -86,53 +86,30 @@ fn sent_of(result: SendResult) -> Result<Sent, RequestError> {
     Ok(Sent { placement, duplicate })
 }
 
-/// A producer that lives for one request. Dropping it closes the producer, even one that only opens afterwards.
-/// Otherwise failed requests would use up the sender's limit of internal producers until the idle timeout.
-struct TempProducer<'a> {
-    session: &'a Session,
-    /// The sender and request id of the open command, unless it was rejected.
-    opening: Option<(PooledSender, RequestId)>,
-    producer: Option<ProducerId>,
-}
-
-impl<'a> TempProducer<'a> {
-    fn new(session: &'a Session) -> Self {
-        Self { session, opening: None, producer: None }
-    }
-
-    async fn open(&mut self, sender: &Name) -> Result<ProducerId, RequestError> {
-        let request_id = internal_request_id(new_request_id());
-        self.opening = Some((self.session.pooled_sender(sender), request_id));
-        let opened = self.session.open_producer(sender, request_id).await;
-        if opened.as_ref().is_err_and(|failure| *failure != RequestError::Unknown) {
-            self.opening = None;
-        }
-        let (producer, ..) = opened?;
-        self.producer = Some(producer);
-        Ok(producer)
-    }
-}
-
-impl Drop for TempProducer<'_> {
-    fn drop(&mut self) {
-        let registry = &self.session.node.registry;
-        match (self.producer, &self.opening) {
-            (Some(producer), _) => registry.propose_and_forget(
-                self.session.author(),
-                &Command::CloseProducer { request_id: new_request_id(), producer },
-            ),
-            (None, Some((sender, request_id))) => registry.close_once_opened(sender, *request_id, new_request_id()),
-            (None, None) => {}
-        }
-    }
-}
-
 /// A delivery receipt: its index among the producer's receipts, the send's sequence number, and the outcome.
 pub type ReceiptEntry = (u64, Sequence, DeliveryOutcome);
 
 impl Session {
-    fn pooled_sender(&self, name: &Name) -> PooledSender {
-        PooledSender { author: self.author().clone(), name: name.clone() }
+    /// Waits until a producer of this server is open. Nothing has been sent on it, so a timeout has no effect.
+    async fn opened(&self, producer: &InternalProducer) -> Result<ProducerId, RequestError> {
+        match self.with_deadline(producer.opened.wait()).await {
+            Ok(Ok(id)) => Ok(*id),
+            Ok(Err(ErrorCode::Stopping)) => Err(RequestError::Unavailable(ErrorCode::Stopping)),
+            Ok(Err(ErrorCode::Busy)) | Err(_) => Err(RequestError::Busy),
+            Ok(Err(code)) => Err(RequestError::Rejected(code.clone())),
+        }
+    }
+
+    /// Checks and admits `messages`, and starts to open a producer that is only for them.
+    async fn temporary_producer(
+        &self,
+        sender: &Name,
+        messages: &[OutgoingMessage],
+    ) -> Result<Arc<InternalProducer>, RequestError> {
+        self.check_sends(Request::SendAs(sender, messages), messages).await?;
+        self.charge_rate(messages)?;
+        self.admit_sends(messages).await?;
+        Ok(InternalProducer::open(&self.node.registry, self.author(), sender))
     }
 
     /// An open producer in the local state, if it is the caller's.
@@ -143,54 +120,61 @@ impl Session {
     /// Sends a message on the pooled producer that this server keeps for `sender`, which may be
     /// [`anonymous`](crate::anonymous). With an idempotency key, a retry through any server returns the first outcome.
     pub async fn send_pooled(&self, sender: &Name, message: &OutgoingMessage) -> Result<Sent, RequestError> {
-        let (messages, pooled) = (std::slice::from_ref(message), self.pooled_sender(sender));
+        let (messages, registry) = (std::slice::from_ref(message), &self.node.registry);
         self.check_sends(Request::SendAs(sender, messages), messages).await?;
         self.charge_rate(messages)?;
         let max_in_flight = u64::from(self.state().quotas().producer_max_in_flight);
         let max_in_flight = max_in_flight.min(limits::HTTP_PRODUCER_IN_FLIGHT_MAX);
-        if self.metrics().sampler.is_watched() {
-            let bytes = message.content.len();
-            self.metrics().sampler.record(self.namespace(), Sender::Client(sender.clone()), &message.describe(), bytes);
-        }
-        loop {
+        while !self.is_expired() {
             self.admit_sends(messages).await?;
-            // Register for the notification before checking, so that no wakeup is lost.
-            let applied = self.node.registry.applied.notified();
-            let mut applied = std::pin::pin!(applied);
-            applied.as_mut().enable();
-            let request_ids = [internal_request_id(new_request_id()), new_request_id()];
-            let sent = self.node.registry.send_pooled(&pooled, message, max_in_flight, request_ids);
-            match sent {
-                PooledSend::Full => {
-                    self.metrics().hit(Limit::HttpProducers);
-                    self.with_deadline(applied).await.map_err(|_| RequestError::Busy)?;
-                }
-                PooledSend::Opening(opened) => match self.with_deadline(opened).await {
-                    Ok(Ok(Ok(()))) => {}
-                    Ok(Ok(Err(code))) => return Err(RequestError::Rejected(code)),
-                    // The producer was dropped from the pool. Try again with a new one.
-                    Ok(Err(_)) => {}
-                    Err(_) => return Err(RequestError::Busy),
-                },
-                PooledSend::Sent(send, pending) => match self.with_deadline(pending).await {
-                    Ok(Ok(result @ Ok(_))) => {
-                        tracing::debug!(%send, from = %sender, to = %message.describe(), outcome = ?result, "send completed");
-                        return sent_of(result);
-                    }
-                    // The send was definitely not stored, so retry it on a new producer.
-                    Ok(Ok(Err(
-                        SendFailure::ProducerClosed
-                        | SendFailure::Gap { .. }
-                        | SendFailure::TooManyInFlight { .. }
-                        | SendFailure::Unavailable(ErrorCode::Busy),
-                    ))) => runtime::probe(Probe::PooledProducerReopened),
-                    Ok(Ok(Err(_)) | Err(_)) | Err(_) => return Err(RequestError::Unknown),
-                },
+            let pooled = registry.pooled_producer(self.author(), sender);
+            let was_open = pooled.opened.initialized();
+            let producer = self.opened(&pooled).await?;
+            if !was_open {
+                self.admit_sends(messages).await?;
             }
-            if self.is_expired() {
-                return Err(RequestError::Busy);
+            // The producer may have reached its idle timeout, or its sender may have been deregistered.
+            if self.own_producer(producer).is_none() {
+                registry.discard_pooled(&pooled);
+                continue;
+            }
+            // Register for the notification before checking, so that no wakeup is lost.
+            let applied = registry.applied.notified();
+            let submitted = {
+                let mut sends = pooled.sends.lock();
+                sends.next(registry, max_in_flight).map(|(sequence, confirmed)| {
+                    let (results, batch) = self.submit_sends(&message.command(producer, sequence, confirmed), messages);
+                    sends.in_flight.push_back(batch);
+                    (sequence, results)
+                })
+            };
+            let Some((sequence, mut results)) = submitted else {
+                self.metrics().hit(Limit::HttpProducers);
+                self.with_deadline(applied).await.map_err(|_| RequestError::Busy)?;
+                continue;
+            };
+            let result = self.with_deadline(results.next_send()).await.map_err(|_| RequestError::Unknown)?;
+            // After a snapshot the state has the outcome, because this sequence has had no other content.
+            let result = result.or_else(|| Some(Ok((self.state().outcome(producer, sequence)?, false))));
+            if let Some(result @ Ok(_)) = result {
+                let send = SendId(producer, sequence);
+                tracing::debug!(%send, from = %sender, to = %message.describe(), outcome = ?result, "send completed");
+                return sent_of(result);
+            }
+            // Later sequences would fail with a gap.
+            registry.discard_pooled(&pooled);
+            match result {
+                // The send was definitely not stored, so retry it on a new producer.
+                Some(Err(
+                    SendFailure::ProducerClosed
+                    | SendFailure::Gap { .. }
+                    | SendFailure::TooManyInFlight { .. }
+                    | SendFailure::Unavailable(ErrorCode::Busy),
+                )) => runtime::probe(Probe::PooledProducerReopened),
+                _ => return Err(RequestError::Unknown),
             }
         }
+        Err(RequestError::Busy)
     }
 
     /// Opens a producer and returns its next sequence number. The same request id returns the same producer while it is
@@ -245,25 +229,12 @@ impl Session {
         message: &OutgoingMessage,
     ) -> Result<Sent, RequestError> {
         self.admit_sends(std::slice::from_ref(message)).await?;
-        if self.metrics().sampler.is_watched() {
-            let from = Sender::Producer(self.author().principal(), producer);
-            self.metrics().sampler.record(self.namespace(), from, &message.describe(), message.content.len());
-        }
         let send = message.command(producer, sequence, confirmed);
-        let pending = self.node.registry.send_sessionless(self.author(), &send, std::slice::from_ref(message));
-        let Some(pending) = pending.and_then(|mut pending| pending.pop()) else {
-            return Err(RequestError::Rejected(ErrorCode::Malformed(
-                "the producer is in use by a native connection".to_owned(),
-            )));
-        };
-        match self.with_deadline(pending).await {
-            Ok(Ok(result)) => {
-                let send = SendId(producer, sequence);
-                tracing::debug!(%send, to = %message.describe(), outcome = ?result, "send completed");
-                sent_of(result)
-            }
-            Ok(Err(_)) | Err(_) => Err(RequestError::Unknown),
-        }
+        let (mut results, _) = self.submit_sends(&send, std::slice::from_ref(message));
+        let result = self.with_deadline(results.next_send()).await.ok().flatten().ok_or(RequestError::Unknown)?;
+        let send = SendId(producer, sequence);
+        tracing::debug!(%send, to = %message.describe(), outcome = ?result, "send completed");
+        sent_of(result)
     }
 
     /// Sends a message that requests a delivery receipt. It uses a temporary producer, which is closed after the
@@ -278,10 +249,8 @@ impl Session {
             return Err(RequestError::Rejected(ErrorCode::InvalidSetting(reason.to_owned())));
         }
         let messages = std::slice::from_ref(message);
-        self.check_sends(Request::SendAs(sender, messages), messages).await?;
-        self.charge_rate(messages)?;
-        let mut temp = TempProducer::new(self);
-        let producer = temp.open(sender).await?;
+        let temporary = self.temporary_producer(sender, messages).await?;
+        let producer = self.opened(&temporary).await?;
         let placed = self.send_on((producer, Sequence(1), Sequence(0)), message).await?;
         Ok((producer, placed))
     }
@@ -301,10 +270,8 @@ impl Session {
     /// Sends messages in order on one temporary producer and returns each outcome. A retry is deduplicated only for the
     /// messages that have an idempotency key. If one message is invalid or not permitted, none is sent.
     pub async fn send_batch(&self, sender: &Name, sends: &[OutgoingMessage]) -> Result<Outcomes, RequestError> {
-        self.check_sends(Request::SendAs(sender, sends), sends).await?;
-        self.charge_rate(sends)?;
-        let mut temp = TempProducer::new(self);
-        let producer = temp.open(sender).await?;
+        let temporary = self.temporary_producer(sender, sends).await?;
+        let producer = self.opened(&temporary).await?;
         let mut outcomes = Vec::with_capacity(sends.len());
         // One log entry has a fan-out limit. A send that exceeds it is resent, together with all sends after it.
         while outcomes.len() < sends.len() {
@@ -320,25 +287,25 @@ impl Session {
                     Err(failure) if index == 0 => return Err(failure),
                     Err(_) => break,
                 }
-                pending.extend(
-                    self.node.registry.send_sessionless(self.author(), &send, run).ok_or(RequestError::Unknown)?,
-                );
+                pending.push((run.len(), self.submit_sends(&send, run).0));
                 index += run.len();
             }
-            for pending in pending {
-                outcomes.push(match self.with_deadline(pending).await {
-                    Ok(Ok(Err(SendFailure::Unavailable(ErrorCode::Busy)))) => {
-                        runtime::probe(Probe::HttpBatchRemainderResent);
-                        capacity = if self.is_expired() { Err(RequestError::Busy) } else { Ok(()) };
-                        break;
-                    }
-                    // A temporary producer closes early only when the sender is deregistered.
-                    Ok(Ok(Err(SendFailure::ProducerClosed))) => {
-                        Err(RequestError::Rejected(ErrorCode::RegistrationEnded))
-                    }
-                    Ok(Ok(result)) => sent_of(result),
-                    Ok(Err(_)) | Err(_) => Err(RequestError::Unknown),
-                });
+            'results: for (count, mut results) in pending {
+                for _ in 0..count {
+                    outcomes.push(match self.with_deadline(results.next_send()).await.ok().flatten() {
+                        Some(Err(SendFailure::Unavailable(ErrorCode::Busy))) => {
+                            runtime::probe(Probe::HttpBatchRemainderResent);
+                            capacity = if self.is_expired() { Err(RequestError::Busy) } else { Ok(()) };
+                            break 'results;
+                        }
+                        // A temporary producer closes early only when the sender is deregistered.
+                        Some(Err(SendFailure::ProducerClosed)) => {
+                            Err(RequestError::Rejected(ErrorCode::RegistrationEnded))
+                        }
+                        Some(result) => sent_of(result),
+                        None => Err(RequestError::Unknown),
+                    });
+                }
             }
             // The remaining messages were not admitted. The caller should retry only those.
             if let Err(failure) = capacity {
@@ -378,7 +345,7 @@ impl Session {
             // If this command is lost, the next poll repeats it.
             self.propose_and_forget(&Command::CollectReceipts { producer, up_to: collected });
         }
-        let wake = self.node.registry.lock().sessionless.watch(producer);
+        let wake = self.node.registry.lock().watchers.watch(producer);
         let _watch = Watch { session: self, id: producer };
         loop {
             // Register for the notification before checking, so that no wakeup is lost.

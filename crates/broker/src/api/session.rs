@@ -30,9 +30,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 pub struct Session {
     pub(super) caller: Caller,
     pub(super) node: Arc<Node>,
-    /// Whether it belongs to a [`Pipeline`](crate::Pipeline), which does its own accounting and backpressure.
-    pub(super) is_pipelined: bool,
-    /// Where its request stands among those of its pipeline, if it has one.
+    /// Counts the request as in progress. `None` in a [`Pipeline`](crate::Pipeline), which is counted itself.
+    guard: Option<Arc<()>>,
+    /// Where its request stands among those of its pipeline, if it has one. Its reply then goes into an outbox.
     pub(super) position: Option<Position>,
     deadline: Instant,
 }
@@ -54,34 +54,18 @@ impl Caller {
     pub fn connect(&self) -> Result<Session, RequestError> {
         let node = self.broker().0.process.node().ok_or(RequestError::Unavailable(ErrorCode::NoLeader))?;
         self.standing(Some(&node)).map_err(|code| self.refuse(code))?;
-        {
-            let mut registry = node.registry.lock();
-            if let Some(reason) = &registry.unavailable {
-                return Err(RequestError::Unavailable(reason.clone()));
-            }
-            registry.sessionless.requests += 1;
+        // Count the request first, so that a stopping server either rejects it or waits for it.
+        let guard = Some(node.registry.request_guard.clone());
+        if let Some(reason) = &node.registry.lock().unavailable {
+            return Err(RequestError::Unavailable(reason.clone()));
         }
-        Ok(Session {
-            caller: self.clone(),
-            node,
-            is_pipelined: false,
-            position: None,
-            deadline: runtime::now() + REQUEST_TIMEOUT,
-        })
-    }
-}
-
-impl Drop for Session {
-    fn drop(&mut self) {
-        if !self.is_pipelined {
-            self.node.registry.lock().sessionless.requests -= 1;
-        }
+        Ok(Session { guard, ..Session::new(self.clone(), node) })
     }
 }
 
 impl Session {
-    pub(crate) fn pipelined(caller: Caller, node: Arc<Node>) -> Self {
-        Self { caller, node, is_pipelined: true, position: None, deadline: runtime::now() + REQUEST_TIMEOUT }
+    pub(super) fn new(caller: Caller, node: Arc<Node>) -> Self {
+        Self { caller, node, guard: None, position: None, deadline: runtime::now() + REQUEST_TIMEOUT }
     }
 
     /// Opens a session with a fresh deadline, for a later step of the same request.
@@ -91,11 +75,7 @@ impl Session {
 
     /// Like [`Self::renew`], for a step after a long poll. It keeps this session's node and position, and cannot fail.
     pub(crate) fn with_new_deadline(&self) -> Self {
-        if !self.is_pipelined {
-            self.node.registry.lock().sessionless.requests += 1;
-        }
-        let (caller, node) = (self.caller.clone(), self.node.clone());
-        Self { caller, node, deadline: runtime::now() + REQUEST_TIMEOUT, ..*self }
+        Self { guard: self.guard.clone(), position: self.position, ..Self::new(self.caller.clone(), self.node.clone()) }
     }
 
     /// Whether a long poll must be answered now, because `deadline` has passed or the server is not serving clients.

@@ -89,7 +89,7 @@ impl Server {
 
     /// Waits until a long poll is waiting.
     pub async fn polled(&self) {
-        until(async || self.session().node.registry.lock().sessionless.watched() > 0).await;
+        until(async || self.session().node.registry.lock().watchers.watched() > 0).await;
     }
 
     async fn consume(&self, connection: u32) -> (Pipeline, ConsumerId) {
@@ -168,7 +168,7 @@ async fn waiting_receives_write_one_command_per_message() {
     let session = server.session();
     let next = restante_proto::Id(received[0].consumer.0 + 1);
     assert_eq!(session.state().queue_consumer(next), None, "no other receive was proposed with it");
-    assert_eq!(session.node.registry.lock().sessionless.watched(), 0);
+    assert_eq!(session.node.registry.lock().watchers.watched(), 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -177,14 +177,14 @@ async fn cancelled_receive_releases_its_messages() {
     server.send(message(jobs(), "a")).await;
     let session = server.session();
     let mut receive = Box::pin(server.receive(Duration::ZERO));
-    while session.node.registry.lock().sessionless.receiving.is_empty() {
+    while session.node.registry.lock().watchers.receiving.is_empty() {
         assert!(futures::poll!(&mut receive).is_pending());
-        if session.node.registry.lock().sessionless.receiving.is_empty() {
+        if session.node.registry.lock().watchers.receiving.is_empty() {
             runtime::sleep(Duration::from_millis(1)).await;
         }
     }
     drop(receive);
-    until(async || session.node.registry.lock().sessionless.receiving.is_empty()).await;
+    until(async || session.node.registry.lock().watchers.receiving.is_empty()).await;
     let received = server.receive(LONG).await.unwrap().expect("the lease was released before its deadline");
     assert_eq!((received.messages[0].1.delivery_count(), received.messages[0].1.attempt()), (2, 1));
 }
@@ -253,4 +253,41 @@ async fn read_from_the_latest_offset_waits_for_the_next_publish() {
     assert_eq!(live, b"\0b");
     server.checkpoint().await;
     assert_eq!(read(Start::Earliest).await, b"\0a\0b");
+}
+
+#[tokio::test(start_paused = true)]
+async fn pooled_producer_is_replaced_and_closed_after_a_failed_send() {
+    let server = Server::start().await;
+    let (session, bob) = (server.session(), name("bob"));
+    let message = OutgoingMessage::plain(&bob, &Bytes::from_static(b"\0"));
+    let send = async || session.send_pooled(&bob, &message).await.map(drop);
+    let rejected = Err(RequestError::Rejected(ErrorCode::NotRegistered));
+    assert_eq!(tokio::join!(send(), send()), (rejected.clone(), rejected));
+    session.ensure_registered(&bob, None).await.unwrap();
+    let pooled = session.node.registry.pooled_producer(session.author(), &bob);
+    let first = pooled.opened.wait().await.clone().unwrap();
+    // Skip a sequence, as if a cancelled send had failed.
+    pooled.sends.lock().in_flight.push_back(0);
+    drop(pooled);
+    assert_eq!(tokio::join!(send(), send()), (Ok(()), Ok(())));
+    assert_eq!(session.client(&bob).await.unwrap().backlog, 2);
+    until(async || session.state().producer(first).is_none()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_idle_producers_are_evicted() {
+    let server = Server::start().await;
+    let session = server.session();
+    let registry = &session.node.registry;
+    registry.lock().batch_limits.pooled_producers = 1;
+    let open = async |sender| {
+        session.ensure_registered(&name(sender), None).await.unwrap();
+        let pooled = registry.pooled_producer(session.author(), &name(sender));
+        (pooled.opened.wait().await.clone().unwrap(), pooled)
+    };
+    let (busy, _held) = open("a").await;
+    let idle = open("b").await.0;
+    let newest = open("c").await.0;
+    assert_eq!(registry.pooled_producer_ids(), [busy.0, newest.0]);
+    until(async || session.state().producer(idle).is_none()).await;
 }

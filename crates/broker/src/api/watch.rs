@@ -15,7 +15,7 @@ pub(crate) struct Watch<'a> {
 
 impl Drop for Watch<'_> {
     fn drop(&mut self) {
-        self.session.node.registry.lock().sessionless.unwatch(self.id);
+        self.session.node.registry.lock().watchers.unwatch(self.id);
     }
 }
 
@@ -38,7 +38,7 @@ impl Session {
     /// Starts to watch `id`. Entries are applied and their watchers woken under the state's lock, so no wakeup is lost
     /// if the caller still holds the lock under which it found nothing to return.
     pub(crate) fn next_change(&self, id: Id) -> NextChange<'_> {
-        let changed = self.node.registry.lock().sessionless.watch(id).notified_owned();
+        let changed = self.node.registry.lock().watchers.watch(id).notified_owned();
         NextChange { watch: Watch { session: self, id }, changed }
     }
 }

@@ -127,14 +127,14 @@ pub(crate) fn is_address(text: &str) -> bool {
 async fn propose(registry: &SessionRegistry, request_id: RequestId, command: &Command<'_>) -> Result<(), ErrorCode> {
     // Cancel on timeout. Otherwise the command could be applied after a partition heals and undo later decisions.
     let mut cancel = CancelOnDrop { registry, request: Some((Author::SERVER.principal(), request_id)) };
-    let answered = runtime::timeout(COMMAND_TIMEOUT, registry.propose(request_id, command)).await;
-    if matches!(answered, Ok(Ok(_))) {
+    let answered = runtime::timeout(COMMAND_TIMEOUT, registry.propose(Author::SERVER, command).response()).await;
+    if matches!(answered, Ok(Some(_))) {
         cancel.request = None;
     }
     match answered {
-        Ok(Ok(Response::Rejected(code))) => Err(code),
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(_)) | Err(_) => Err(ErrorCode::NoLeader),
+        Ok(Some(Response::Rejected(code))) => Err(code),
+        Ok(Some(_)) => Ok(()),
+        Ok(None) | Err(_) => Err(ErrorCode::NoLeader),
     }
 }
 

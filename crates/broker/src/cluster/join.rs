@@ -106,10 +106,10 @@ async fn allocate_replica_id(
     if registry.lock().unavailable == Some(ErrorCode::NoLeader) {
         return no_leader;
     }
-    let answer = registry.propose(disk, &Command::Join { server: name, address, disk });
-    match runtime::timeout(JOIN_TIMEOUT, answer).await {
-        Ok(Ok(Response::Joined { replica_id })) => BootstrapReply::Joined { cluster: replica.me.cluster, replica_id },
-        Ok(Ok(Response::Rejected(rejection))) => BootstrapReply::Rejected(rejection.to_string()),
+    let answer = registry.propose(Author::SERVER, &Command::Join { server: name, address, disk });
+    match runtime::timeout(JOIN_TIMEOUT, answer.response()).await {
+        Ok(Some(Response::Joined { replica_id })) => BootstrapReply::Joined { cluster: replica.me.cluster, replica_id },
+        Ok(Some(Response::Rejected(rejection))) => BootstrapReply::Rejected(rejection.to_string()),
         _ => no_leader,
     }
 }

@@ -216,7 +216,6 @@ mod tests {
     use restante_proto::batch::{Batch, BatchHeader, encode_entry};
     use restante_proto::command::Command;
     use restante_proto::{ClusterId, Epoch, Name, Origin, Sequence, limits};
-    use restante_state::Principal;
 
     use super::*;
     use crate::config::batch_limits::BatchLimits;
@@ -229,14 +228,15 @@ mod tests {
         let sizes = BatchLimits { frame_bytes: 100, ..BatchLimits::default() };
         let registry = SessionRegistry::new(origin, Name::new("a").unwrap(), 1 << 20, usize::MAX, sizes);
         let (session, _) = registry.open_session(ClusterId(1), Author::SERVER).unwrap();
-        registry.lock().route_request((Principal(0), 3), session);
         let (inbox, producer) = (Id::at(1, 0), Id::at(1, 1));
         let mut frames = BytesMut::new();
         Command::Register { request_id: 1, name: "bob", server: "a" }.put(&mut frames, b"");
         Command::OpenProducer { request_id: 2, name: "bob" }.put(&mut frames, b"");
         let (expected, resumes) = (Epoch(0), None);
-        Command::Attach { request_id: 3, name: "bob", server: "a", expected, resumes, prefetch: 8 }
-            .put(&mut frames, b"");
+        let attach = Command::Attach { request_id: 3, name: "bob", server: "a", expected, resumes, prefetch: 8 };
+        attach.put(&mut frames, b"");
+        registry.lock().submit(session, Author::SERVER, &(attach, &[]), &mut None);
+        registry.next_batch(restante_runtime::now());
         Command::Send { producer, sequence: Sequence(1), confirmed: Sequence(0), to: "bob" }
             .put(&mut frames, &[0; 101]);
         let header =

@@ -5,28 +5,19 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use restante_proto::{Name, NamespaceId, ProducerId};
+use restante_proto::{NamespaceId, ProducerId};
 use restante_state::Principal;
 
 /// The number of samples retained, which is more than a display can show per second.
 const CAPACITY: usize = 64;
-
-/// The sender of a sampled message.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Sender {
-    /// The client that owns this producer, if the producer belongs to this principal.
-    Producer(Principal, ProducerId),
-    /// A named client.
-    Client(Name),
-}
 
 /// A send that arrived at this server. It may still be rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sample {
     /// The namespace of the sender and the destination.
     pub namespace: NamespaceId,
-    /// The sender.
-    pub from: Sender,
+    /// The sending producer, and who claims to own it.
+    pub from: (Principal, ProducerId),
     /// The destination.
     pub to: String,
     /// Approximate size in bytes.
@@ -54,7 +45,7 @@ impl Sampler {
     }
 
     /// Records a send.
-    pub fn record(&self, namespace: NamespaceId, from: Sender, to: &str, bytes: usize) {
+    pub fn record(&self, namespace: NamespaceId, from: (Principal, ProducerId), to: &str, bytes: usize) {
         let mut samples = self.samples.lock();
         samples.0 += 1;
         samples.1.push_back(Sample { namespace, from, to: to.to_owned(), bytes });
@@ -99,8 +90,7 @@ mod tests {
     fn reader_sees_only_new_samples() {
         let metrics = Arc::new(Metrics::default());
         assert!(!metrics.sampler.is_watched());
-        let record =
-            |n: usize| metrics.sampler.record(NamespaceId::DEFAULT, Sender::Producer(Principal(0), Id(1)), "bob", n);
+        let record = |n: usize| metrics.sampler.record(NamespaceId::DEFAULT, (Principal(0), Id(1)), "bob", n);
         record(1);
         let mut reader = SampleReader::new(metrics.clone());
         assert!(metrics.sampler.is_watched());

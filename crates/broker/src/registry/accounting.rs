@@ -13,25 +13,16 @@ impl SessionRegistry {
     /// Counts what the registry holds, for the simulator's leak checks.
     pub fn resources(&self, state: &StateMachine) -> Resources {
         let registry = self.lock();
-        let is_idle = registry.sessions.is_empty() && registry.sessionless.requests == 0;
-        let unanswered: usize =
-            registry.sessionless.producers.unanswered().iter().map(|(_, sequences)| sequences.len()).sum();
+        let is_idle = registry.sessions.is_empty() && self.requests() == 0;
         let counts = [
             ("routes", registry.producers.len()),
-            ("closed_producers", registry.closed.len()),
-            (
-                "waiters",
-                registry.waiters.len() + registry.sessionless.abandoned.len() + registry.pending_consumes.len(),
-            ),
+            ("waiters", registry.routes.len()),
             ("consumers", registry.consumers.len() + registry.streams.len()),
-            ("sends", registry.sessionless.pending_sends()),
-            ("watched", registry.sessionless.watched()),
-            ("opening", registry.sessionless.producers.opening().len()),
-            ("unanswered", unanswered),
+            ("watched", registry.watchers.watched()),
             ("stale_consumers", if is_idle { registry.stale_consumers(state) } else { 0 }),
         ];
         Resources {
-            clients: registry.sessions.len() + registry.sessionless.requests,
+            clients: registry.sessions.len() + self.requests(),
             backups: 0,
             removed_servers_with_clients: state.assigned_servers().filter(|name| state.server(name).is_none()).count(),
             lost_leader_contact: registry.unavailable == Some(restante_proto::ErrorCode::NoLeader),
@@ -39,11 +30,6 @@ impl SessionRegistry {
             content_bytes: state.totals().content_bytes,
             others: counts.map(|(name, count)| (name, count as u64)).to_vec(),
         }
-    }
-
-    /// Returns the ids of the pooled producers.
-    pub fn pooled_producer_ids(&self) -> Vec<u64> {
-        self.lock().sessionless.producers.ids().map(|id| id.0).collect()
     }
 
     /// Reports as lost those of `attached` that have no connection here, and returns whether there were any. `last` works

@@ -1,9 +1,8 @@
 //! On whose behalf a command is batched.
 //!
-//! Clients choose request ids and can guess producer ids. So every route and waiter is keyed by a [`Principal`] as well,
+//! Clients choose request ids and can guess producer ids. So every route is keyed by a [`Principal`] as well,
 //! and an id that belongs to another principal matches nothing.
 
-use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -17,7 +16,7 @@ pub(crate) type RequestKey = (Principal, RequestId);
 /// A producer, and who claims to own it.
 pub(crate) type ProducerKey = (Principal, ProducerId);
 
-/// An [`Actor`] with its principal and its encoded [`Command::ActAs`]. It is cheap to clone, and compares by principal.
+/// An [`Actor`] with its principal and its encoded [`Command::ActAs`]. It is cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Author(Option<Arc<Encoded>>);
 
@@ -70,25 +69,5 @@ impl Author {
     pub fn frame_bytes(&self) -> usize {
         // The variant, the namespace and the missing subject take one byte each.
         self.0.as_ref().map_or(restante_proto::frame::HEADER_BYTES + 3, |encoded| encoded.frame.len())
-    }
-}
-
-impl PartialEq for Author {
-    fn eq(&self, other: &Self) -> bool {
-        self.principal() == other.principal()
-    }
-}
-
-impl Eq for Author {}
-
-impl PartialOrd for Author {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Author {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.principal().cmp(&other.principal())
     }
 }

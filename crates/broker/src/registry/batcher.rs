@@ -94,7 +94,7 @@ impl Batcher {
 
     /// Appends an encoded command that may wait up to [`LINGER`] for other commands.
     pub fn push_lingering(&mut self, author: &Author, payload: &[u8], now: Instant) {
-        self.append(author, 1, payload, []);
+        self.append(author, 1, payload);
         self.linger_since.get_or_insert(now);
     }
 
@@ -103,16 +103,9 @@ impl Batcher {
         self.urgent |= self.open_commands > 0;
     }
 
-    /// Appends the frame of a command that takes `ids` ids. Its payload is `head` followed by `contents`.
-    fn append<'a>(
-        &mut self,
-        author: &Author,
-        ids: u32,
-        head: &[u8],
-        contents: impl IntoIterator<Item = &'a [u8]> + Clone,
-    ) {
-        let payload_bytes = head.len() + contents.clone().into_iter().map(<[u8]>::len).sum::<usize>();
-        let bytes = frame::HEADER_BYTES + payload_bytes;
+    /// Appends the frame of a command that takes `ids` ids.
+    fn append(&mut self, author: &Author, ids: u32, payload: &[u8]) {
+        let bytes = frame::HEADER_BYTES + payload.len();
         let switch_bytes = if self.author.is_same_actor(author) { 0 } else { author.frame_bytes() };
         if self.open.len() + switch_bytes + bytes > limits::BATCH_BYTES_MAX
             || (self.open_commands + ids) as usize > self.commands_max
@@ -124,10 +117,9 @@ impl Batcher {
             self.author = author.clone();
         }
         self.open.reserve(bytes);
-        self.open.put_u32_le((payload_bytes + 1) as u32);
+        self.open.put_u32_le((payload.len() + 1) as u32);
         self.open.put_u8(command::KIND);
-        self.open.put_slice(head);
-        contents.into_iter().for_each(|content| self.open.put_slice(content));
+        self.open.put_slice(payload);
         self.open_commands += ids;
     }
 
@@ -146,23 +138,11 @@ impl Batcher {
 
     /// Appends a command that is already encoded as `payload`.
     pub fn push_encoded(&mut self, author: &Author, command: &Command<'_>, payload: &[u8]) {
-        self.append(author, command.id_count(), payload, []);
+        self.append(author, command.id_count(), payload);
         self.urgent = true;
         if let Some(request_id) = command.request_id().filter(|_| is_replay_unsafe(command)) {
             self.cancellable.push_back((self.next_sequence(), (author.principal(), request_id)));
         }
-    }
-
-    /// Appends a send command followed by its contents. Returns the sequence of its batch.
-    pub fn push_contents<'a>(
-        &mut self,
-        author: &Author,
-        send: &Command<'_>,
-        contents: impl IntoIterator<Item = &'a [u8]> + Clone,
-    ) -> u64 {
-        self.append(author, send.id_count(), &frame::encode(send), contents);
-        self.urgent = true;
-        self.next_sequence()
     }
 
     /// The sequence that the open batch will have.
@@ -497,7 +477,7 @@ mod tests {
                 to: restante_proto::sharing::Target::Client("bob"),
                 sizes,
             };
-            batches.push_contents(Author::SERVER, &send, vec![&[0][..]; count]);
+            batches.push_encoded(Author::SERVER, &send, &[&frame::encode(&send)[..], &vec![0; count]].concat());
         }
         let ids: Vec<_> = std::iter::from_fn(|| batches.next(now())).map(|batch| batch.header.commands).collect();
         assert_eq!(ids, [5, 1, 9, 2]);

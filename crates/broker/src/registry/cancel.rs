@@ -4,15 +4,12 @@
 //! may have undone the result, which a replay-unsafe command would bring back.
 
 use crate::registry::author::RequestKey;
-use crate::registry::{RegistryState, SessionRegistry, Waiter};
+use crate::registry::{RegistryState, SessionRegistry};
 
 impl SessionRegistry {
     /// Cancels the request if it is replay-unsafe and still unapplied.
     pub fn cancel(&self, request: RequestKey) {
-        let mut registry = self.lock();
-        if !registry.batcher.cancel(|other| other == request).is_empty() {
-            registry.waiters.remove(&request);
-        }
+        self.lock().batcher.cancel(|other| other == request);
     }
 }
 
@@ -20,9 +17,9 @@ impl RegistryState {
     /// Cancels the commands of sessions, which are being redirected and will retry elsewhere. Sessionless requests keep
     /// waiting.
     pub(crate) fn cancel_session_commands(&mut self) {
-        let Self { batcher, waiters, .. } = self;
-        let cancelled = batcher.cancel(|request| !matches!(waiters.get(&request), Some(Waiter::Server(_))));
-        cancelled.iter().for_each(|request| drop(waiters.remove(request)));
+        let awaited = self.routes.iter().filter(|route| route.pipeline().is_none()).filter_map(|route| route.request());
+        let awaited: std::collections::BTreeSet<_> = awaited.collect();
+        self.batcher.cancel(|request| !awaited.contains(&request));
     }
 }
 

@@ -1,55 +1,43 @@
 //! Puts commands into the batcher, and hands its batches to the forwarder.
 
+use futures::channel::mpsc;
 use restante_proto::batch::Batch;
 use restante_proto::command::Command;
-use restante_proto::{ProducerId, RequestId};
+use restante_proto::{ProducerId, frame};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
-use restante_state::Response;
-use tokio::sync::oneshot;
 
 use crate::registry::author::Author;
-use crate::registry::{RegistryState, SessionId, SessionRegistry, Waiter};
+use crate::registry::routes::{ReplyTo, Results};
+use crate::registry::{RegistryState, SessionId, SessionRegistry};
 
 /// A validated command together with the bytes that it was decoded from or encodes to.
 pub(crate) type EncodedCommand<'a> = (Command<'a>, &'a [u8]);
 
 impl SessionRegistry {
-    /// Proposes a command of the server itself and returns a receiver for its answer.
-    pub fn propose(&self, request_id: RequestId, command: &Command<'_>) -> oneshot::Receiver<Response> {
-        self.propose_as(Author::SERVER, request_id, command)
+    /// Proposes a command without contents on behalf of `author`, without backpressure. Its results may be dropped.
+    pub fn propose(&self, author: &Author, command: &Command<'_>) -> Results {
+        self.propose_encoded(author, command, &frame::encode(command)).0
     }
 
-    /// Like [`Self::propose`], on behalf of `author`.
-    pub fn propose_as(
-        &self,
-        author: &Author,
-        request_id: RequestId,
-        command: &Command<'_>,
-    ) -> oneshot::Receiver<Response> {
-        let request = (author.principal(), request_id);
-        let (answer, receiver) = oneshot::channel();
+    /// Like [`Self::propose`], for a command that is `encoded` with its contents. Also returns its batch.
+    pub fn propose_encoded(&self, author: &Author, command: &Command<'_>, encoded: &[u8]) -> (Results, u64) {
+        let (task, results) = mpsc::unbounded();
         let mut registry = self.lock();
-        match registry.waiters.get_mut(&request) {
-            Some(Waiter::Server(waiting)) => waiting.push(answer),
-            _ => drop(registry.waiters.insert(request, Waiter::Server(vec![answer]))),
-        }
-        // A retry revives an abandoned request.
-        registry.sessionless.abandoned.remove(&request);
         let (uses_reserve, before) = (registry.fits_reserve(command), registry.batcher.total_bytes());
-        registry.batcher.push_as(author, command);
+        registry.enqueue(ReplyTo::Task(task), author, command, encoded);
         if uses_reserve {
             registry.batcher.move_to_reserve(before);
         }
+        let batch = registry.batcher.next_sequence();
         drop(registry);
         self.forward.notify_one();
-        receiver
+        (Results(results), batch)
     }
 
     /// Proposes a command without waiting for an answer.
     pub fn propose_and_forget(&self, author: &Author, command: &Command<'_>) {
-        self.lock().batcher.push_as(author, command);
-        self.forward.notify_one();
+        drop(self.propose(author, command));
     }
 
     /// Proposes a periodically repeated command unless its previous copy is still unapplied, so that copies do not pile
@@ -109,13 +97,13 @@ impl SessionRegistry {
 impl RegistryState {
     /// Batches a command of session `id`, whose author is `author`, and routes its result back to that session.
     ///
-    /// `routed` caches the last route update across a run of commands, which usually share a producer and a batch.
+    /// `routed` caches the last producer across a run of commands, which usually share it.
     pub fn submit(
         &mut self,
         id: SessionId,
         author: &Author,
         (command, encoded): &EncodedCommand<'_>,
-        routed: &mut Option<(ProducerId, u64)>,
+        routed: &mut Option<ProducerId>,
     ) {
         let principal = author.principal();
         match *command {
@@ -124,18 +112,13 @@ impl RegistryState {
             | Command::SendWithOptions { producer, .. }
             | Command::DenySends { producer, .. }
             | Command::CollectReceipts { producer, .. } => {
-                let route = (producer, self.batcher.next_sequence());
-                if routed.replace(route) != Some(route) {
+                if routed.replace(producer) != Some(producer) {
                     self.route_producer((principal, producer), id);
                 }
             }
             // Stop delivering immediately, before the detach is applied.
             Command::Detach { registration, epoch, .. } if self.is_consumer_of(registration, principal) => {
                 self.forget_consumer(registration, epoch)
-            }
-            Command::Consume { request_id, connection, .. } => {
-                self.batcher.push_encoded(author, command, encoded);
-                return self.route_consume((principal, request_id), connection, id);
             }
             // Most acks are not urgent and can linger.
             Command::Ack { registration, up_to, ref ranges, .. } if self.is_consumer_of(registration, principal) => {
@@ -146,9 +129,11 @@ impl RegistryState {
             }
             _ => {}
         }
-        if let Some(request_id) = command.request_id() {
-            self.route_request((principal, request_id), id);
-        }
+        self.enqueue(ReplyTo::Pipeline(id), author, command, encoded);
+    }
+
+    fn enqueue(&mut self, to: ReplyTo, author: &Author, command: &Command<'_>, encoded: &[u8]) {
         self.batcher.push_encoded(author, command, encoded);
+        self.add_route(to, author.principal(), command);
     }
 }

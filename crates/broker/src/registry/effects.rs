@@ -1,14 +1,14 @@
 //! Routes the effects of applied entries to waiting sessions.
 
 use restante_proto::client::{OutcomeRun, PresenceChange, Reply, SendFailure};
-use restante_proto::command::Command;
-use restante_proto::{ErrorCode, SendOutcome, Sequence};
-use restante_state::{BatchOutcome, Effect, Response, StateMachine};
+use restante_proto::{ErrorCode, Sequence};
+use restante_state::{Effect, Response, StateMachine};
 
 use crate::registry::author::{ProducerKey, RequestKey};
 use crate::registry::consumers::{Attachment, LocalConsumer};
 use crate::registry::outbox::OUTBOX_PAUSE_BYTES;
-use crate::registry::{RegistryState, Route, SessionId, SessionRegistry, Waiter};
+use crate::registry::routes::{Route, SendResult};
+use crate::registry::{RegistryState, SessionId, SessionRegistry};
 
 impl SessionRegistry {
     /// Routes one effect of an applied entry.
@@ -22,38 +22,28 @@ impl RegistryState {
         match effect {
             Effect::Batch { origin, sequence: index, outcome } => {
                 if *origin == self.batcher.origin {
-                    self.on_batch_applied(*index, outcome);
+                    self.forget_applied_routes();
+                    self.batcher.on_outcome(*index, outcome);
                 }
             }
             Effect::Sent { origin, principal, producer, sequence, count, result, duplicate } => {
-                let (ours, producer) = (*origin == self.batcher.origin, (*principal, *producer));
-                if ours {
+                if *origin == self.batcher.origin {
                     let result = result.clone().map(|outcome| (outcome, *duplicate));
-                    self.on_sessionless_sent(producer, *sequence, *count, &result);
-                }
-                // An outcome holds for every copy of a send, but a failure only for the copy that failed. Ignore
-                // failures of copies from other servers: ours is still to come.
-                if (ours || result.is_ok())
-                    && let Some(Route { session: id, .. }) = self.producers.get(&producer).copied()
-                {
-                    self.on_sent(id, producer, *sequence, *count, result);
+                    self.route_sent((*principal, *producer), *sequence, *count, result);
                 }
             }
-            Effect::Responded { origin, principal, request_id, response: answer } => {
-                let request = (*principal, *request_id);
-                // Answer only this server's copy. An attach takes effect here only once the copy that names this server
-                // is applied.
-                if *origin == self.batcher.origin && !self.on_consume_answered(request, answer) {
-                    self.on_answered(request, answer);
+            Effect::Responded { origin, principal, request_id, response } => {
+                if *origin == self.batcher.origin {
+                    self.route_response((*principal, *request_id), response);
                 }
             }
             Effect::Appended { registration, .. } => {
                 self.mark_ready(*registration);
-                self.sessionless.wake(*registration);
+                self.watchers.wake(*registration);
             }
             Effect::Acked { registration, epoch, up_to } => {
                 // A sessionless consumer may be waiting for prefetch credit.
-                self.sessionless.wake(*registration);
+                self.watchers.wake(*registration);
                 if let Some(id) = self.session_of(*registration, Attachment::Inbox(*epoch)) {
                     self.mark_ready(*registration);
                     let (registration, epoch, up_to) = (*registration, *epoch, *up_to);
@@ -61,7 +51,7 @@ impl RegistryState {
                 }
             }
             Effect::Fenced { registration, epoch, by } => {
-                self.sessionless.wake(*registration);
+                self.watchers.wake(*registration);
                 if let Some(id) = self.session_of(*registration, Attachment::Inbox(*epoch)) {
                     self.remove_consumer(*registration);
                     self.reply(id, Reply::Fenced { registration: *registration, epoch: *epoch, by: *by });
@@ -84,13 +74,13 @@ impl RegistryState {
                         self.reply(id, Reply::Withdrawn { registration, epoch, offset });
                     }
                 }
-                self.sessionless.wake(*registration);
+                self.watchers.wake(*registration);
             }
             Effect::DeliveryReceipt { principal, producer, receipt_index: index, sequence, outcome } => {
                 // Push the receipt to the producer's session unless its outbox is backed up. The client polls again
                 // while it waits, so pushing on every poll would grow the outbox without bound.
-                self.sessionless.wake(*producer);
-                if let Some(Route { session: id, .. }) = self.producers.get(&(*principal, *producer)).copied()
+                self.watchers.wake(*producer);
+                if let Some(id) = self.producers.get(&(*principal, *producer)).copied()
                     && self.sessions.get(&id).is_some_and(|session| session.bytes() < OUTBOX_PAUSE_BYTES)
                 {
                     let (producer, index, sequence, outcome) = (*producer, *index, *sequence, *outcome);
@@ -104,7 +94,7 @@ impl RegistryState {
                     self.on_consumer_detached(*consumer, *connection);
                 }
             }
-            Effect::Changed { id } => self.sessionless.wake(*id),
+            Effect::Changed { id } => self.watchers.wake(*id),
             // Callers learn of it through the access revision, once the whole entry is applied.
             Effect::AccessChanged => {}
             Effect::Presence(namespace, event) => {
@@ -118,79 +108,56 @@ impl RegistryState {
                 tracing::error!(?origin, reason, "skipped a malformed command");
             }
             Effect::ProducerClosed { principal, producer } => {
-                let key = (*principal, *producer);
-                // Keep the route until the sends in flight have been answered.
-                if self.producers.contains_key(&key) {
-                    self.closed.insert(key);
-                }
-                self.sessionless.producers.remove(*producer);
+                self.forget_producer((*principal, *producer));
                 // No more delivery receipts will arrive for this producer.
-                self.sessionless.wake(*producer);
+                self.watchers.wake(*producer);
             }
         }
     }
 
-    fn on_batch_applied(&mut self, sequence: u64, outcome: &BatchOutcome) {
-        self.batcher.on_outcome(sequence, outcome);
-        if *outcome == BatchOutcome::Applied {
-            self.applying = sequence;
-            self.forget_closed(sequence);
-            self.forget_consumes(sequence.saturating_sub(1));
-        }
-    }
-
-    fn on_sent(
+    pub(super) fn on_sent(
         &mut self,
         id: SessionId,
         key @ (_, producer): ProducerKey,
         sequence: Sequence,
         count: u32,
-        result: &Result<SendOutcome, SendFailure>,
+        result: SendResult,
     ) {
+        if result == Err(SendFailure::ProducerClosed) {
+            self.forget_producer(key);
+        }
         let Some(session) = self.sessions.get_mut(&id) else { return };
         match result {
-            Ok(first) => session.publish_acks(producer, sequence, OutcomeRun { first: *first, count }),
-            Err(failure) => {
-                let reason = failure.clone();
-                if reason == SendFailure::ProducerClosed {
-                    self.closed.insert(key);
-                }
-                session.push(Reply::SendFailed { producer, sequence, reason }, Vec::new());
-            }
+            Ok((first, _)) => session.publish_acks(producer, sequence, OutcomeRun { first, count }),
+            Err(reason) => _ = session.push(Reply::SendFailed { producer, sequence, reason }, Vec::new()),
         }
         self.mark_dirty(id);
     }
 
-    fn on_answered(&mut self, request @ (principal, request_id): RequestKey, answer: &Response) {
-        let id = match self.waiters.remove(&request) {
-            None => return self.on_unclaimed_answer(request, answer),
-            Some(Waiter::Server(waiting)) => {
-                for waiter in waiting {
-                    // The caller may have timed out.
-                    let _ = waiter.send(answer.clone());
-                }
-                return;
-            }
-            Some(Waiter::PooledProducer(sender)) => {
-                let opened = match answer {
-                    Response::ProducerOpened { producer, .. } => Ok(*producer),
-                    Response::Rejected(code) => Err(code.clone()),
-                    other => Err(ErrorCode::Malformed(format!("unexpected answer to opening a producer: {other:?}"))),
-                };
-                return self.sessionless.producers.opened(&sender, request_id, opened);
-            }
-            Some(Waiter::Session(id)) => id,
-        };
+    /// Answers a request of the session `id`.
+    pub(super) fn on_answered(
+        &mut self,
+        id: SessionId,
+        route: &Route,
+        request @ (principal, request_id): RequestKey,
+        answer: &Response,
+    ) {
+        // Leave the inbox to a newer session that has repeated the attach, or the end of this one would detach it.
+        let is_repeated = |later: &Route| later.request() == Some(request) && later.pipeline() > Some(id);
+        if matches!(answer, Response::Attached { .. }) && self.routes.iter().any(is_repeated) {
+            return;
+        }
         if !self.sessions.contains_key(&id) {
             // The session closed while its attach was in flight, so report the consumer as lost. Skip that if it has
             // reattached here. If it reattached elsewhere, the state machine ignores the report.
             let attached = match answer {
                 Response::Attached { registration, epoch, .. } => Some((*registration, Attachment::Inbox(*epoch))),
                 Response::SessionOpened(session) => Some((session.registration, Attachment::Inbox(session.epoch))),
+                Response::Consuming { consumer, .. } => Some((*consumer, Attachment::Queue(route.connection))),
                 _ => None,
             };
             if let Some((key, attachment)) = attached.filter(|(key, to)| self.session_of(*key, *to).is_none()) {
-                self.report_lost(key, attachment, false);
+                self.report_lost(key, attachment, route.closed_by_client);
             }
             return;
         }
@@ -215,15 +182,18 @@ impl RegistryState {
                 self.add_consumer(session.registration, consumer);
                 Reply::SessionOpened { request_id, session: session.clone() }
             }
+            &Response::Consuming { consumer, lease_ms } => {
+                self.add_consumer(consumer, LocalConsumer::new(id, Attachment::Queue(route.connection), 1));
+                Reply::Consuming { request_id, consumer, lease_ms }
+            }
             Response::SessionUpdated(copied) => Reply::SessionUpdated { request_id, copied: copied.clone() },
             Response::Detached => Reply::Detached { request_id },
             Response::Clock(time) => Reply::Clock { request_id, time: *time },
             Response::Done => Reply::Done { request_id },
             Response::Operated(outcome) => Reply::Operated { request_id, outcome: *outcome },
             Response::Settled { lease_ms, statuses } => return self.on_settled(id, request_id, *lease_ms, statuses),
-            // Only servers propose the commands that have these answers. Those to `Consume` do not get here.
-            Response::Consuming { .. }
-            | Response::Joined { .. }
+            // Only servers propose the commands that have these answers.
+            Response::Joined { .. }
             | Response::ServerAdded
             | Response::ServerRemoved
             | Response::ServerDrained
@@ -238,18 +208,9 @@ impl RegistryState {
     /// redirected; their retries are deduplicated and return the original answers.
     pub fn on_snapshot_installed(&mut self, applied: u64, state: &StateMachine) {
         self.batcher.applied_up_to(applied);
-        self.waiters.clear();
-        self.sessionless.on_snapshot_installed(applied, state);
-        for (sender, request_id) in self.sessionless.producers.opening() {
-            self.batcher.push_as(&sender.author, &Command::OpenProducer { request_id, name: &sender.name });
-            self.waiters.insert((sender.author.principal(), request_id), Waiter::PooledProducer(sender));
-        }
-        for ((_, request_id), (sender, _)) in &self.sessionless.abandoned {
-            self.batcher
-                .push_as(&sender.author, &Command::OpenProducer { request_id: *request_id, name: &sender.name });
-        }
+        self.forget_applied_routes();
+        self.watchers.wake_all();
         self.consumers.clear();
-        self.forget_consumes(applied);
         self.report_all_queue_consumers(state);
         self.report_all_streams();
 

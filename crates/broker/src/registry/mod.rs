@@ -1,10 +1,10 @@
 //! The session registry: takes commands from this server's sessions and routes the results back to them.
 //!
-//! Commands from all sessions go into one [`Batcher`]. The effects of applied entries are routed by producer for sends,
-//! by request id for other commands, and by inbox or consumer id for deliveries. Routing only queues typed events and wakes
-//! sessions; it encodes nothing and reads no messages.
+//! Commands from all sessions go into one [`Batcher`]. The results of commands go back to their submitters through
+//! [`routes`], and deliveries are routed by inbox or consumer id. Routing only queues typed events and wakes sessions; it
+//! encodes nothing and reads no messages.
 //!
-//! Routes and waiters are keyed by principal, so that a client cannot take over or disturb those of another; see
+//! Routes are keyed by principal, so that a client cannot take over or disturb those of another; see
 //! [`author`].
 //!
 //! One mutex guards the registry, because a command must be batched and its route recorded in one step. It is never
@@ -25,31 +25,30 @@ pub(crate) mod queue_consumers;
 pub(crate) mod reserve;
 pub(crate) mod routes;
 pub(crate) mod send_window;
-pub(crate) mod sessionless;
 pub(crate) mod streams;
+pub(crate) mod watchers;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use restante_proto::client::Reply;
 use restante_proto::{ClusterId, Epoch, ErrorCode, Id, Name, Origin, RegistrationId, ServerAddress};
-use restante_state::Response;
 use rustc_hash::FxHashMap;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
 use crate::config::batch_limits::BatchLimits;
 use crate::pool::FairPool;
-use crate::registry::author::{Author, ProducerKey, RequestKey};
+use crate::registry::author::{Author, ProducerKey};
 use crate::registry::batcher::Batcher;
 use crate::registry::consumers::LocalConsumer;
 use crate::registry::outbox::Outbox;
 use crate::registry::presence::PresenceJournal;
-use crate::registry::producer_pool::PooledSender;
-use crate::registry::queue_consumers::PendingConsume;
+use crate::registry::producer_pool::ProducerPool;
+use crate::registry::routes::Route;
 use crate::registry::send_window::SendWindow;
-use crate::registry::sessionless::SessionlessWaiters;
+use crate::registry::watchers::Watchers;
 
 /// Identifies a session on this server. Later sessions have larger ids.
 pub(crate) type SessionId = u64;
@@ -57,6 +56,10 @@ pub(crate) type SessionId = u64;
 /// The registry's state and the notifications that tasks wait on.
 pub(crate) struct SessionRegistry {
     state: Mutex<RegistryState>,
+    /// When `state` is also needed, take this lock first.
+    pool: Mutex<ProducerPool>,
+    /// Each request in progress outside a pipeline holds a clone.
+    pub request_guard: Arc<()>,
     /// Notified when there may be a batch to forward.
     pub forward: Notify,
     /// Notified after each applied entry, which may free a slot on a pooled producer.
@@ -88,18 +91,16 @@ pub(crate) struct RegistryState {
     server_name: Name,
     next_session: SessionId,
     sessions: FxHashMap<SessionId, Outbox>,
-    producers: FxHashMap<ProducerKey, Route>,
-    /// Closed producers whose routes are kept because sends may still be in flight.
-    closed: BTreeSet<ProducerKey>,
-    waiters: FxHashMap<RequestKey, Waiter>,
+    /// The session that receives each producer's delivery receipts.
+    producers: FxHashMap<ProducerKey, SessionId>,
+    /// The unapplied commands that have results, in batch order.
+    routes: VecDeque<Route>,
     /// Consumers attached through this server's sessions, by the id of the inbox or of the queue consumer.
     pub consumers: FxHashMap<Id, LocalConsumer>,
-    /// The `Consume` commands that are not yet answered, in batch order.
-    pending_consumes: VecDeque<PendingConsume>,
     /// Number of open WebSockets and event streams of each sessionless consumer.
     streams: BTreeMap<(RegistrationId, Epoch), usize>,
-    /// Waiters that belong to sessionless requests.
-    pub sessionless: SessionlessWaiters,
+    /// The long polls in progress.
+    pub watchers: Watchers,
     /// Recent presence changes.
     pub journal: PresenceJournal,
     /// Size limits for deliveries.
@@ -107,30 +108,12 @@ pub(crate) struct RegistryState {
     /// Memory for large replies and messages in all outboxes, in bytes.
     pub outbox_pool: FairPool,
     send_window: SendWindow,
-    /// Sequence of this server's batch that is being applied.
-    applying: u64,
     /// Sessions with new output, to be woken by `wake`.
     dirty: Vec<SessionId>,
     /// Why this server is not serving clients, or `None` if it is.
     pub unavailable: Option<ErrorCode>,
     /// The server list published to clients.
     servers: Vec<ServerAddress>,
-}
-
-/// The session that receives a producer's publish acks.
-#[derive(Debug, Clone, Copy)]
-struct Route {
-    session: SessionId,
-    /// An upper bound on the batch that holds the producer's last send.
-    last: u64,
-}
-
-enum Waiter {
-    Session(SessionId),
-    /// Callers inside this server. Several may wait for the same request id.
-    Server(Vec<oneshot::Sender<Response>>),
-    /// The pooled producer being opened for this sender.
-    PooledProducer(PooledSender),
 }
 
 impl SessionRegistry {
@@ -148,18 +131,15 @@ impl SessionRegistry {
             next_session: 1,
             sessions: FxHashMap::default(),
             producers: FxHashMap::default(),
-            closed: BTreeSet::new(),
-            waiters: FxHashMap::default(),
+            routes: VecDeque::new(),
             consumers: FxHashMap::default(),
-            pending_consumes: VecDeque::new(),
             streams: BTreeMap::new(),
-            sessionless: SessionlessWaiters::new(batch_limits.pooled_producers),
+            watchers: Watchers::default(),
             journal: PresenceJournal::default(),
 
             batch_limits,
             outbox_pool: FairPool::new(batch_limits.pools.outbox_bytes),
             send_window: SendWindow::default(),
-            applying: 0,
             dirty: Vec::new(),
             unavailable: None,
             servers: Vec::new(),
@@ -167,6 +147,8 @@ impl SessionRegistry {
         let [forward, applied, capacity_freed, outbox_drained, presence] = [(); 5].map(|()| Notify::new());
         Self {
             state: Mutex::new(state),
+            pool: Mutex::default(),
+            request_guard: Arc::default(),
             forward,
             applied,
             capacity_freed,
@@ -219,9 +201,8 @@ impl SessionRegistry {
         let mut registry = self.lock();
         let Some(session) = registry.sessions.remove(&id) else { return };
         for producer in session.producers.iter().map(|producer| (session.author.principal(), *producer)) {
-            if registry.producers.get(&producer).is_some_and(|route| route.session == id) {
+            if registry.producers.get(&producer) == Some(&id) {
                 registry.producers.remove(&producer);
-                registry.closed.remove(&producer);
             }
         }
         for key in session.consumers {
@@ -231,8 +212,11 @@ impl SessionRegistry {
                 registry.report_lost(key, attachment, session.closed_by_client);
             }
         }
-        for pending in registry.pending_consumes.iter_mut().filter(|pending| pending.session == id) {
-            pending.closed_by_client = session.closed_by_client;
+        if session.closed_by_client
+            && registry.routes.front().is_some_and(|first| first.batch <= session.pending.last_batch())
+        {
+            let routes = registry.routes.iter_mut().filter(|route| route.pipeline() == Some(id));
+            routes.for_each(|route| route.closed_by_client = true);
         }
         drop(registry);
         self.forward.notify_one();
@@ -245,6 +229,11 @@ impl SessionRegistry {
             registry.end_session(id, reply);
             registry.wake();
         }
+    }
+
+    /// Number of requests in progress outside pipelines.
+    pub fn requests(&self) -> usize {
+        Arc::strong_count(&self.request_guard) - 1
     }
 
     pub fn sessions(&self) -> usize {
@@ -263,7 +252,7 @@ impl SessionRegistry {
             self.stopped_serving.notify_waiters();
         }
         registry.unavailable = reason;
-        registry.sessionless.wake_all();
+        registry.watchers.wake_all();
         self.presence.notify_waiters();
     }
 

@@ -101,7 +101,7 @@ pub(crate) struct Outbox {
     pub pending: SessionPending,
     /// Number of fetches in progress for the session's consumers.
     pub fetches: usize,
-    /// Producers whose publish acks are routed here. One connection may send for many clients.
+    /// Producers whose delivery receipts are routed here. One connection may send for many clients.
     pub producers: BTreeSet<ProducerId>,
     /// The keys of this session's consumers.
     pub consumers: BTreeSet<Id>,

@@ -6,67 +6,13 @@
 use restante_proto::client::Reply;
 use restante_proto::queue::{LeaseStatus, Tags};
 use restante_proto::{ConsumerId, ErrorCode, RequestId, limits};
-use restante_state::{Response, StateMachine};
+use restante_state::StateMachine;
 
-use crate::registry::author::RequestKey;
-use crate::registry::consumers::{Attachment, LocalConsumer};
+use crate::registry::consumers::Attachment;
 use crate::registry::outbox::OUTBOX_PAUSE_BYTES;
 use crate::registry::{RegistryState, SessionId};
 
-/// A `Consume` command that is not yet answered. All copies of one have the same request id, and each attaches the
-/// consumer to its own connection, so they cannot be routed by request id.
-#[derive(Debug)]
-pub(crate) struct PendingConsume {
-    pub session: SessionId,
-    /// Set when the session is closed.
-    pub closed_by_client: bool,
-    request: RequestKey,
-    connection: u32,
-    batch: u64,
-}
-
 impl RegistryState {
-    /// Routes the answer to a `Consume` command that was just batched.
-    pub(super) fn route_consume(&mut self, request: RequestKey, connection: u32, session: SessionId) {
-        let batch = self.batcher.next_sequence();
-        self.pending_consumes.push_back(PendingConsume {
-            session,
-            closed_by_client: false,
-            request,
-            connection,
-            batch,
-        });
-    }
-
-    /// Handles `answer` if it belongs to the oldest pending `Consume` command, and returns whether it does.
-    pub(super) fn on_consume_answered(&mut self, request @ (_, request_id): RequestKey, answer: &Response) -> bool {
-        let is_answered = |pending: &mut PendingConsume| {
-            (pending.batch, pending.request) == (self.applying, request)
-                && matches!(answer, Response::Consuming { .. } | Response::Rejected(_))
-        };
-        let Some(pending) = self.pending_consumes.pop_front_if(is_answered) else { return false };
-        let (id, attachment) = (pending.session, Attachment::Queue(pending.connection));
-        match *answer {
-            Response::Consuming { consumer, lease_ms } if self.sessions.contains_key(&id) => {
-                self.add_consumer(consumer, LocalConsumer::new(id, attachment, 1));
-                self.reply(id, Reply::Consuming { request_id, consumer, lease_ms });
-            }
-            Response::Consuming { consumer, .. } if self.session_of(consumer, attachment).is_none() => {
-                self.report_lost(consumer, attachment, pending.closed_by_client);
-            }
-            Response::Rejected(ref code) => {
-                self.reply(id, Reply::Rejected { request_id: Some(request_id), error_code: code.clone() });
-            }
-            _ => {}
-        }
-        true
-    }
-
-    /// Forgets the `Consume` commands in this server's batches up to `applied`.
-    pub(super) fn forget_consumes(&mut self, applied: u64) {
-        while self.pending_consumes.pop_front_if(|pending| pending.batch <= applied).is_some() {}
-    }
-
     /// Answers a `Settle` command.
     pub(super) fn on_settled(
         &mut self,

@@ -1,50 +1,160 @@
-//! Records which session receives the results of each producer and request.
+//! Routes the result of each command to whoever submitted it.
+//!
+//! This server's batches are applied once and in order, and their effects follow the order of their commands. So one
+//! queue holds all routes, and each copy of a repeated command gets its own result.
 
+use futures::StreamExt;
+use futures::channel::mpsc;
+use restante_proto::client::{OutcomeRun, SendFailure};
+use restante_proto::command::Command;
+use restante_proto::{ProducerId, RequestId, SendOutcome, Sequence};
+use restante_state::{Principal, Response};
+
+use crate::message::{first_send, send_count};
 use crate::registry::author::{ProducerKey, RequestKey};
-use crate::registry::{RegistryState, Route, SessionId, Waiter};
+use crate::registry::{RegistryState, SessionId};
+
+/// The state machine's result for one send, with whether it was a duplicate.
+pub(crate) type SendResult = Result<(SendOutcome, bool), SendFailure>;
+
+/// Who has submitted a command.
+#[derive(Debug, Clone)]
+pub(crate) enum ReplyTo {
+    /// A pipeline, which gets the results as replies in its outbox.
+    Pipeline(SessionId),
+    /// A task that awaits [`Results`].
+    Task(mpsc::UnboundedSender<CommandResult>),
+}
+
+/// One result of a command. A run has one for each message.
+#[derive(Debug)]
+pub(crate) enum CommandResult {
+    Response(Response),
+    Sent(SendResult),
+}
+
+/// The results of one command. They end early if a snapshot covers the command, which leaves its outcome unknown.
+pub(crate) struct Results(pub(super) mpsc::UnboundedReceiver<CommandResult>);
+
+impl Results {
+    /// Waits for the response to a request.
+    pub async fn response(mut self) -> Option<Response> {
+        let CommandResult::Response(response) = self.0.next().await? else { return None };
+        Some(response)
+    }
+
+    /// Waits for the result of the next send.
+    pub async fn next_send(&mut self) -> Option<SendResult> {
+        let CommandResult::Sent(result) = self.0.next().await? else { return None };
+        Some(result)
+    }
+}
+
+/// How an effect names the command that caused it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Awaited {
+    Request(RequestId),
+    Send(ProducerId, Sequence),
+}
+
+/// An unapplied command, and who gets its results.
+#[derive(Debug)]
+pub(super) struct Route {
+    to: ReplyTo,
+    pub batch: u64,
+    principal: Principal,
+    /// The next result.
+    awaited: Awaited,
+    /// Number of results to come.
+    count: u32,
+    /// The `connection` of a command that attaches a consumer.
+    pub connection: u32,
+    /// Whether the client has closed the pipeline meanwhile.
+    pub closed_by_client: bool,
+}
+
+impl Route {
+    pub fn pipeline(&self) -> Option<SessionId> {
+        if let ReplyTo::Pipeline(id) = self.to { Some(id) } else { None }
+    }
+
+    pub fn request(&self) -> Option<RequestKey> {
+        if let Awaited::Request(id) = self.awaited { Some((self.principal, id)) } else { None }
+    }
+}
 
 impl RegistryState {
-    /// Routes a producer's publish acks to a session. The newer session wins, because an older one may still be reading
-    /// frames sent before the client reconnected.
-    pub fn route_producer(&mut self, producer: ProducerKey, id: SessionId) {
-        self.sessionless.abandon_sends(producer);
-        let known = self.producers.get(&producer).map(|route| route.session);
-        if known.is_some_and(|known| known > id && self.sessions.contains_key(&known)) {
-            return;
+    /// Routes the results of the command that was just batched, if it has any.
+    pub(super) fn add_route(&mut self, to: ReplyTo, principal: Principal, command: &Command<'_>) {
+        let awaited = match (first_send(command), command.request_id(), command) {
+            (Some((producer, sequence)), ..) => Awaited::Send(producer, sequence),
+            (_, Some(request_id), _) => Awaited::Request(request_id),
+            // A poll has a result only if its producer is closed.
+            (.., Command::CollectReceipts { producer, .. }) => Awaited::Send(*producer, Sequence(0)),
+            _ => return,
+        };
+        let connection = if let Command::Consume { connection, .. } = command { *connection } else { 0 };
+        let (batch, count) = (self.batcher.next_sequence(), send_count(command));
+        self.routes.push_back(Route { to, batch, principal, awaited, count, connection, closed_by_client: false });
+    }
+
+    /// Takes the route of a result in the batch that is being applied. The commands before it have no more results.
+    fn take_route(&mut self, principal: Principal, awaited: Awaited) -> Option<Route> {
+        let mut applying = self.routes.iter().take_while(|route| self.batcher.is_applied(route.batch));
+        let skipped = applying.position(|route| (route.principal, route.awaited) == (principal, awaited))?;
+        self.routes.drain(..skipped);
+        self.routes.pop_front()
+    }
+
+    /// Drops the routes that are left of applied batches.
+    pub fn forget_applied_routes(&mut self) {
+        while self.routes.pop_front_if(|route| self.batcher.is_applied(route.batch)).is_some() {}
+    }
+
+    /// Hands the response to a request in one of this server's batches to its submitter.
+    pub(super) fn route_response(&mut self, request @ (principal, request_id): RequestKey, response: &Response) {
+        let Some(route) = self.take_route(principal, Awaited::Request(request_id)) else { return };
+        match &route.to {
+            ReplyTo::Pipeline(id) => self.on_answered(*id, &route, request, response),
+            // The task may have timed out.
+            ReplyTo::Task(task) => drop(task.unbounded_send(CommandResult::Response(response.clone()))),
         }
-        // The open batch may be full, in which case the send goes into the next one.
-        let route = Route { session: id, last: self.batcher.next_sequence() + 1 };
-        self.producers.insert(producer, route);
-        if known != Some(id)
+    }
+
+    /// Hands the result of `count` sends in one of this server's batches to their submitter.
+    pub(super) fn route_sent(&mut self, key: ProducerKey, sequence: Sequence, count: u32, result: SendResult) {
+        let (principal, producer) = key;
+        let Some(route) = self.take_route(principal, Awaited::Send(producer, sequence)) else { return };
+        match &route.to {
+            ReplyTo::Pipeline(id) => self.on_sent(*id, key, sequence, count, result),
+            ReplyTo::Task(task) => {
+                for index in 0..count {
+                    let nth = |(first, duplicate)| (OutcomeRun { first, count }.nth(index), duplicate);
+                    let _ = task.unbounded_send(CommandResult::Sent(result.clone().map(nth)));
+                }
+            }
+        }
+        if route.count > count {
+            let awaited = Awaited::Send(producer, Sequence(sequence.0.saturating_add(count.into())));
+            self.routes.push_front(Route { awaited, count: route.count - count, ..route });
+        }
+    }
+
+    /// Pushes a producer's delivery receipts to a session. The newer session wins, because an older one may still be
+    /// reading frames sent before the client reconnected.
+    pub fn route_producer(&mut self, producer: ProducerKey, id: SessionId) {
+        if self.producers.get(&producer).is_none_or(|known| *known < id)
             && let Some(session) = self.sessions.get_mut(&id)
         {
             session.producers.insert(producer.1);
+            self.producers.insert(producer, id);
         }
     }
 
-    /// Routes the answer to a request to a session. The newer session wins.
-    pub fn route_request(&mut self, request: RequestKey, id: SessionId) {
-        if let Some(Waiter::Session(known)) = self.waiters.get(&request)
-            && *known > id
-            && self.sessions.contains_key(known)
-        {
-            return;
+    /// Stops pushing the delivery receipts of a closed producer.
+    pub(super) fn forget_producer(&mut self, producer: ProducerKey) {
+        if let Some(session) = self.producers.remove(&producer).and_then(|id| self.sessions.get_mut(&id)) {
+            session.producers.remove(&producer.1);
         }
-        self.waiters.insert(request, Waiter::Session(id));
-    }
-
-    /// Drops the routes of closed producers whose sends were all applied before batch `sequence`.
-    pub fn forget_closed(&mut self, sequence: u64) {
-        let Self { closed, producers, sessions, .. } = self;
-        closed.retain(|producer| match producers.get(producer) {
-            Some(route) if route.last < sequence => {
-                if let Some(session) = sessions.get_mut(&route.session) {
-                    session.producers.remove(&producer.1);
-                }
-                producers.remove(producer);
-                false
-            }
-            route => route.is_some(),
-        });
     }
 }

@@ -155,7 +155,7 @@ mod tests {
             let mut runs = 0;
             while registry.is_within_window(greedy) {
                 let mut registry = registry.lock();
-                registry.batcher.push_contents(Author::SERVER, &Command::Tick, [&vec![0; RUN][..]]);
+                registry.batcher.push_encoded(Author::SERVER, &Command::Tick, &vec![0; RUN]);
                 registry.note_pending(greedy, RUN, 1);
                 runs += 1;
             }
@@ -195,7 +195,11 @@ mod tests {
             registry.note_pending(id, encoded.len(), MESSAGES);
         }
         assert!(!registry.is_within_window(id));
-        for _ in 0..admitted * MESSAGES {
+        while let Some(batch) = registry.next_batch(runtime::now()) {
+            registry.lock().batcher.applied_up_to(batch.header.sequence);
+        }
+        for index in 0..admitted * MESSAGES {
+            let sequence = Sequence(sequence.0 + (index % MESSAGES) as u64);
             let result = Err(SendFailure::Gap { expected: Sequence(1) });
             registry.effect(&Effect::Sent {
                 origin,
@@ -210,9 +214,6 @@ mod tests {
         let queued = registry.lock().session(id).unwrap().bytes();
         assert!(queued < OUTBOX_PAUSE_BYTES + (MESSAGES + 8) * size_of::<SessionEvent>(), "{queued}");
         assert!(!registry.is_keeping_up(id));
-        while let Some(batch) = registry.next_batch(runtime::now()) {
-            registry.lock().batcher.applied_up_to(batch.header.sequence);
-        }
         assert_eq!(registry.count_within_window(id, &commands), admitted);
     }
 }

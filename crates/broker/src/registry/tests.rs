@@ -1,13 +1,14 @@
+use futures::FutureExt;
 use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::command::Command;
 use restante_proto::queue::Tags;
+use restante_proto::sharing::Target;
 use restante_proto::{Epoch, Id, Offset, RequestId, SendOutcome, Sequence, Tag, frame};
-use restante_state::{BatchOutcome, Effect, Principal, StateMachine};
+use restante_state::{Effect, Principal, Response, StateMachine};
 
 use super::*;
-use crate::message::OutgoingMessage;
 use crate::registry::consumers::Attachment;
-use crate::registry::sessionless::PooledSend;
+use crate::registry::producer_pool::InternalProducer;
 
 const ORIGIN: Origin = Origin { replica_id: 1, boot: 1 };
 const OTHER: Origin = Origin { replica_id: 2, boot: 1 };
@@ -18,17 +19,37 @@ fn name(text: &str) -> Name {
     Name::new(text).expect("a name")
 }
 
-fn alice() -> PooledSender {
-    PooledSender { author: Author::default(), name: name("alice") }
-}
-
 /// The registry of server `a`, with one session that has requested an attach.
 fn attaching_session() -> (SessionRegistry, SessionId) {
     let registry = SessionRegistry::new(ORIGIN, name("a"), 1 << 20, usize::MAX, BatchLimits::default());
     let (id, _) = registry.open_session(ClusterId(1), Author::SERVER).expect("server is available");
-    registry.lock().route_request((Principal(0), REQUEST_ID), id);
+    request_attach(&registry, id);
     assert!(matches!(replies(&registry, id)[..], [Reply::Welcome { .. }]));
     (registry, id)
+}
+
+fn submit(registry: &SessionRegistry, id: SessionId, command: &Command<'_>) {
+    let mut registry = registry.lock();
+    registry.submit(id, Author::SERVER, &(command.clone(), &frame::encode(command)), &mut None);
+    registry.note_pending(id, 0, 1);
+}
+
+/// Starts to apply all batches, so that the effects of their commands can follow. Returns the commands not yet drained.
+fn apply(registry: &SessionRegistry) -> Vec<String> {
+    let commands = proposed(registry);
+    let batcher = &mut registry.lock().batcher;
+    batcher.applied_up_to(batcher.next_sequence() - 1);
+    commands
+}
+
+fn request_attach(registry: &SessionRegistry, id: SessionId) {
+    let (request_id, expected) = (REQUEST_ID, Epoch(0));
+    submit(
+        registry,
+        id,
+        &Command::Attach { request_id, name: "bob", server: "a", expected, resumes: None, prefetch: 1 },
+    );
+    apply(registry);
 }
 
 fn attached(origin: Origin, epoch: u64) -> Effect<'static> {
@@ -72,41 +93,11 @@ fn consumer_attached_after_its_session_closed_is_reported_lost() {
 }
 
 #[test]
-fn abandoned_producer_is_closed_once_opened() {
-    let (registry, _) = attaching_session();
-    let open = |request_id| drop(registry.propose(request_id, &Command::OpenProducer { request_id, name: "alice" }));
-    let opened = |request_id| {
-        let answer = Response::ProducerOpened { producer: Id(request_id as u64), registration: INBOX };
-        registry.effect(&Effect::Responded { origin: ORIGIN, principal: Principal(0), request_id, response: answer });
-    };
-    [8, 9].into_iter().for_each(open);
-    registry.close_once_opened(&alice(), 9, 10);
-    assert_eq!(proposed(&registry).len(), 2);
-    // The answer may be hidden by a snapshot or missed by the caller, so the open is repeated.
-    registry.lock().on_snapshot_installed(1, &StateMachine::new());
-    assert!(
-        matches!(&proposed(&registry)[..], [one] if one.starts_with("OpenProducer") && one.contains("request_id: 9"))
-    );
-    [8, 9].into_iter().for_each(opened);
-    let commands = proposed(&registry);
-    assert!(matches!(&commands[..], [one] if one.starts_with("CloseProducer") && one.contains("9")), "{commands:?}");
-    registry.close_once_opened(&alice(), 8, 11);
-    assert!(
-        matches!(&proposed(&registry)[..], [one] if one.starts_with("OpenProducer") && one.contains("request_id: 8"))
-    );
-    open(8);
-    proposed(&registry);
-    [8, 8].into_iter().for_each(opened);
-    assert_eq!(proposed(&registry), [] as [String; 0], "the retry revived the producer");
-}
-
-#[test]
 fn losing_the_leader_cancels_replay_unsafe_session_commands() {
     let (registry, id) = attaching_session();
     let register = |request_id| Command::Register { request_id, name: "bob", server: "a" };
-    registry.lock().route_request((Principal(0), 6), id);
-    registry.lock().batcher.push(&register(6));
-    let _waits = registry.propose(7, &register(7));
+    submit(&registry, id, &register(6));
+    let _waits = registry.propose(Author::SERVER, &register(7));
     // A delayed copy of this attach would fence the current consumer, although its own client may be gone.
     let (expected, resumes) = (Epoch(4), None);
     registry.lock().batcher.push(&Command::Attach {
@@ -143,10 +134,10 @@ fn stale_attach_does_not_take_the_inbox_from_a_newer_session() {
     let (new, _) = registry.open_session(ClusterId(1), Author::SERVER).expect("server is available");
     replies(&registry, new);
     // The client reconnected and retried before its request on the old connection was read.
-    registry.lock().route_request((Principal(0), REQUEST_ID), new);
-    registry.effect(&attached(ORIGIN, 1));
+    request_attach(&registry, new);
+    (0..2).for_each(|_| registry.effect(&attached(ORIGIN, 1)));
     assert!(matches!(replies(&registry, new)[..], [Reply::Attached { epoch: Epoch(1), .. }]));
-    registry.lock().route_request((Principal(0), REQUEST_ID), old);
+    request_attach(&registry, old);
     registry.effect(&attached(ORIGIN, 1));
     assert_eq!(replies(&registry, old), [], "the stale attach is ignored");
     assert_eq!(registry.lock().consumers[&INBOX].session, new);
@@ -161,7 +152,7 @@ fn fetch_for_an_older_session_is_discarded() {
     assert!(registry.lock().consumer_on(INBOX, old, Attachment::Inbox(Epoch(1))).is_some());
     // The connection died before the client read the answer. It retries and gets the same epoch.
     let (new, _) = registry.open_session(ClusterId(1), Author::SERVER).expect("server is available");
-    registry.lock().route_request((Principal(0), REQUEST_ID), new);
+    request_attach(&registry, new);
     registry.effect(&attached(ORIGIN, 1));
     assert!(registry.lock().consumer_on(INBOX, old, Attachment::Inbox(Epoch(1))).is_none());
     assert!(registry.lock().consumer_on(INBOX, new, Attachment::Inbox(Epoch(1))).is_some());
@@ -172,62 +163,12 @@ fn fetch_for_an_older_session_is_discarded() {
 fn newer_epoch_wins_over_newer_session() {
     let (registry, old) = attaching_session();
     let (new, _) = registry.open_session(ClusterId(1), Author::SERVER).expect("server is available");
-    registry.lock().route_request((Principal(0), REQUEST_ID), new);
-    registry.effect(&attached(ORIGIN, 1));
-    registry.lock().route_request((Principal(0), REQUEST_ID), old);
+    request_attach(&registry, new);
+    (0..2).for_each(|_| registry.effect(&attached(ORIGIN, 1)));
+    request_attach(&registry, old);
     registry.effect(&attached(ORIGIN, 2));
     assert!(matches!(replies(&registry, old)[..], [Reply::Attached { epoch: Epoch(2), .. }]));
     assert_eq!(registry.lock().consumers[&INBOX].session, old);
-}
-
-#[test]
-fn send_failures_are_reported_only_for_the_local_copy() {
-    let (registry, id) = attaching_session();
-    let producer = Id(9);
-    registry.lock().route_producer((Principal(0), producer), id);
-    let sent = |origin, result| Effect::Sent {
-        origin,
-        principal: Principal(0),
-        producer,
-        sequence: Sequence(1),
-        count: 1,
-        result,
-        duplicate: false,
-    };
-    let failure = SendFailure::TooManyInFlight { max_in_flight: 2 };
-    registry.effect(&sent(OTHER, Err(failure.clone())));
-    assert_eq!(replies(&registry, id), []);
-    registry.effect(&sent(ORIGIN, Err(failure.clone())));
-    assert_eq!(replies(&registry, id), [Reply::SendFailed { producer, sequence: Sequence(1), reason: failure }]);
-    let outcome = SendOutcome::Accepted(Offset(1));
-    registry.effect(&sent(OTHER, Ok(outcome)));
-    registry.lock().wake();
-    assert_eq!(
-        replies(&registry, id),
-        [Reply::PublishAcks { producer, first: Sequence(1), outcomes: vec![outcome.into()] }]
-    );
-}
-
-#[test]
-fn publish_acks_of_consecutive_runs_share_an_event() {
-    let (registry, id) = attaching_session();
-    let producer = Id(9);
-    registry.lock().route_producer((Principal(0), producer), id);
-    let run = |offset, count| OutcomeRun { first: SendOutcome::Accepted(Offset(offset)), count };
-    for (sequence, OutcomeRun { first, count }) in [(1, run(5, 3)), (4, run(8, 2)), (6, run(20, 1)), (4, run(8, 1))] {
-        let (sequence, result) = (Sequence(sequence), Ok(first));
-        registry.effect(&Effect::Sent {
-            origin: ORIGIN,
-            principal: Principal(0),
-            producer,
-            sequence,
-            count,
-            result,
-            duplicate: false,
-        });
-    }
-    let acks = |first, outcomes| Reply::PublishAcks { producer, first: Sequence(first), outcomes };
-    assert_eq!(replies(&registry, id), [acks(1, vec![run(5, 5), run(20, 1)]), acks(4, vec![run(8, 1)])]);
 }
 
 #[test]
@@ -253,17 +194,17 @@ fn consumer_that_left_this_server_is_redirected() {
 #[test]
 fn ack_wakes_inbox_watchers() {
     let (registry, _) = attaching_session();
-    let wake = registry.lock().sessionless.watch(INBOX);
+    let wake = registry.lock().watchers.watch(INBOX);
     let mut changed = std::pin::pin!(wake.notified());
     changed.as_mut().enable();
     registry.effect(&Effect::Acked { registration: INBOX, epoch: Epoch(1), up_to: Offset(1) });
-    assert!(futures::FutureExt::now_or_never(changed).is_some());
+    assert!(FutureExt::now_or_never(changed).is_some());
 }
 
 #[test]
 fn delivery_receipt_wakes_only_watchers_of_its_producer() {
     let (registry, _) = attaching_session();
-    let wakes = [8, 9].map(|producer| registry.lock().sessionless.watch(Id(producer)));
+    let wakes = [8, 9].map(|producer| registry.lock().watchers.watch(Id(producer)));
     let mut changed = wakes.each_ref().map(|wake| Box::pin(wake.notified()));
     for changed in &mut changed {
         changed.as_mut().enable();
@@ -275,41 +216,97 @@ fn delivery_receipt_wakes_only_watchers_of_its_producer() {
         sequence: Sequence(1),
         outcome: Default::default(),
     });
-    let woken = changed.map(|changed| futures::FutureExt::now_or_never(changed).is_some());
+    let woken = changed.map(|changed| FutureExt::now_or_never(changed).is_some());
     assert_eq!(woken, [true, false]);
 }
 
+const PRODUCER: Id = Id(9);
+
+fn run_of(sequence: u64, count: u32) -> Command<'static> {
+    let (to, sizes) = (Target::Client("bob"), vec![0; count as usize]);
+    Command::SendBatch { producer: PRODUCER, sequence: Sequence(sequence), confirmed: Sequence(0), to, sizes }
+}
+
+fn accepted(offset: u64) -> SendOutcome {
+    SendOutcome::Accepted(Offset(offset))
+}
+
+fn sent(origin: Origin, sequence: u64, count: u32, result: Result<SendOutcome, SendFailure>) -> Effect<'static> {
+    let (principal, sequence) = (Principal(0), Sequence(sequence));
+    Effect::Sent { origin, principal, producer: PRODUCER, sequence, count, result, duplicate: false }
+}
+
 #[test]
-fn pooled_producer_is_closed_after_a_failed_send() {
+fn each_copy_of_a_send_gets_its_own_result() {
+    let (registry, id) = attaching_session();
+    let mut first = registry.propose(Author::SERVER, &run_of(1, 3));
+    submit(&registry, id, &run_of(1, 1));
+    apply(&registry);
+    registry.effect(&sent(OTHER, 1, 1, Err(SendFailure::AlreadyConfirmed)));
+    registry.effect(&sent(ORIGIN, 1, 1, Ok(accepted(4))));
+    registry.effect(&sent(ORIGIN, 2, 2, Ok(accepted(7))));
+    let reason = SendFailure::ContentMismatch;
+    registry.effect(&sent(ORIGIN, 1, 1, Err(reason.clone())));
+    let results: Vec<_> = std::iter::from_fn(|| first.next_send().now_or_never()?).collect();
+    assert_eq!(results, [4, 7, 8].map(|offset| Ok((accepted(offset), false))));
+    assert_eq!(replies(&registry, id), [Reply::SendFailed { producer: PRODUCER, sequence: Sequence(1), reason }]);
+    assert!(registry.lock().routes.is_empty());
+}
+
+#[test]
+fn outcomes_covered_by_a_snapshot_become_unknown() {
     let (registry, _) = attaching_session();
-    let (sender, to) = (alice(), restante_proto::sharing::Recipients::Client(name("bob")));
-    let outgoing = OutgoingMessage { to, options: Default::default(), content: Default::default() };
-    let send = || registry.send_pooled(&sender, &outgoing, 4, [8, 9]);
-    assert!(matches!(send(), PooledSend::Opening(_)));
-    let answer = Response::ProducerOpened { producer: Id(7), registration: INBOX };
-    registry.effect(&Effect::Responded { origin: ORIGIN, principal: Principal(0), request_id: 8, response: answer });
-    assert!(matches!((send(), send()), (PooledSend::Sent(..), PooledSend::Sent(..))));
-    assert_eq!(proposed(&registry).len(), 3);
-    let failed = |sequence, failure| {
-        let result = Err(failure);
-        registry.effect(&Effect::Sent {
-            origin: ORIGIN,
-            principal: Principal(0),
-            producer: Id(7),
-            sequence: Sequence(sequence),
-            count: 1,
-            result,
-            duplicate: false,
-        });
+    let mut hidden = registry.propose(Author::SERVER, &run_of(1, 1));
+    proposed(&registry);
+    let mut later = registry.propose(Author::SERVER, &run_of(1, 1));
+    registry.lock().on_snapshot_installed(2, &StateMachine::new());
+    assert_eq!(hidden.next_send().now_or_never(), Some(None));
+    apply(&registry);
+    registry.effect(&sent(ORIGIN, 1, 1, Ok(accepted(1))));
+    assert_eq!(later.next_send().now_or_never(), Some(Some(Ok((accepted(1), false)))));
+}
+
+#[test]
+fn publish_acks_of_consecutive_runs_share_an_event() {
+    let (registry, id) = attaching_session();
+    for (sequence, offset, count) in [(1, 5, 3), (4, 8, 2), (6, 20, 1), (4, 8, 1)] {
+        submit(&registry, id, &run_of(sequence, count));
+        apply(&registry);
+        registry.effect(&sent(ORIGIN, sequence, count, Ok(accepted(offset))));
+    }
+    let run = |offset, count| OutcomeRun { first: accepted(offset), count };
+    let acks = |first, outcomes| Reply::PublishAcks { producer: PRODUCER, first: Sequence(first), outcomes };
+    assert_eq!(replies(&registry, id), [acks(1, vec![run(5, 5), run(20, 1)]), acks(4, vec![run(8, 1)])]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn abandoned_producer_is_closed_once_opened() {
+    let registry = Arc::new(attaching_session().0);
+    let next_commands = async || {
+        registry.forward.notified().await;
+        apply(&registry)
     };
-    failed(1, SendFailure::Unavailable(ErrorCode::Busy));
-    failed(2, SendFailure::Gap { expected: Sequence(1) });
-    let commands = proposed(&registry);
-    assert!(
-        matches!(&commands[..], [one] if one.starts_with("CloseProducer") && one.contains("Id(7)")),
-        "{commands:?}"
-    );
-    assert!(matches!(send(), PooledSend::Opening(_)), "the next send opens a new producer");
+    drop(InternalProducer::open(&registry, Author::SERVER, &name("alice")));
+    let open = next_commands().await;
+    registry.lock().on_snapshot_installed(2, &StateMachine::new());
+    assert_eq!(next_commands().await, open, "the snapshot hid the response");
+    let request = registry.lock().routes[0].request().expect("a request");
+    registry.lock().route_response(request, &Response::ProducerOpened { producer: PRODUCER, registration: INBOX });
+    let commands = next_commands().await;
+    assert!(matches!(&commands[..], [one] if one.contains("CloseProducer") && one.contains("Id(9)")), "{commands:?}");
+}
+
+#[test]
+fn pooled_sends_are_limited_and_confirm_the_applied_ones() {
+    let ((registry, _), mut sends) = (attaching_session(), producer_pool::Sends::default());
+    let mut send = || {
+        let (sequence, confirmed) = sends.next(&registry, 2)?;
+        sends.in_flight.push_back(registry.lock().batcher.push(&Command::Tick));
+        Some((sequence.0, confirmed.0))
+    };
+    assert_eq!([send(), send(), send()], [Some((1, 0)), Some((2, 0)), None]);
+    apply(&registry);
+    assert_eq!(send(), Some((3, 2)));
 }
 
 const CONSUMER: Id = Id(11);
@@ -329,14 +326,13 @@ fn consuming_session(registry: &SessionRegistry, connection: u32) -> SessionId {
         lease_ms,
         reports_starts: true,
     };
-    registry.lock().submit(id, Author::SERVER, &(command.clone(), &frame::encode(&command)), &mut None);
+    submit(registry, id, &command);
     id
 }
 
-/// Applies the first batch, with an answer to each of its `copies` of a `Consume` command.
+/// Applies the open batch, with an answer to each of its `copies` of a `Consume` command.
 fn answer_consumes(registry: &SessionRegistry, copies: usize) {
-    assert_eq!(proposed(registry).len(), copies);
-    registry.effect(&Effect::Batch { origin: ORIGIN, sequence: 1, outcome: BatchOutcome::Applied });
+    assert_eq!(apply(registry).len(), copies);
     for _ in 0..copies {
         let response = Response::Consuming { consumer: CONSUMER, lease_ms: 1 };
         registry.effect(&Effect::Responded { origin: ORIGIN, principal: Principal(0), request_id: 6, response });

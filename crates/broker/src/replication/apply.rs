@@ -63,7 +63,7 @@ impl crate::raft::ApplyListener for EffectRouter {
         self.clock.record_applied(state.stamp(), id.leader_id.term);
         self.record_entry(state);
         let mut registry = self.registry.lock();
-
+        registry.forget_applied_routes();
         registry.wake();
         let presence = registry.journal.applied(id.index);
         // Wake the forwarder only if it can send a batch or must update its resend timer.
