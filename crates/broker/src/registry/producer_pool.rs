@@ -143,8 +143,11 @@ impl SessionRegistry {
         }
     }
 
-    /// Returns the ids of the pooled producers.
+    /// Returns the ids of the pooled producers in ascending order.
     pub fn pooled_producer_ids(&self) -> Vec<u64> {
-        self.pool.lock().producers.values().filter_map(|(_, producer)| Some(producer.id()?.0)).collect()
+        let mut ids: Vec<_> =
+            self.pool.lock().producers.values().filter_map(|(_, producer)| Some(producer.id()?.0)).collect();
+        ids.sort_unstable();
+        ids
     }
 }
