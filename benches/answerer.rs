@@ -17,6 +17,7 @@ use std::rc::Rc;
 use bytes::{Bytes, BytesMut};
 use restante_proto::client::{ClientInfo, Delivery, DeliveryRun, OutcomeRun, REPLY_KIND, REQUEST_KIND, Reply, Request};
 use restante_proto::command::{self, Command};
+use restante_proto::consumer::{Attach, Attached};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
 use restante_proto::query::{Answer, Page, Query};
@@ -228,7 +229,7 @@ impl Session {
             Command::SendBatch { producer, sequence, to: Target::Client(to), sizes, .. } => {
                 self.send(state, *producer, *sequence, to, sizes, content)?;
             }
-            Command::Attach { request_id, name, .. } => {
+            Command::Attach(Attach { request_id, name, .. }) => {
                 let Some(inbox) = state.inboxes.get_mut(*name) else {
                     self.reject(*request_id, ErrorCode::NotRegistered);
                     return Some(());
@@ -237,15 +238,19 @@ impl Session {
                 inbox.consumer = Some(Rc::clone(&self.outbox));
                 let (registration, epoch) = (Id(inbox.id), Epoch(inbox.epoch));
                 let acked = Offset(inbox.last);
-                self.reply(&Reply::Attached { request_id: *request_id, registration, epoch, acked });
+                self.reply(&Reply::Attached {
+                    request_id: *request_id,
+                    attached: Attached::exclusive(registration, epoch, 0, acked),
+                });
             }
-            Command::Detach { request_id, registration, .. } => {
+            Command::Detach { request_id, consumer: registration, .. } => {
                 if let Some(inbox) = state.inboxes.values_mut().find(|inbox| inbox.id == registration.0) {
                     inbox.consumer = None;
                 }
                 self.reply(&Reply::Detached { request_id: *request_id });
             }
-            Command::Ack { registration, epoch, up_to, .. } => {
+            Command::Ack { registration, epoch, up_to, request_id, .. } => {
+                request_id.iter().for_each(|&request_id| self.reply(&Reply::Done { request_id }));
                 self.reply(&Reply::Acked { registration: *registration, epoch: *epoch, up_to: *up_to });
             }
             Command::Confirm { .. } => {}

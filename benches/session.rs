@@ -133,7 +133,10 @@ fn deliveries_and_acks(bencher: Bencher<'_, '_>) {
     let listening = || {
         attached(
             |session| session.attach(NOW, &name("recipient-1"), IN_FLIGHT as u32 * 2, 1),
-            |request_id| Reply::Attached { request_id, registration, epoch, acked: Offset(0) },
+            |request_id| Reply::Attached {
+                request_id,
+                attached: restante_proto::consumer::Attached::exclusive(registration, epoch, 0, Offset(0)),
+            },
         )
     };
     let mut content = BytesMut::new();

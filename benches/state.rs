@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use divan::counter::ItemsCount;
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, Attached, Link};
 use restante_proto::sharing::Target;
 use restante_proto::{Epoch, Offset, Origin, ProducerId, Quotas, RegistrationId, Sequence, Time};
 use restante_state::{Effect, Response, StateMachine};
@@ -68,8 +69,7 @@ fn ready() -> (StateMachine, ProducerId, Vec<RegistrationId>) {
         let (name, request_id) = (format!("recipient-{recipient}"), 10 + u128::from(recipient));
         writer.put(&Command::Register { request_id, name: &name, server: "a" }, b"");
         let prefetch = 1024;
-        let attach =
-            Command::Attach { request_id, name: &name, server: "a", expected: Epoch(0), resumes: None, prefetch };
+        let attach = Attach::inbox(request_id, &name, "a", prefetch).at(Epoch(0));
         writer.put(&attach, b"");
     }
     writer.end();
@@ -78,9 +78,10 @@ fn ready() -> (StateMachine, ProducerId, Vec<RegistrationId>) {
     for (index, entry) in writer.entries {
         let mut collect = |effect: Effect<'_>| match effect {
             Effect::Responded { response: Response::ProducerOpened { producer, .. }, .. } => opened = Some(producer),
-            Effect::Responded { response: Response::Attached { registration, .. }, .. } => {
-                registrations.push(registration)
-            }
+            Effect::Responded {
+                response: Response::Attached(Attached { link: Link { consumer: registration, .. }, .. }),
+                ..
+            } => registrations.push(registration),
             _ => {}
         };
         state.apply_entry(index, &entry, &mut collect).expect("a good entry");
@@ -99,7 +100,10 @@ fn ack(writer: &mut Writer, registrations: &[RegistrationId], sequence: u64) {
     // Recipients are served round-robin, so the offset follows from the sequence.
     let registration = registrations[(sequence % RECIPIENTS) as usize];
     let up_to = Offset((sequence - 1) / RECIPIENTS + 1);
-    writer.put(&Command::Ack { registration, epoch: Epoch(1), up_to, ranges: Vec::new() }, b"");
+    writer.put(
+        &Command::Ack { registration, epoch: Epoch(1), up_to, ranges: Vec::new(), request_id: None, name: None },
+        b"",
+    );
 }
 
 fn apply(state: &mut StateMachine, entries: &[(u64, Bytes)]) -> u64 {
@@ -178,7 +182,10 @@ fn runs_and_acks(bencher: divan::Bencher<'_, '_>) {
             &contents,
         );
         let (registration, up_to) = (registrations[0], Offset(sent + RUN));
-        writer.put(&Command::Ack { registration, epoch: Epoch(1), up_to, ranges: Vec::new() }, b"");
+        writer.put(
+            &Command::Ack { registration, epoch: Epoch(1), up_to, ranges: Vec::new(), request_id: None, name: None },
+            b"",
+        );
     }
     writer.end();
     bencher.counter(ItemsCount::new(COMMANDS)).with_inputs(|| ready().0).bench_local_refs(|state| {

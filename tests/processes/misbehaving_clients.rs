@@ -6,6 +6,7 @@ use bytes::BytesMut;
 use restante_client::{Client, Delivery, Error, SendError};
 use restante_proto::client::{DeliveryRun, REQUEST_KIND, Reply, Request, SendFailure};
 use restante_proto::command::{self, Command, Headers};
+use restante_proto::consumer::Attach;
 use restante_proto::limits;
 use restante_proto::{
     CLIENT_MAGIC, CLIENT_VERSIONS, ClusterId, Epoch, ErrorCode, Offset, PEER_MAGIC, ProducerId, SendOutcome,
@@ -227,12 +228,19 @@ async fn fenced_consumer_is_notified_and_its_acks_are_ignored() {
     let mut raw = Raw::welcome(&cluster.address(0));
     let (registration, epoch, acked) = raw.attach("bob", "a", Epoch(2), 10);
     assert_eq!((epoch, acked), (Epoch(3), Offset(1)));
-    let late = Command::Ack { registration, epoch: Epoch(2), up_to: Offset(6), ranges: Vec::new() };
+    let late = Command::Ack {
+        registration,
+        epoch: Epoch(2),
+        up_to: Offset(6),
+        ranges: Vec::new(),
+        request_id: None,
+        name: None,
+    };
     raw.command(&late, &[]);
     // The reply to a later command proves that the ack has been applied.
     raw.open_producer("alice");
     assert_eq!(backlog(&sender, "bob").await, 5);
-    let good = Command::Ack { registration, epoch, up_to: Offset(6), ranges: Vec::new() };
+    let good = Command::Ack { registration, epoch, up_to: Offset(6), ranges: Vec::new(), request_id: None, name: None };
     raw.command(&good, &[]);
     raw.open_producer("alice");
     assert_eq!(backlog(&sender, "bob").await, 0);
@@ -302,7 +310,10 @@ async fn lost_consumer_goes_offline_and_its_successor_resumes() {
             _ => None,
         });
     }
-    raw.command(&Command::Ack { registration, epoch, up_to: Offset(1), ranges: Vec::new() }, &[]);
+    raw.command(
+        &Command::Ack { registration, epoch, up_to: Offset(1), ranges: Vec::new(), request_id: None, name: None },
+        &[],
+    );
     raw.until("the ack", |reply, _| matches!(reply, Reply::Acked { .. }).then_some(()));
     let online = async || {
         let rows = sender.clients().await.unwrap();
@@ -352,8 +363,7 @@ async fn attach_naming_another_server_is_rejected() {
     let observer = registered(&cluster, &["bob"]).await;
     let mut raw = Raw::welcome(&cluster.address(0));
     let request_id = raw.request_id();
-    let elsewhere =
-        Command::Attach { request_id, name: "bob", server: "b", expected: Epoch(0), resumes: None, prefetch: 2 };
+    let elsewhere = Attach::inbox(request_id, "bob", "b", 2).at(Epoch(0));
     raw.command(&elsewhere, &[]);
     let error_code = raw.until("a rejection", |reply, _| match reply {
         Reply::Rejected { error_code, .. } => Some(error_code.clone()),

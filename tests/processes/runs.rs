@@ -197,7 +197,10 @@ fn runs_are_delivered_from_the_checkpoint_over_every_protocol() {
         assert!(runs.iter().flat_map(DeliveryRun::iter).all(|one| one.offset.0 == one.sequence.0), "{runs:?}");
         received.extend(payloads);
         let up_to = runs.last().expect("a frame has messages").last_offset();
-        raw.command(&Command::Ack { registration, epoch, up_to, ranges: Vec::new() }, &[]);
+        raw.command(
+            &Command::Ack { registration, epoch, up_to, ranges: Vec::new(), request_id: None, name: None },
+            &[],
+        );
     }
     assert_eq!(received, expected);
 }

@@ -65,7 +65,7 @@ pub use api::caller::Caller;
 pub use api::clients::{MoveOutcome, ServerSelector};
 pub use api::connections::{ConnectionPermit, Port, PushPermit};
 pub use api::error::RequestError;
-pub use api::inbox::{Attachment, InboxPage, PeekOptions};
+pub use api::inbox::{InboxPage, PeekOptions};
 pub use api::pipeline::{EventBatch, Overtake, Pipeline, Replier, SubmitError};
 pub use api::query::QueryResult;
 pub use api::queues::{ReceiveOptions, Received, Settled};

@@ -8,11 +8,11 @@ use rand::RngExt as _;
 use restante_broker::{Broker, Caller, NamespacePermit, Pipeline, Presented, RequestError, SessionEvent, SubmitError};
 use restante_proto::auth::{AuthFailure, Credentials, Secret};
 use restante_proto::client::Reply;
-use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, Attached, ConsumerSource, Transport};
 use restante_proto::permission::{Action, Kind};
 use restante_proto::session::{ASSIGNED_PREFIX, SessionState, Will, is_assigned_name};
 use restante_proto::sharing::{Address, Recipients};
-use restante_proto::{ErrorCode, Id, Name, frame};
+use restante_proto::{Epoch, ErrorCode, Name, frame};
 use restante_runtime as runtime;
 
 use crate::codec::{self, Encoder};
@@ -269,20 +269,15 @@ async fn open_session(
     is_clean: bool,
     will: Option<&(Will, bytes::Bytes)>,
 ) -> Result<(SessionState, Vec<SessionEvent>), Refused> {
-    let (mut expected, mut request_id) = (Id(0), terms.request_id);
+    let (mut expected, mut request_id) = (Epoch(0), terms.request_id);
+    let source =
+        ConsumerSource::Session { is_clean, expiry_ms: terms.expiry_ms, will: will.map(|it| Box::new(it.0.clone())) };
+    // An ack takes a commit to free its slot, so the window needs as many again to stay full.
+    let prefetch = (2 * terms.window).max(64) as u32;
     'attempts: loop {
         request_id = request_id.wrapping_sub(1);
-        let command = frame::encode(&Command::OpenSession {
-            request_id,
-            name: &terms.client,
-            server: &terms.server,
-            expected,
-            is_clean,
-            expiry_ms: terms.expiry_ms,
-            // An ack takes a commit to free its slot, so the window needs as many again to stay full.
-            prefetch: (2 * terms.window).max(64) as u32,
-            will: will.map(|(will, _)| will.clone()),
-        });
+        let attach = Attach::new(request_id, &terms.client, source.clone(), Transport::Push(&terms.server), prefetch);
+        let command = frame::encode(&attach.at(expected));
         let content = will.map_or(&[][..], |(_, content)| content);
         if let Err(SubmitError::Rejected(code)) = pipeline.submit(&[[&command, content].concat().into()]).await {
             return Err(code.into());
@@ -291,9 +286,11 @@ async fn open_session(
             let mut events = std::mem::take(&mut pipeline.take_replies().events).into_iter();
             while let Some(SessionEvent { reply, .. }) = events.next() {
                 match reply {
-                    Reply::SessionOpened { session, .. } => return Ok((*session, events.collect())),
+                    Reply::Attached { attached: Attached { session: Some(session), .. }, .. } => {
+                        return Ok((*session, events.collect()));
+                    }
                     Reply::Rejected { error_code: ErrorCode::EpochMismatch { current }, .. } if events.len() == 0 => {
-                        expected = Id(current.0);
+                        expected = current;
                         continue 'attempts;
                     }
                     Reply::Rejected { error_code: ErrorCode::EpochMismatch { .. }, .. } => {

@@ -10,12 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use super::auth::{Credentials, Secret, TokenId};
 use super::cluster::ClusterView;
+use super::consumer::{Attached, Link};
 use super::frame;
 use super::operation::Outcome;
 use super::query::{Answer, Query};
 use super::queue::{History, LeaseStatus, Tags};
 use super::quota::ClusterQuota;
-use super::session::{Copied, SessionState};
+use super::session::Copied;
 use super::sharing::{DeliveryOutcome, DeliveryReceipt};
 pub use super::status::{DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, ServerInfo, Status, StatusDetail};
 use super::time::Timestamp;
@@ -251,18 +252,15 @@ pub enum Reply {
         /// Why the send failed.
         reason: SendFailure,
     },
-    /// The client is now the inbox's consumer.
+    /// The consumer is attached. If its messages are pushed, all that it has not acked follow, including those that it
+    /// received over an earlier connection.
     Attached {
         /// The request being answered.
         request_id: RequestId,
-        /// The inbox.
-        registration: RegistrationId,
-        /// The consumer's epoch.
-        epoch: Epoch,
-        /// The ack floor: all offsets up to this one are acked.
-        acked: Offset,
+        /// The consumer.
+        attached: Attached,
     },
-    /// The client is no longer the inbox's consumer.
+    /// The consumer has detached.
     Detached {
         /// The request being answered.
         request_id: RequestId,
@@ -313,7 +311,7 @@ pub enum Reply {
         /// The cluster as the server sees it.
         status: Box<Status>,
     },
-    /// An administrative request succeeded.
+    /// A request without a result succeeded.
     Done {
         /// The request being answered.
         request_id: RequestId,
@@ -382,16 +380,6 @@ pub enum Reply {
         /// The messages that belong to the answer, in order.
         messages: Vec<DeliveryRun>,
     },
-    /// Reply to [`super::command::Command::Consume`]. All of the consumer's running leases follow, including those that
-    /// it received over an earlier connection.
-    Consuming {
-        /// The request being answered.
-        request_id: RequestId,
-        /// The consumer's id.
-        consumer: ConsumerId,
-        /// The current duration of its leases, in milliseconds.
-        lease_ms: u64,
-    },
     /// Delivers leased messages. Their contents follow this header, concatenated.
     Leased {
         /// The consumer.
@@ -417,14 +405,9 @@ pub enum Reply {
         /// The leases.
         tags: Tags,
     },
-    /// This connection no longer serves the queue consumer, which was lost, has ended, or resumed elsewhere. The client
-    /// finds out which by resuming it.
-    ConsumerDetached {
-        /// The consumer.
-        consumer: ConsumerId,
-        /// The `connection` of the command that attached it here.
-        connection: u32,
-    },
+    /// This connection no longer serves the consumer, which was lost, has ended, or resumed elsewhere. The client finds
+    /// out which by resuming it.
+    ConsumerDetached(Link),
     /// Reply to [`Request::CreateToken`].
     TokenCreated {
         /// The request being answered.
@@ -462,13 +445,6 @@ pub enum Reply {
         request_id: RequestId,
         /// The state of the cluster.
         view: Box<ClusterView>,
-    },
-    /// Answers an `OpenSession` command. Deliveries from the inbox follow.
-    SessionOpened {
-        /// The request.
-        request_id: RequestId,
-        /// The session.
-        session: Box<SessionState>,
     },
     /// Answers an `UpdateSession` command. It precedes the delivery of what that has copied.
     SessionUpdated {

@@ -12,14 +12,15 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::auth::Actor;
+use super::consumer::{Attach, Link};
 use super::frame;
 use super::operation::Operation;
 use super::queue::{Settlement, Tags};
 use super::quota::ClusterQuota;
-use super::session::{SessionChange, Will};
+use super::session::SessionChange;
 use super::sharing::{ClientUpdate, SendOptions, Target};
 use super::types::{
-    ConsumerId, Epoch, InboxQuota, Offset, ProducerId, Quotas, RegistrationId, RequestId, Sequence, Tag, Time,
+    ConsumerId, Epoch, Id, InboxQuota, Offset, ProducerId, Quotas, RegistrationId, RequestId, Sequence, Tag, Time,
 };
 use super::version::FeatureLevel;
 
@@ -44,12 +45,17 @@ pub enum Command<'a> {
     Ack {
         /// The inbox.
         registration: RegistrationId,
-        /// The consumer's epoch. An ack from any other epoch than the current one is ignored.
+        /// The consumer's epoch. An ack from any other epoch than the current one is rejected.
         epoch: Epoch,
         /// Acks all offsets up to and including this one.
         up_to: Offset,
         /// Ascending, disjoint ranges above `up_to`; at most [`crate::limits::ACK_RANGES_MAX`].
         ranges: Vec<(Offset, Offset)>,
+        /// Asks for a reply. Without it, an ack that is rejected is ignored.
+        request_id: Option<RequestId>,
+        /// The inbox's client, if the caller polls. Whoever may consume that inbox can then ack, unless its messages are
+        /// pushed to a consumer. Without a name, only the user who attached can.
+        name: Option<&'a str>,
     },
     /// Confirms publish acks for a producer that has nothing more to send.
     Confirm {
@@ -90,33 +96,19 @@ pub enum Command<'a> {
         /// The producer to close.
         producer: ProducerId,
     },
-    /// Attaches as the inbox's consumer, fencing the consumer at epoch `expected`.
-    Attach {
-        /// Identifies the request. A retry returns the same attachment while it lasts.
-        request_id: RequestId,
-        /// The inbox's owner.
-        name: &'a str,
-        /// The server that the consumer is connected to.
-        server: &'a str,
-        /// The inbox's epoch as known to the client, initially 0. A mismatch is rejected with the current epoch, so a
-        /// delayed copy of this command cannot fence a newer consumer.
-        expected: Epoch,
-        /// Set if the same process held epoch `expected` of this registration. No other process has seen the pending
-        /// messages, so none are newly marked as redelivered. Rejected if the name now has a different registration.
-        resumes: Option<RegistrationId>,
-        /// Maximum number of unacked deliveries.
-        prefetch: u32,
-    },
-    /// Detaches the consumer gracefully.
+    /// Adds a consumer or resumes one. See [`crate::consumer`].
+    Attach(#[serde(borrow)] Attach<'a>),
+    /// Ends the consumer of an inbox or a queue gracefully. Succeeds if it has already ended, unless it was fenced.
     Detach {
         /// Identifies the request.
         request_id: RequestId,
-        /// The inbox.
-        registration: RegistrationId,
+        /// The [`Link::consumer`].
+        consumer: Id,
         /// The consumer's epoch.
         epoch: Epoch,
-        /// The last offset handed to the application, or `None` if unknown.
-        delivered: Option<Offset>,
+        /// The last offset or tag handed to the application, or `None` if unknown. Later messages count as never
+        /// delivered.
+        delivered: Option<u64>,
     },
     /// Assigns a replica id to a server's disk, or updates the server's address.
     Join {
@@ -131,16 +123,16 @@ pub enum Command<'a> {
     SetQuotas(Quotas),
     /// Makes the leader stamp an entry. Proposed only when a timer is due or UTC was corrected.
     Tick,
-    /// Reports that a server lost a consumer's connection. Proposed by servers; has no reply. Ignored unless the
-    /// consumer is still attached on that server, so a delayed copy cannot affect a consumer that has reconnected
-    /// elsewhere.
+    /// Reports that a server lost a consumer's connection. Proposed by servers; has no reply. Ignored unless that is
+    /// still the consumer's connection, so a delayed copy cannot affect a consumer that has resumed.
     ConsumerLost {
-        /// The inbox.
-        registration: RegistrationId,
-        /// The consumer's epoch.
-        epoch: Epoch,
-        /// The server that lost the connection.
+        /// The connection.
+        link: Link,
+        /// The server that held it.
         server: &'a str,
+        /// Whether the client closed it, which suggests that its process has died and shortens a queue's grace period.
+        /// Otherwise the server closed it or restarted, and the client needs time to find another one.
+        closed_by_client: bool,
     },
     /// Adds a server to the cluster. Idempotent. Proposed by a server on behalf of an operator.
     AddServer {
@@ -180,37 +172,6 @@ pub enum Command<'a> {
         to: Vec<&'a str>,
         /// The command is ignored after this time, because the failed server may be back by then.
         until: Time,
-    },
-    /// Attaches a consumer that has no session and may use any server. Proposed by servers for sessionless clients.
-    AttachSessionless {
-        /// Identifies the request. A retry returns the same attachment while it lasts.
-        request_id: RequestId,
-        /// The inbox's owner.
-        name: &'a str,
-        /// The required registration, or `None` for the current holder of the name.
-        registration: Option<RegistrationId>,
-        /// The inbox's epoch as known to the client. See [`Self::Attach`].
-        expected: Epoch,
-        /// Maximum number of unacked messages that the consumer is shown.
-        prefetch: u32,
-        /// The server that holds the consumer's stream, if it attaches over one. See [`Self::StreamOpened`].
-        stream: Option<&'a str>,
-    },
-    /// Acks for a sessionless consumer, or on an inbox without a consumer. Unlike [`Self::Ack`], it has a reply: the
-    /// new ack floor or an error. Proposed by servers for sessionless clients.
-    AckSessionless {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The inbox's owner.
-        name: &'a str,
-        /// The inbox.
-        registration: RegistrationId,
-        /// The inbox's current epoch.
-        epoch: Epoch,
-        /// Acks all offsets up to and including this one.
-        up_to: Offset,
-        /// Ranges above `up_to`, as in [`Self::Ack`].
-        ranges: Vec<(Offset, Offset)>,
     },
     /// Drains or undrains a server. Idempotent. Proposed by a server on behalf of an operator.
     SetDrained {
@@ -275,17 +236,6 @@ pub enum Command<'a> {
         #[serde(borrow)]
         change: ClientUpdate<'a>,
     },
-    /// Reports that a sessionless consumer reads over a stream (a WebSocket or server-sent events), which puts its
-    /// client online until [`Self::ConsumerLost`]. Proposed by servers; has no reply. Ignored unless a sessionless
-    /// consumer is attached at `epoch`.
-    StreamOpened {
-        /// The inbox.
-        registration: RegistrationId,
-        /// The consumer's epoch.
-        epoch: Epoch,
-        /// The server that holds the stream.
-        server: &'a str,
-    },
     /// Asks for the elapsed time of the entry that carries it, from which a client computes a
     /// [`SendOptions::deadline`]. It goes through the log because only the leader knows the time.
     ReadClock {
@@ -336,28 +286,6 @@ pub enum Command<'a> {
         /// The operation.
         operation: Operation,
     },
-    /// Adds a consumer to a queue, or resumes one on a new connection. Until it is closed or lost, the queue leases
-    /// messages to it whenever it holds fewer than `prefetch`.
-    Consume {
-        /// Identifies the consumer: retries and resumptions repeat it.
-        request_id: RequestId,
-        /// The queue's name.
-        queue: &'a str,
-        /// The server that the consumer is connected to.
-        server: &'a str,
-        /// Increases with every copy of this command that the consumer sends. An older copy is rejected, so that it
-        /// cannot move the consumer back to a connection that it has left.
-        connection: u32,
-        /// The consumer's id, once it is known. If that consumer has ended, no new one is added.
-        resumes: Option<ConsumerId>,
-        /// Maximum number of leases.
-        prefetch: u32,
-        /// The duration of its leases in milliseconds, or `None` for the queue's.
-        lease_ms: Option<u64>,
-        /// Whether the consumer reports which messages it has started; see [`Self::Settle`]. Otherwise every message
-        /// counts as started once it is leased.
-        reports_starts: bool,
-    },
     /// Leases the messages that are ready now, if any, to a new consumer that has no connection. Its leases end only
     /// by [`Self::Settle`] or at their deadline. Proposed by servers for sessionless clients.
     Receive {
@@ -386,27 +314,6 @@ pub enum Command<'a> {
         /// Ascending, disjoint ranges; at most [`crate::limits::SETTLEMENTS_MAX`].
         settlements: Vec<(Tags, Settlement)>,
     },
-    /// Ends a queue consumer. Its leases up to `started` count an attempt, and the others count as never delivered.
-    /// Succeeds if it has already ended.
-    CloseConsumer {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The consumer.
-        consumer: ConsumerId,
-        /// As in [`Self::Settle`].
-        started: Tag,
-    },
-    /// Reports that a server lost a queue consumer's connection, which starts its grace period. Proposed by servers;
-    /// has no reply. Ignored unless that is still the consumer's connection.
-    QueueConsumerLost {
-        /// The consumer.
-        consumer: ConsumerId,
-        /// The `connection` of its [`Self::Consume`].
-        connection: u32,
-        /// Whether the client closed the connection, which suggests that its process has died. Otherwise the server
-        /// closed it or restarted, and the client needs time to find another one.
-        closed_by_client: bool,
-    },
     /// Says on whose behalf the following commands of its batch are applied. Before the first of these, that is the
     /// server itself, in the namespace of the batch's header. Inserted by servers; has no reply and takes no id.
     ActAs(Actor),
@@ -429,26 +336,6 @@ pub enum Command<'a> {
         request_id: RequestId,
         /// The new values.
         changes: Vec<ClusterQuota>,
-    },
-    /// Opens a connection to a client's [session](crate::session). The content of the will follows this header.
-    OpenSession {
-        /// Identifies the request. A retry is rejected, because `expected` is out of date by then.
-        request_id: RequestId,
-        /// The client's name.
-        name: &'a str,
-        /// The server that the client is connected to.
-        server: &'a str,
-        /// The producer of the session's latest connection, or 0 if there is no session. A mismatch is rejected with
-        /// the current one as an epoch, so a delayed copy of this command cannot fence a newer connection.
-        expected: ProducerId,
-        /// Whether to end an existing session and start a new one.
-        is_clean: bool,
-        /// How long the session outlives the connection, in milliseconds, or `None` if it never expires.
-        expiry_ms: Option<u64>,
-        /// Maximum number of unacked deliveries.
-        prefetch: u32,
-        /// What to publish when the connection ends.
-        will: Option<Will>,
     },
     /// Changes a session. Rejected once its connection has ended.
     UpdateSession {
@@ -477,7 +364,7 @@ impl<'a> Command<'a> {
     /// The feature level that the cluster must have reached before this command may enter its log.
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
-            Command::OpenSession { .. } | Command::UpdateSession { .. } => FeatureLevel::SESSIONS,
+            Command::UpdateSession { .. } => FeatureLevel::SESSIONS,
             Command::SendWithOptions { options, .. } if options.uses_sessions() => FeatureLevel::SESSIONS,
             Command::Send { .. }
             | Command::Ack { .. }
@@ -486,7 +373,7 @@ impl<'a> Command<'a> {
             | Command::Deregister { .. }
             | Command::OpenProducer { .. }
             | Command::CloseProducer { .. }
-            | Command::Attach { .. }
+            | Command::Attach(_)
             | Command::Detach { .. }
             | Command::Join { .. }
             | Command::SetQuotas(_)
@@ -496,25 +383,19 @@ impl<'a> Command<'a> {
             | Command::RemoveServer { .. }
             | Command::AssignServer { .. }
             | Command::ReassignClients { .. }
-            | Command::AttachSessionless { .. }
-            | Command::AckSessionless { .. }
             | Command::SetDrained { .. }
             | Command::SendWithOptions { .. }
             | Command::CollectReceipts { .. }
             | Command::CreateTopic { .. }
             | Command::DeleteTopic { .. }
             | Command::UpdateClient { .. }
-            | Command::StreamOpened { .. }
             | Command::ReadClock { .. }
             | Command::SetInboxQuota { .. }
             | Command::SendBatch { .. }
             | Command::DeclareFeatureLevel { .. }
             | Command::Operate { .. }
-            | Command::Consume { .. }
             | Command::Receive { .. }
             | Command::Settle { .. }
-            | Command::CloseConsumer { .. }
-            | Command::QueueConsumerLost { .. }
             | Command::ActAs(_)
             | Command::DenySends { .. }
             | Command::RaiseFeatureLevel { .. } => FeatureLevel::INITIAL,
@@ -543,41 +424,34 @@ impl<'a> Command<'a> {
             | Command::Deregister { request_id, .. }
             | Command::OpenProducer { request_id, .. }
             | Command::CloseProducer { request_id, .. }
-            | Command::Attach { request_id, .. }
+            | Command::Attach(Attach { request_id, .. })
             | Command::Detach { request_id, .. }
             | Command::AddServer { request_id, .. }
             | Command::RemoveServer { request_id, .. }
             | Command::AssignServer { request_id, .. }
-            | Command::AttachSessionless { request_id, .. }
-            | Command::AckSessionless { request_id, .. }
             | Command::SetDrained { request_id, .. }
             | Command::SetInboxQuota { request_id, .. }
             | Command::UpdateQuotas { request_id, .. }
             | Command::ReadClock { request_id }
             | Command::Operate { request_id, .. }
-            | Command::Consume { request_id, .. }
             | Command::Receive { request_id, .. }
             | Command::Settle { request_id, .. }
-            | Command::CloseConsumer { request_id, .. }
             | Command::CreateTopic { request_id, .. }
             | Command::DeleteTopic { request_id, .. }
-            | Command::OpenSession { request_id, .. }
             | Command::UpdateSession { request_id, .. }
             | Command::UpdateClient { request_id, .. } => Some(*request_id),
+            Command::Ack { request_id, .. } => *request_id,
             Command::Join { disk, .. } => Some(*disk),
             Command::Send { .. }
             | Command::SendBatch { .. }
             | Command::SendWithOptions { .. }
             | Command::CollectReceipts { .. }
-            | Command::Ack { .. }
             | Command::Confirm { .. }
             | Command::SetQuotas(_)
             | Command::Tick
             | Command::ConsumerLost { .. }
-            | Command::StreamOpened { .. }
             | Command::DeclareFeatureLevel { .. }
             | Command::RaiseFeatureLevel { .. }
-            | Command::QueueConsumerLost { .. }
             | Command::ActAs(_)
             | Command::DenySends { .. }
             | Command::ReassignClients { .. } => None,

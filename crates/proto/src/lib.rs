@@ -9,6 +9,7 @@
 //! * [`cluster`]: the view of a whole cluster, with its health, problems and events.
 //! * [`peer`]: frames between servers.
 //! * [`sharing`]: recipients, send options, inbox settings and delivery receipts.
+//! * [`consumer`]: how consumers attach, are lost and resume.
 //! * [`queue`]: queue settings, leases, acks and nacks.
 //! * [`retention`]: retained topics and the places from which they are read.
 //! * [`operation`] and [`query`]: changes to, and reads of, queues, retained topics and scheduled messages.
@@ -26,6 +27,7 @@ pub mod batch;
 pub mod client;
 pub mod cluster;
 pub mod command;
+pub mod consumer;
 pub mod frame;
 pub mod history;
 pub mod idempotency;

@@ -102,15 +102,6 @@ pub enum Operation {
         /// The retention. `None` deletes the retained messages and the cursors.
         retention: Option<Retention>,
     },
-    /// Makes the caller the consumer of a named cursor, and fences the previous one. Returns [`Outcome::Cursor`].
-    OpenCursor {
-        /// The retained topic.
-        topic: Name,
-        /// The cursor's name.
-        name: Name,
-        /// Where the cursor starts if it does not exist yet.
-        start: Start,
-    },
     /// Moves a cursor forwards or backwards, or creates it. Its consumer must open it again. Returns
     /// [`Outcome::Cursor`].
     MoveCursor {
@@ -179,7 +170,7 @@ pub enum Outcome {
     },
     /// The message was released, will be retried, or was dead-lettered.
     Nacked(LeaseStatus),
-    /// The cursor was opened or moved.
+    /// The cursor was moved.
     Cursor {
         /// The cursor's new epoch.
         epoch: Epoch,

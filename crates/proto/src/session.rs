@@ -1,13 +1,13 @@
 //! Client sessions: the state that the cluster keeps for a client that keeps none itself, such as an MQTT client.
 //!
-//! A session belongs to a client and its inbox. [`Command::OpenSession`] registers the client if necessary, attaches to
-//! the inbox and opens a producer, all at once, and fences the session's previous connection. The producer then
+//! A session belongs to a client and its inbox. [`ConsumerSource::Session`] registers the client if necessary, attaches
+//! to the inbox and opens a producer, all at once, and fences the session's previous connection. The producer then
 //! identifies the connection in every [`SessionChange`].
 //!
 //! When the connection ends, the session publishes its will and waits for its expiry. An expired session is removed with
 //! its subscriptions, and with the client's registration if it created that.
 //!
-//! [`Command::OpenSession`]: crate::command::Command::OpenSession
+//! [`ConsumerSource::Session`]: crate::consumer::ConsumerSource::Session
 
 use serde::{Deserialize, Serialize};
 

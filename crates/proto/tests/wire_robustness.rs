@@ -105,7 +105,10 @@ fn sample() -> impl Strategy<Value = Vec<u8>> {
         vec(any::<(u64, u64)>(), 0..100).prop_map(move |ranges| encode(&|buffer| {
             let ranges = ranges.iter().map(|&(a, b)| (Offset(a), Offset(b))).collect();
             let (registration, epoch, up_to) = (Id(1), Epoch(1), Offset(1));
-            frame::put_postcard(buffer, &Command::Ack { registration, epoch, up_to, ranges });
+            frame::put_postcard(
+                buffer,
+                &Command::Ack { registration, epoch, up_to, ranges, request_id: None, name: None },
+            );
         })),
         vec((any::<u64>(), ".{0,20}"), 0..20).prop_map(move |nacks| encode(&|buffer| {
             let nack = |(tag, reason): (u64, String)| (Tag(tag).into(), Settlement::Nack(Nack::DeadLetter { reason }));

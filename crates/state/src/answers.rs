@@ -233,22 +233,12 @@ impl StateMachine {
             principal: consumer.principal,
             queue_name: self.owner_of(consumer.queue).map(|key| self.registry.get(key).name.clone()),
             queue: self.owner_of(consumer.queue).map(|key| self.registry.get(key).id),
-            connection: consumer.server().map(|server| (server.clone(), consumer.connection)),
+            connection: consumer.server().map(|server| (server.clone(), consumer.attachment.connection)),
             has_ended: consumer.has_ended(),
             last_tag: Tag(consumer.last_tag),
             held: consumer.held,
             lease_ms: self.lease_ms(consumer),
         })
-    }
-
-    /// The queue consumers that are connected to `server`, after the consumer `after`, each with its `connection`.
-    pub fn queue_consumers_at(
-        &self,
-        server: &str,
-        after: Option<ConsumerId>,
-    ) -> impl Iterator<Item = (ConsumerId, u32)> {
-        let ids = self.consumers.connected_to(server, after.map_or(Id(0), |id| self.id_base.strip(id)));
-        ids.filter_map(|id| Some((self.id_base.apply(id), self.consumers.get(id)?.connection)))
     }
 
     /// The messages that a consumer holds, from the tag `from` on and in tag order. They are limited to `max_messages`,
@@ -297,7 +287,7 @@ impl StateMachine {
             let (ready, in_flight, blocked) = (destination.ready(), queue.in_flight, queue.blocked);
             return Ok(Stats { ready, in_flight, blocked, consumers, ..common });
         }
-        let consumer = inbox.consumer().filter(|consumer| consumer.connected);
+        let consumer = inbox.consumer.as_ref().filter(|consumer| consumer.is_receiving());
         let in_flight = inbox.backlog().min(consumer.map_or(0, |consumer| consumer.prefetch.into()));
         Ok(Stats { ready: inbox.backlog() - in_flight, in_flight, consumers: consumer.is_some().into(), ..common })
     }
@@ -323,7 +313,7 @@ impl StateMachine {
         Some(ConsumerInfo {
             id: self.id_base.apply(id),
             server: consumer.server().cloned(),
-            prefetch: consumer.prefetch,
+            prefetch: consumer.attachment.prefetch,
             in_flight: consumer.held,
             delivered: consumer.last_tag,
             stalled_ms: if consumer.held > 0 { now.0.saturating_sub(consumer.progress_at.0) } else { 0 },
@@ -351,7 +341,8 @@ impl StateMachine {
         let ready = cursor.lag(topic);
         counters.received = counters.acked.saturating_add(ready);
         rates.received_per_minute = topic.meter.rates(now).received_per_minute;
-        let (oldest_age_ms, consumers) = (self.age_after(topic, cursor.position, now)?, cursor.is_open.into());
+        let (oldest_age_ms, consumers) =
+            (self.age_after(topic, cursor.position, now)?, cursor.consumer.is_some().into());
         Ok(CursorInfo {
             name: name.clone(),
             bookmark: Bookmark { log: topic.id, after: Offset(cursor.position) },

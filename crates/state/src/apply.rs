@@ -246,23 +246,17 @@ impl StateMachine {
                 let send = SendWithOptions { producer, sequence, confirmed, to, options, content, payload };
                 self.send_with_options(context, send, emit)?;
             }
-            Command::QueueConsumerLost { consumer, connection, closed_by_client } => {
-                self.lose_consumer(self.id_base.strip(consumer), Some(connection), closed_by_client, emit)
-            }
             Command::CollectReceipts { producer, up_to } => self.collect_receipts(context, producer, up_to, emit),
-            Command::Ack { registration, epoch, up_to, ranges } => {
-                if let Some(key) = self.attached_inbox(context, registration, epoch) {
+            Command::Ack { registration, epoch, up_to, ranges, request_id: None, name } => {
+                if let Ok(key) = self.inbox_to_ack(context, registration, epoch, name) {
                     self.apply_ack(key, up_to, &ranges, emit)?;
                 }
             }
             Command::DenySends { producer, sequence, confirmed, count } => {
                 self.deny_sends(context, producer, sequence, confirmed, count, emit)
             }
-            Command::ConsumerLost { registration, epoch, server } => {
-                self.consumer_lost(registration, epoch, server, emit)?
-            }
-            Command::StreamOpened { registration, epoch, server } => {
-                self.stream_opened(registration, epoch, server, emit)
+            Command::ConsumerLost { link, server, closed_by_client } => {
+                self.consumer_lost(link, server, closed_by_client, emit)?
             }
             Command::Confirm { producer, confirmed } => {
                 if let Some(key) = self.producers.own_key(producer, context.principal()) {

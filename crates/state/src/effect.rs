@@ -1,9 +1,10 @@
 //! The effects of applying a log entry.
 
 use restante_proto::client::{PresenceEvent, SendFailure};
+use restante_proto::consumer::{Attached, Link};
 use restante_proto::operation::Outcome;
 use restante_proto::queue::{LeaseStatus, Tags};
-use restante_proto::session::{Copied, SessionState};
+use restante_proto::session::Copied;
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{
     ConsumerId, Epoch, ErrorCode, Id, Name, NamespaceId, Offset, Origin, ProducerId, RegistrationId, ReplicaId,
@@ -80,16 +81,6 @@ pub enum Effect<'a> {
         /// The current epoch, or `None` if the registration ended.
         by: Option<Epoch>,
     },
-    /// A consumer is no longer attached on a server: its connection was lost, or its attach request was retried through
-    /// another server. That server must stop delivering, because further deliveries would not be marked as redelivered.
-    ConsumerLost {
-        /// The inbox.
-        registration: RegistrationId,
-        /// The consumer's epoch, which remains current.
-        epoch: Epoch,
-        /// The server that the consumer was attached on.
-        server: Name,
-    },
     /// A producer was closed explicitly, by its idle timeout or by deregistration.
     ProducerClosed {
         /// Who had opened it.
@@ -137,13 +128,12 @@ pub enum Effect<'a> {
         /// The leases.
         tags: Tags,
     },
-    /// A queue consumer has left a connection: it was lost, has ended, or resumed on another one.
+    /// A consumer has left a link: it was lost, has ended, or resumed on another one. The server must stop delivering
+    /// over it. A fenced consumer gets [`Self::Fenced`] instead.
     ConsumerDetached {
-        /// The consumer.
-        consumer: ConsumerId,
-        /// The `connection` of the command that had attached it.
-        connection: u32,
-        /// The server that held the connection.
+        /// The link.
+        link: Link,
+        /// The server that held it.
         server: Name,
     },
     /// A long poll on a queue or a retained topic should look again: the queue has messages that no consumer has taken,
@@ -207,15 +197,8 @@ pub enum Response {
     },
     /// The producer is closed.
     ProducerClosed,
-    /// The requester is now the inbox's consumer.
-    Attached {
-        /// The inbox.
-        registration: RegistrationId,
-        /// The consumer's epoch.
-        epoch: Epoch,
-        /// The ack floor.
-        acked: Offset,
-    },
+    /// The consumer is attached, or a `Receive` has been given its leases.
+    Attached(Attached),
     /// The consumer has detached.
     Detached,
     /// The server's disk has a replica id.
@@ -232,7 +215,7 @@ pub enum Response {
         /// The client's registration.
         registration: RegistrationId,
     },
-    /// The sessionless ack was applied.
+    /// The ack was applied.
     Acked {
         /// The inbox.
         registration: RegistrationId,
@@ -247,13 +230,6 @@ pub enum Response {
     Clock(Time),
     /// An operation succeeded.
     Operated(Outcome),
-    /// The queue consumer is attached, or the sessionless receive has been given its leases.
-    Consuming {
-        /// The consumer's id.
-        consumer: ConsumerId,
-        /// The duration of its leases in milliseconds; 0 if it has ended.
-        lease_ms: u64,
-    },
     /// The settlements were applied.
     Settled {
         /// The duration of the consumer's leases in milliseconds; 0 if it had ended.
@@ -261,8 +237,6 @@ pub enum Response {
         /// The status of every tag in the command.
         statuses: Vec<(Tags, LeaseStatus)>,
     },
-    /// The requester is now the session's connection, and the consumer of its inbox.
-    SessionOpened(Box<SessionState>),
     /// The session was changed.
     SessionUpdated(Box<Copied>),
     /// The command succeeded and has no result.

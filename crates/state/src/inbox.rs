@@ -5,24 +5,11 @@
 
 use std::io;
 
-use restante_proto::{Epoch, Name, Offset, RequestId, limits};
+use restante_proto::{Epoch, Name, Offset};
 use serde::{Deserialize, Serialize};
 
+use super::attachment::Attachment;
 use super::log::{Log, Spans};
-
-/// An inbox's consumer.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Consumer {
-    pub request_id: RequestId,
-    /// Whether the consumer is believed to be connected. A disconnected consumer may return with the same request id.
-    /// Always true for a sessionless consumer.
-    pub connected: bool,
-    pub prefetch: u32,
-    /// The server that holds the consumer's session; `None` for a sessionless consumer.
-    pub server: Option<Name>,
-    /// The server that holds a sessionless consumer's WebSocket or event stream, while it has one.
-    pub stream: Option<Name>,
-}
 
 /// One registration's pending messages and its consumer.
 #[derive(Debug, Default)]
@@ -31,7 +18,7 @@ pub(super) struct Inbox {
     pub usage: Usage,
     pub retained: Retained,
     epoch: Epoch,
-    consumer: Option<Consumer>,
+    pub consumer: Option<Attachment>,
     /// Messages up to this offset may have been seen by an earlier process, and are flagged as redelivered.
     redelivered_up_to: u64,
     /// Messages up to this offset may have reached the latest process over a lost connection. They become redeliveries
@@ -67,7 +54,7 @@ impl Inbox {
     /// An inbox as it was stored in a checkpoint. Set the public fields afterwards.
     pub fn restored(
         epoch: Epoch,
-        consumer: Option<Consumer>,
+        consumer: Option<Attachment>,
         redelivered_up_to: u64,
         possibly_seen_up_to: u64,
     ) -> Self {
@@ -117,10 +104,6 @@ impl Inbox {
         self.epoch
     }
 
-    pub fn consumer(&self) -> Option<&Consumer> {
-        self.consumer.as_ref()
-    }
-
     pub fn redelivered_up_to(&self) -> u64 {
         self.redelivered_up_to
     }
@@ -129,24 +112,21 @@ impl Inbox {
         self.possibly_seen_up_to
     }
 
-    /// Attaches `consumer` under the next epoch.
+    /// Attaches a new consumer under the next epoch.
     ///
-    /// The previous consumer may have seen up to its prefetch of pending messages. Those are marked as redelivered
-    /// unless the same process `resumes`.
-    pub fn attach(&mut self, spans: &Spans, consumer: Consumer, resumes: bool) -> io::Result<Epoch> {
+    /// The previous consumer may have seen up to its prefetch of pending messages. Marks those as redelivered, and returns
+    /// the offset up to which it did.
+    pub fn attach(&mut self, spans: &Spans, consumer: Attachment) -> io::Result<u64> {
         self.record_possibly_seen(spans)?;
-        if !resumes {
-            self.redelivered_up_to = self.redelivered_up_to.max(self.possibly_seen_up_to);
-            self.possibly_seen_up_to = 0;
-        }
+        self.redelivered_up_to = self.redelivered_up_to.max(self.possibly_seen_up_to);
         self.epoch.0 += 1;
-        self.consumer = Some(Consumer { prefetch: consumer.prefetch.clamp(1, limits::PREFETCH_MAX), ..consumer });
-        Ok(self.epoch)
+        self.consumer = Some(consumer);
+        Ok(std::mem::take(&mut self.possibly_seen_up_to))
     }
 
-    /// Detaches the consumer. `delivered` is the last offset that its process received, if known. The report is trusted
+    /// Takes the consumer. `delivered` is the last offset that its process received, if known. The report is trusted
     /// even after a lost connection, because no other consumer has attached in between.
-    pub fn detach(&mut self, spans: &Spans, delivered: Option<Offset>) -> io::Result<()> {
+    pub fn detach(&mut self, spans: &Spans, delivered: Option<Offset>) -> io::Result<Option<Attachment>> {
         match delivered {
             Some(offset) => {
                 self.redelivered_up_to = self.redelivered_up_to.max(offset.0.min(self.end()));
@@ -154,50 +134,22 @@ impl Inbox {
             }
             None => self.record_possibly_seen(spans)?,
         }
-        self.consumer = None;
-        Ok(())
+        Ok(self.consumer.take())
     }
 
     /// Whether a connected consumer is attached.
     pub fn is_attached(&self) -> bool {
-        self.consumer.as_ref().is_some_and(|consumer| consumer.connected)
+        self.consumer.as_ref().is_some_and(Attachment::is_receiving)
     }
 
     /// The server that holds the consumer's session or stream, if it has one. Its client is then online.
     pub fn connected_server(&self) -> Option<&Name> {
-        let consumer = self.consumer.as_ref().filter(|consumer| consumer.connected)?;
-        consumer.server.as_ref().or(consumer.stream.as_ref())
-    }
-
-    /// Records that the consumer's connection is gone, and returns whether it was a session. A sessionless consumer
-    /// stays attached, because it can go on through any server.
-    pub fn lose_connection(&mut self, spans: &Spans) -> io::Result<bool> {
-        if self.consumer.as_mut().is_none_or(|consumer| consumer.stream.take().is_some()) {
-            return Ok(false);
-        }
-        self.record_possibly_seen(spans)?;
-        if let Some(consumer) = &mut self.consumer {
-            consumer.connected = false;
-        }
-        Ok(true)
-    }
-
-    /// Records that a sessionless consumer has a stream on `server`. Returns `false` if there is no such consumer.
-    pub fn open_stream(&mut self, server: Name) -> bool {
-        let consumer = self.consumer.as_mut().filter(|consumer| consumer.server.is_none());
-        consumer.map(|consumer| consumer.stream = Some(server)).is_some()
-    }
-
-    /// Marks the consumer as connected like `retry`. Returns the previous server of its session if that differs.
-    pub fn reconnect_consumer(&mut self, retry: Consumer) -> Option<Name> {
-        let consumer = self.consumer.as_mut()?;
-        (consumer.connected, consumer.stream) = (true, retry.stream);
-        if consumer.server == retry.server { None } else { std::mem::replace(&mut consumer.server, retry.server) }
+        self.consumer.as_ref()?.server.as_ref()
     }
 
     /// Records that a connected consumer may have received its whole prefetch window.
     pub fn record_possibly_seen(&mut self, spans: &Spans) -> io::Result<()> {
-        if let Some(consumer) = self.consumer.as_ref().filter(|consumer| consumer.connected) {
+        if let Some(consumer) = self.consumer.as_ref().filter(|consumer| consumer.is_receiving()) {
             let window_end = self.log.nth_offset(spans, consumer.prefetch.into())?;
             self.possibly_seen_up_to = self.possibly_seen_up_to.max(self.redelivered_up_to).max(window_end);
         }
@@ -224,20 +176,20 @@ mod tests {
         }
     }
 
-    fn consumer(prefetch: u32) -> Consumer {
-        Consumer { request_id: 7, connected: true, prefetch, server: None, stream: None }
+    fn consumer(prefetch: u32) -> Attachment {
+        Attachment::polling(7, prefetch)
     }
 
     #[test]
     fn replacing_a_consumer_marks_its_prefetch_as_redelivered() {
         let (mut inbox, mut spans) = filled(5);
-        assert_eq!(inbox.attach(&spans, consumer(2), false).unwrap(), Epoch(1));
+        assert_eq!(inbox.attach(&spans, consumer(2)).unwrap(), 0);
         assert_eq!(inbox.redelivered_up_to(), 0);
         ack(&mut inbox, &mut spans, &[(1, 1), (3, 3)]);
         // The old consumer may have seen the first two pending messages, at offsets 2 and 4.
-        assert_eq!(inbox.attach(&spans, consumer(9), false).unwrap(), Epoch(2));
+        assert_eq!(inbox.attach(&spans, consumer(9)).unwrap(), 4);
         assert_eq!(inbox.redelivered_up_to(), 4);
-        inbox.attach(&spans, consumer(1), false).unwrap();
+        inbox.attach(&spans, consumer(1)).unwrap();
         assert_eq!(inbox.redelivered_up_to(), 5);
     }
 
@@ -246,33 +198,21 @@ mod tests {
         let (mut inbox, mut spans) = filled(9);
         ack(&mut inbox, &mut spans, &[(2, 2), (4, 5)]);
         for (prefetch, marked) in [(2, 0), (1, 3), (4, 3), (1, 7), (9, 7), (1, 9)] {
-            inbox.attach(&spans, consumer(prefetch), false).unwrap();
+            inbox.attach(&spans, consumer(prefetch)).unwrap();
             assert_eq!(inbox.redelivered_up_to(), marked, "{prefetch}");
         }
     }
 
     #[test]
-    fn resuming_does_not_mark_redeliveries() {
-        let (mut inbox, spans) = filled(5);
-        inbox.attach(&spans, consumer(4), false).unwrap();
-        inbox.attach(&spans, consumer(1), true).unwrap();
-        assert_eq!(inbox.redelivered_up_to(), 0);
-        inbox.detach(&spans, None).unwrap();
-        inbox.log.append(Span::single(Id(9)));
-        inbox.attach(&spans, consumer(1), false).unwrap();
-        assert_eq!(inbox.redelivered_up_to(), 4, "deliveries over the first connection count too");
-    }
-
-    #[test]
     fn a_clean_detach_marks_exactly_what_was_delivered() {
         let (mut inbox, spans) = filled(5);
-        inbox.attach(&spans, consumer(4), false).unwrap();
+        inbox.attach(&spans, consumer(4)).unwrap();
         inbox.detach(&spans, Some(Offset(2))).unwrap();
-        inbox.attach(&spans, consumer(4), false).unwrap();
+        inbox.attach(&spans, consumer(4)).unwrap();
         assert_eq!(inbox.redelivered_up_to(), 2);
         inbox.detach(&spans, Some(Offset(1))).unwrap();
         assert_eq!(inbox.redelivered_up_to(), 2, "the mark never moves back");
-        inbox.attach(&spans, consumer(4), false).unwrap();
+        inbox.attach(&spans, consumer(4)).unwrap();
         inbox.detach(&spans, Some(Offset(99))).unwrap();
         assert_eq!(inbox.redelivered_up_to(), 5, "the mark is capped at the end of the inbox");
     }

@@ -15,14 +15,14 @@ use super::activity::{Activity, Observed};
 use super::actor::Principal;
 use super::checkpoint::Changes;
 use super::features::Unsupported;
-use super::inbox::{Consumer, Inbox};
+use super::inbox::Inbox;
 use super::log::{Log, LogId};
 use super::messages::{Messages, MessagesRecord};
 use super::producers::Producer;
 use super::queue::consumers::{QueueConsumer, Taken};
 use super::records::{
-    self, BadRecord, ConsumerRecord, InboxRecord, Kind, MetaRecord, OwnedProducerRecord, ProgressRecord,
-    RegistrationRecord, ServerRecord, TopicRecord,
+    self, BadRecord, InboxRecord, Kind, MetaRecord, OwnedProducerRecord, ProgressRecord, RegistrationRecord,
+    ServerRecord, TopicRecord,
 };
 use super::registry::{Destination, Role};
 use super::servers::{Progress, ServerEntry, ServerHistory};
@@ -338,21 +338,14 @@ impl Loader {
         if parts != (role == Role::Queue, role == Role::Topic) {
             return Err(LoadError::Inconsistent("a destination has the settings of another role"));
         }
-        let consumer = match record.consumer {
-            None => None,
-            Some(ConsumerRecord { request_id, prefetch, connected: present, server, stream }) => {
-                let server = server.map(|server| self.name(server)).transpose()?;
-                let stream = stream.map(|server| self.name(server)).transpose()?;
-                Some(Consumer { request_id, prefetch, connected: present, server, stream })
-            }
-        };
         let InboxRecord { log, usage, retained, .. } = record;
         let counters = [usage.backlog_bytes, usage.reserved, usage.reserved_bytes, retained.messages, retained.bytes];
         if !log.is_valid() || log.id().0 != self.state.id_base.strip(id).0 || counters.iter().any(|n| *n > COUNTER_MAX)
         {
             return Err(LoadError::Inconsistent("an inbox's counters are invalid"));
         }
-        let mut inbox = Inbox::restored(record.epoch, consumer, record.redelivered_up_to, record.possibly_seen_up_to);
+        let mut inbox =
+            Inbox::restored(record.epoch, record.consumer, record.redelivered_up_to, record.possibly_seen_up_to);
         (inbox.log, inbox.usage, inbox.retained) = (Log::new(log), usage, retained);
         let client = Destination {
             id,

@@ -63,10 +63,10 @@ impl StateMachine {
                 self.nack_inbox(namespace, (&client, registration, epoch), offset, &nack, emit)
             }
             Operation::SetRetention { topic, retention } => self.set_retention(context, &topic, retention, emit),
-            Operation::OpenCursor { topic, name, start } => {
-                self.place_cursor(context, (&topic, &name), start, true, emit)
+            Operation::MoveCursor { topic, name, to } => {
+                let moved = self.place_cursor(context, self.topic_log(namespace, &topic)?, (&name, to), None, emit)?;
+                Ok(Outcome::Cursor { epoch: moved.link.epoch, bookmark: moved.bookmark() })
             }
-            Operation::MoveCursor { topic, name, to } => self.place_cursor(context, (&topic, &name), to, false, emit),
             Operation::CommitCursor { cursor, up_to, close } => Ok(self.commit_cursor(context, &cursor, up_to, close)?),
             Operation::DeleteCursor { topic, name } => Ok(self.delete_cursor(namespace, &topic, &name, emit)?),
             Operation::CancelScheduled { to, id } => self.cancel_scheduled(namespace, &to, id, emit),

@@ -15,6 +15,7 @@ use super::servers::ServerEntry;
 use super::timers::TimerKind;
 use super::topics::Topic;
 use restante_proto::client::{ClientInfo, Delivery, DeliveryRun, Subscriber, TopicInfo};
+use restante_proto::consumer::Link;
 use restante_proto::limits;
 use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::queue::History;
@@ -95,6 +96,13 @@ pub struct ConsumerView {
     pub redelivered_below: Offset,
     /// Messages up to this offset may have been seen by the last consumer, which did not report its progress.
     pub possibly_seen_up_to: Offset,
+}
+
+/// Where [`StateMachine::consumers_at`] continues. It starts over after the last page.
+#[derive(Debug, Default)]
+pub struct Sweep {
+    client: RegistrationId,
+    consumer: Id,
 }
 
 /// The kind of an inbox's consumer.
@@ -337,9 +345,9 @@ impl StateMachine {
             name: client.name.clone(),
             owner: client.owner,
             epoch: inbox.epoch(),
-            kind: match inbox.consumer() {
+            kind: match inbox.consumer.as_ref() {
                 None => ConsumerKind::None,
-                Some(consumer) if consumer.server.is_some() => ConsumerKind::Session,
+                Some(consumer) if consumer.is_pushed => ConsumerKind::Session,
                 Some(_) => ConsumerKind::Sessionless,
             },
             attached: inbox.is_attached(),
@@ -347,7 +355,7 @@ impl StateMachine {
             server: client.current_server().clone(),
             acked: inbox.ack_floor(),
             end: Offset(inbox.end()),
-            prefetch: inbox.consumer().map_or(0, |consumer| consumer.prefetch),
+            prefetch: inbox.consumer.as_ref().map_or(0, |consumer| consumer.prefetch),
             redelivered_below: Offset(inbox.redelivered_up_to() + 1),
             possibly_seen_up_to: Offset(inbox.possibly_seen_up_to()),
         })
@@ -536,20 +544,23 @@ impl StateMachine {
         (infos, inboxes.next().is_some())
     }
 
-    /// The consumers attached on `server` with their epochs, among up to `limit` of its clients after `after`. Also
-    /// returns the cursor for the next page, if there may be one.
-    pub fn consumers_at(
-        &self,
-        server: &str,
-        after: RegistrationId,
-        limit: usize,
-    ) -> (Vec<(RegistrationId, Epoch)>, Option<RegistrationId>) {
-        let clients: Vec<_> = self.registry.assigned_to_after(server, after).take(limit).collect();
-        let attached = |id: &RegistrationId| {
-            let inbox = &self.registry.find(*id)?.inbox;
-            inbox.connected_server().filter(|at| &***at == server).map(|_| (*id, inbox.epoch()))
+    /// The links on `server`, among the next `limit` of its clients and of its queue consumers.
+    pub fn consumers_at(&self, server: &str, sweep: &mut Sweep, limit: usize) -> Vec<Link> {
+        let clients: Vec<_> = self.registry.assigned_to_after(server, sweep.client).take(limit).collect();
+        let consumers: Vec<_> = self.consumers.connected_to(server, sweep.consumer).take(limit).collect();
+        let next = |page: &[Id]| page.last().copied().filter(|_| page.len() == limit).unwrap_or_default();
+        *sweep = Sweep { client: next(&clients), consumer: next(&consumers) };
+        let ids = clients.into_iter().chain(consumers.into_iter().map(|id| self.id_base.apply(id)));
+        ids.filter_map(|id| self.link_at(id, server)).collect()
+    }
+
+    /// The link of an inbox's consumer or of a queue consumer, if it is connected to `server`.
+    pub(crate) fn link_at(&self, id: Id, server: &str) -> Option<Link> {
+        let (attachment, epoch) = match self.registry.find(id) {
+            Some(client) => (client.inbox.consumer.as_ref()?, client.inbox.epoch()),
+            None => (&self.consumers.get(self.id_base.strip(id))?.attachment, Epoch(0)),
         };
-        (clients.iter().filter_map(attached).collect(), clients.last().copied().filter(|_| clients.len() == limit))
+        (attachment.server.as_deref() == Some(server)).then(|| attachment.link(id, epoch))
     }
 
     /// Up to `limit` topics that `grants` may see after the name `after`, in name order, and whether more follow.

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::actor::Principal;
+use super::attachment::Attachment;
 use super::inbox::{Retained, Usage};
 use super::log::LogCounters;
 use super::meter::Meter;
@@ -180,8 +181,7 @@ pub(super) struct InboxRecord<'a> {
     pub scheduled: u32,
     pub epoch: Epoch,
     pub attached_by: Principal,
-    #[serde(borrow)]
-    pub consumer: Option<ConsumerRecord<'a>>,
+    pub consumer: Option<Attachment>,
     pub redelivered_up_to: u64,
     pub possibly_seen_up_to: u64,
     /// Set once the client has been updated. Subscriptions and settings have their own records.
@@ -195,15 +195,6 @@ pub(super) struct TopicRecord<'a> {
     pub namespace: NamespaceId,
     pub name: &'a str,
     pub request_id: RequestId,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct ConsumerRecord<'a> {
-    pub request_id: RequestId,
-    pub prefetch: u32,
-    pub connected: bool,
-    pub server: Option<&'a str>,
-    pub stream: Option<&'a str>,
 }
 
 #[derive(Debug, Serialize)]

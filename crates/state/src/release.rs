@@ -6,7 +6,7 @@
 use std::io;
 
 use restante_proto::limits::PREFETCH_MAX;
-use restante_proto::{Epoch, Id, Offset, RegistrationId};
+use restante_proto::{Epoch, ErrorCode, Id, Offset, RegistrationId};
 
 use super::StateMachine;
 use super::activity::Event;
@@ -25,17 +25,29 @@ const COMMAND_WORK_MAX: u64 = PREFETCH_MAX as u64;
 const TRIM_WORK_MAX: u64 = 4096;
 
 impl StateMachine {
-    /// The key of an inbox, if `epoch` is current and the command's actor attached under it.
-    pub(super) fn attached_inbox(
+    /// The key of an inbox, if the actor may ack there in `epoch`. `name` is that of `Command::Ack`.
+    pub(super) fn inbox_to_ack(
         &self,
         context: CommandContext<'_>,
         registration: RegistrationId,
         epoch: Epoch,
-    ) -> Option<u32> {
-        let key = self.registry.key(registration)?;
-        let Destination { inbox, attached_by, .. } = self.registry.get(key);
-        // Epoch 0 means that the inbox never had a consumer, so no session can ack in it.
-        (inbox.epoch() == epoch && epoch != Epoch(0) && *attached_by == context.principal()).then_some(key)
+        name: Option<&str>,
+    ) -> Result<u32, ErrorCode> {
+        let key = self.inbox_in(context.namespace(), registration).ok_or(ErrorCode::RegistrationEnded)?;
+        let client = self.registry.get(key);
+        let current = client.inbox.epoch();
+        match name {
+            Some(name) if &*client.name != name || !context.acting.may_use(client.owner) => {
+                Err(ErrorCode::RegistrationEnded)
+            }
+            _ if epoch != current => Err(ErrorCode::EpochMismatch { current }),
+            Some(_) if client.inbox.consumer.as_ref().is_some_and(|it| it.is_pushed) => {
+                Err(ErrorCode::AttachedBySession)
+            }
+            // Epoch 0 means that nobody has ever attached.
+            None if epoch == Epoch(0) || client.attached_by != context.principal() => Err(ErrorCode::NotOwner),
+            _ => Ok(key),
+        }
     }
 
     /// Acks all offsets up to `up_to` and those in `ranges`, ignoring offsets that do not exist. The caller must have

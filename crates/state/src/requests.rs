@@ -4,12 +4,10 @@ use std::io;
 
 use super::StateMachine;
 use super::apply::{CommandContext, EffectSink, RequestError};
+use super::attachment::Attachment;
 use super::effect::{Effect, Response};
-use super::inbox::Consumer;
 use super::producers::Producer;
-use super::queue::NewConsumer;
 use super::registry::{Destination, Role};
-use super::sessions::NewSession;
 use super::validate::REASSIGNED_CLIENTS_MAX;
 use restante_proto::client::PresenceChange;
 use restante_proto::command::Command;
@@ -17,7 +15,7 @@ use restante_proto::internal::{ANONYMOUS, is_internal_request_id, is_reply_name,
 use restante_proto::limits;
 use restante_proto::operation::Outcome;
 use restante_proto::{
-    Epoch, ErrorCode, Id, Name, NamespaceId, Offset, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, Time,
+    ErrorCode, Id, Name, NamespaceId, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, Time,
 };
 
 impl StateMachine {
@@ -59,18 +57,10 @@ impl StateMachine {
                 self.open_producer(context, principal.scope(request_id), name)?
             }
             Command::CloseProducer { producer, .. } => self.close_producer_by_id(context, producer, emit),
-            Command::Attach { request_id, name, server, expected, resumes, prefetch } => self.attach_session(
-                context,
-                principal.scope(request_id),
-                name,
-                server,
-                expected,
-                resumes,
-                prefetch,
-                emit,
-            )?,
-            Command::Detach { registration, epoch, delivered, .. } => {
-                self.detach(context, registration, epoch, delivered, emit)?
+            Command::Attach(attach) => Response::Attached(self.attach(context, &attach, content, emit)?),
+            Command::Detach { consumer, epoch, delivered, .. } => {
+                self.detach(context, consumer, epoch, delivered, emit)?;
+                Response::Detached
             }
             Command::Join { server, address, disk } => self.join(context, server, address, disk)?,
             Command::AddServer { request_id, server, address } => self.add_server(request_id, server, address)?,
@@ -78,19 +68,10 @@ impl StateMachine {
             Command::AssignServer { name, server, instead_of, .. } => {
                 self.assign_server(namespace, name, server, instead_of, emit)?
             }
-            Command::AttachSessionless { request_id, name, registration, expected, prefetch, stream } => self
-                .attach_sessionless(
-                    context,
-                    principal.scope(request_id),
-                    name,
-                    registration,
-                    expected,
-                    prefetch,
-                    stream,
-                    emit,
-                )?,
-            Command::AckSessionless { name, registration, epoch, up_to, ranges, .. } => {
-                self.ack_sessionless(context, (name, registration, epoch), up_to, &ranges, emit)?
+            Command::Ack { registration, epoch, up_to, ranges, name, .. } => {
+                let key = self.inbox_to_ack(context, registration, epoch, name)?;
+                self.apply_ack(key, up_to, &ranges, emit)?;
+                Response::Acked { registration, epoch, up_to: self.registry.get(key).inbox.ack_floor() }
             }
             Command::SetDrained { request_id, server, drained } => {
                 self.servers.set_drained(request_id, server, drained).map(|()| Response::ServerDrained)?
@@ -113,32 +94,12 @@ impl StateMachine {
             Command::Operate { request_id, operation } => {
                 Response::Operated(self.operate(context, principal.scope(request_id), operation, emit)?)
             }
-            Command::Consume { request_id, queue, server, connection, resumes, prefetch, lease_ms, reports_starts } => {
-                let request_id = principal.scope_consumer(queue, request_id);
-                let new = NewConsumer { request_id, queue, prefetch, lease_ms, reports_starts };
-                self.consume(context, new, checked_server(server)?, connection, resumes, emit)?
-            }
             Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms } => {
-                let new = NewConsumer {
-                    request_id: principal.scope_consumer(queue, request_id),
-                    queue,
-                    prefetch: max_messages,
-                    lease_ms,
-                    reports_starts: false,
-                };
-                self.receive(context, new, max_bytes, emit)?
+                let new = Attachment::polling(principal.scope_consumer(queue, request_id), max_messages);
+                Response::Attached(self.receive(context, queue, new, (lease_ms, max_bytes), emit)?)
             }
             Command::Settle { consumer, started, settlements, .. } => {
                 self.settle(principal, consumer, started, &settlements, emit)?
-            }
-            Command::CloseConsumer { consumer, started, .. } => {
-                self.close_consumer(principal, consumer, started, emit)?;
-                Response::Done
-            }
-            Command::OpenSession { name, server, expected, is_clean, expiry_ms, prefetch, will, .. } => {
-                let (name, server) = (checked_name(name)?, checked_server(server)?);
-                let new = NewSession { name, server, expected, is_clean, expiry_ms, prefetch, will, content };
-                self.open_session(context, new, emit)?
             }
             Command::UpdateSession { producer, change, .. } => self.update_session(context, producer, change, emit)?,
             Command::ReadClock { .. } => Response::Clock(self.time),
@@ -153,15 +114,12 @@ impl StateMachine {
             | Command::SendBatch { .. }
             | Command::SendWithOptions { .. }
             | Command::CollectReceipts { .. }
-            | Command::Ack { .. }
             | Command::Confirm { .. }
             | Command::SetQuotas(_)
             | Command::Tick
             | Command::ConsumerLost { .. }
-            | Command::StreamOpened { .. }
             | Command::DeclareFeatureLevel { .. }
             | Command::RaiseFeatureLevel { .. }
-            | Command::QueueConsumerLost { .. }
             | Command::ActAs(_)
             | Command::DenySends { .. }
             | Command::ReassignClients { .. } => return Ok(None),
@@ -271,7 +229,7 @@ impl StateMachine {
     }
 
     /// Looks up a client or a reply inbox by id, if it belongs to `namespace`.
-    fn inbox_in(&self, namespace: NamespaceId, registration: RegistrationId) -> Option<u32> {
+    pub(super) fn inbox_in(&self, namespace: NamespaceId, registration: RegistrationId) -> Option<u32> {
         self.registry.key(registration).filter(|key| self.registry.get(*key).namespace == namespace)
     }
 
@@ -331,146 +289,6 @@ impl StateMachine {
         Response::ProducerClosed
     }
 
-    #[expect(clippy::too_many_arguments, reason = "they mirror the command's fields")]
-    pub(super) fn attach_session(
-        &mut self,
-        context: CommandContext<'_>,
-        request_id: RequestId,
-        name: &str,
-        server: &str,
-        expected: Epoch,
-        resumes: Option<RegistrationId>,
-        prefetch: u32,
-        emit: EffectSink<'_>,
-    ) -> Result<Response, RequestError> {
-        let server = checked_server(server)?;
-        let consumer = Consumer { request_id, prefetch, connected: true, server: Some(server.clone()), stream: None };
-        let before = self.registry.key_of(context.namespace(), name).map(|key| self.registry.get(key).presence());
-        let (key, response) = self.attach(context, consumer, name, resumes, expected, resumes.is_some(), emit)?;
-        self.registry.assign_server(key, server);
-        before.into_iter().for_each(|before| self.emit_presence_changes(key, before, emit));
-        Ok(response)
-    }
-
-    #[expect(clippy::too_many_arguments, reason = "they mirror the command's fields")]
-    fn attach_sessionless(
-        &mut self,
-        context: CommandContext<'_>,
-        request_id: RequestId,
-        name: &str,
-        registration: Option<RegistrationId>,
-        expected: Epoch,
-        prefetch: u32,
-        stream: Option<&str>,
-        emit: EffectSink<'_>,
-    ) -> Result<Response, RequestError> {
-        let stream = stream.map(checked_server).transpose()?;
-        let key = self.registry.client_key_of(context.namespace(), name).ok_or(ErrorCode::NotRegistered)?;
-        let before = self.registry.get(key).presence();
-        let consumer = Consumer { request_id, prefetch, connected: true, server: None, stream: stream.clone() };
-        let (_, response) = self.attach(context, consumer, name, registration, expected, false, emit)?;
-        if let Some(server) = stream {
-            self.registry.assign_server(key, server);
-        }
-        self.emit_presence_changes(key, before, emit);
-        Ok(response)
-    }
-
-    /// Puts the client of a sessionless consumer online at the server that holds its stream.
-    pub(super) fn stream_opened(
-        &mut self,
-        registration: RegistrationId,
-        epoch: Epoch,
-        server: &str,
-        emit: EffectSink<'_>,
-    ) {
-        let (Some(key), Ok(server)) = (self.registry.key(registration), Name::server(server)) else { return };
-        let client = self.registry.get_mut(key);
-        let before = client.presence();
-        if client.inbox.epoch() == epoch && client.inbox.open_stream(server.clone()) {
-            client.last_seen = self.time;
-            self.registry.assign_server(key, server);
-            self.touch_destination(key);
-            self.emit_presence_changes(key, before, emit);
-        }
-    }
-
-    /// Attaches a consumer to the inbox of `name`, which must have `registration` if one is given. Returns the client's
-    /// key and the response.
-    #[expect(clippy::too_many_arguments, reason = "they mirror the command's fields")]
-    fn attach(
-        &mut self,
-        context: CommandContext<'_>,
-        consumer: Consumer,
-        name: &str,
-        registration: Option<RegistrationId>,
-        expected: Epoch,
-        resumes: bool,
-        emit: EffectSink<'_>,
-    ) -> Result<(u32, Response), RequestError> {
-        let key = self.registry.key_of(context.namespace(), name).ok_or(ErrorCode::NotRegistered)?;
-        let client = self.registry.get_mut(key);
-        let id = client.id;
-        if !context.acting.may_use(client.owner) {
-            return Err(ErrorCode::NotOwner.into());
-        }
-        // Epochs restart with each registration, so an epoch from an earlier one must not match.
-        if registration.is_some_and(|earlier| earlier != id) {
-            return Err(ErrorCode::RegistrationEnded.into());
-        }
-        let current = client.inbox.epoch();
-        let is_retry = client.inbox.consumer().is_some_and(|existing| existing.request_id == consumer.request_id);
-        if is_retry {
-            // A retry may arrive through another server, even after the first one has reported the consumer lost.
-            if let Some(before) = client.inbox.reconnect_consumer(consumer) {
-                emit(Effect::ConsumerLost { registration: id, epoch: current, server: before });
-            }
-        } else {
-            if expected != current {
-                return Err(ErrorCode::EpochMismatch { current }.into());
-            }
-            client.inbox.record_possibly_seen(&self.messages.spans)?;
-            let seen = if resumes { 0 } else { client.inbox.possibly_seen_up_to() };
-            let by = client.inbox.attach(&self.messages.spans, consumer, resumes)?;
-            client.attached_by = context.principal();
-            if current > Epoch(0) {
-                emit(Effect::Fenced { registration: id, epoch: current, by: Some(by) });
-            }
-            self.count_abandoned(key, seen, emit)?;
-            self.follow_inbox(key, emit)?;
-        }
-        let client = self.registry.get_mut(key);
-        client.last_seen = self.time;
-        let (epoch, acked) = (client.inbox.epoch(), client.inbox.ack_floor());
-        self.touch_destination(key);
-        Ok((key, Response::Attached { registration: id, epoch, acked }))
-    }
-
-    /// Applies a sessionless ack. Requires the current epoch and that no session is consuming the inbox.
-    fn ack_sessionless(
-        &mut self,
-        context: CommandContext<'_>,
-        (name, registration, epoch): (&str, RegistrationId, Epoch),
-        up_to: Offset,
-        ranges: &[(Offset, Offset)],
-        emit: EffectSink<'_>,
-    ) -> Result<Response, RequestError> {
-        let key = self.inbox_in(context.namespace(), registration).ok_or(ErrorCode::RegistrationEnded)?;
-        let client = self.registry.get(key);
-        if &*client.name != name || !context.acting.may_use(client.owner) {
-            return Err(ErrorCode::RegistrationEnded.into());
-        }
-        let current = client.inbox.epoch();
-        if current != epoch {
-            return Err(ErrorCode::EpochMismatch { current }.into());
-        }
-        if client.inbox.consumer().is_some_and(|consumer| consumer.server.is_some()) {
-            return Err(ErrorCode::AttachedBySession.into());
-        }
-        self.apply_ack(key, up_to, ranges, emit)?;
-        Ok(Response::Acked { registration, epoch, up_to: self.registry.get(key).inbox.ack_floor() })
-    }
-
     fn assign_server(
         &mut self,
         namespace: NamespaceId,
@@ -501,22 +319,6 @@ impl StateMachine {
         Ok(Response::ServerAssigned { registration })
     }
 
-    /// Marks a client's consumer as disconnected if its connection is on `server`. Returns whether it was.
-    fn lose_connection(&mut self, key: u32, server: &str, emit: EffectSink<'_>) -> io::Result<bool> {
-        let time = self.time;
-        let client = self.registry.get_mut(key);
-        let Some(server) = client.inbox.connected_server().filter(|context| &***context == server).cloned() else {
-            return Ok(false);
-        };
-        // The client was online until now, even if it was idle.
-        client.last_seen = time;
-        if client.inbox.lose_connection(&self.messages.spans)? {
-            emit(Effect::ConsumerLost { registration: client.id, epoch: client.inbox.epoch(), server });
-        }
-        self.follow_inbox(key, emit)?;
-        Ok(true)
-    }
-
     /// Spreads a bounded number of a failed server's clients over the servers in `to`.
     pub(super) fn reassign_clients(
         &mut self,
@@ -534,7 +336,7 @@ impl StateMachine {
             return Ok(());
         }
         for id in self.consumers.connected_to(from, Id(0)).take(REASSIGNED_CLIENTS_MAX).collect::<Vec<_>>() {
-            self.lose_consumer(id, None, false, emit);
+            self.lose_consumer(id, false, emit);
         }
         for registration in self.registry.assigned_to(from, REASSIGNED_CLIENTS_MAX) {
             let Some(key) = self.registry.key(registration) else { continue };
@@ -542,50 +344,6 @@ impl StateMachine {
             self.lose_connection(key, from, emit)?;
             let index = (registration.0 ^ registration.index()) % servers.len() as u64;
             self.registry.assign_server(key, servers[index as usize].clone());
-            self.touch_destination(key);
-            self.emit_presence_changes(key, before, emit);
-        }
-        Ok(())
-    }
-
-    pub(super) fn detach(
-        &mut self,
-        context: CommandContext<'_>,
-        registration: RegistrationId,
-        epoch: Epoch,
-        delivered: Option<Offset>,
-        emit: EffectSink<'_>,
-    ) -> Result<Response, RequestError> {
-        let key = self.inbox_in(context.namespace(), registration).ok_or(ErrorCode::RegistrationEnded)?;
-        let client = self.registry.get_mut(key);
-        let current = client.inbox.epoch();
-        if epoch != current || epoch == Epoch(0) || client.attached_by != context.principal() {
-            return Err(ErrorCode::EpochMismatch { current }.into());
-        }
-        let before = client.presence();
-        // Without a report, the attempt is counted by the next attach. A retry counts nothing.
-        let seen = delivered.filter(|_| client.inbox.consumer().is_some()).unwrap_or_default();
-        client.inbox.detach(&self.messages.spans, delivered)?;
-        client.last_seen = self.time;
-        self.count_abandoned(key, seen.0, emit)?;
-        self.follow_inbox(key, emit)?;
-        self.touch_destination(key);
-        self.emit_presence_changes(key, before, emit);
-        Ok(Response::Detached)
-    }
-
-    /// Marks a consumer as disconnected. Its request id is remembered, because it may be reconnecting through another
-    /// server.
-    pub(super) fn consumer_lost(
-        &mut self,
-        registration: RegistrationId,
-        epoch: Epoch,
-        server: &str,
-        emit: EffectSink<'_>,
-    ) -> io::Result<()> {
-        let Some(key) = self.registry.key(registration) else { return Ok(()) };
-        let before = self.registry.get(key).presence();
-        if self.registry.get(key).inbox.epoch() == epoch && self.lose_connection(key, server, emit)? {
             self.touch_destination(key);
             self.emit_presence_changes(key, before, emit);
         }
@@ -642,7 +400,7 @@ fn check_address(text: &str) -> Result<(), ErrorCode> {
     Ok(())
 }
 
-fn checked_name(text: &str) -> Result<Name, ErrorCode> {
+pub(super) fn checked_name(text: &str) -> Result<Name, ErrorCode> {
     Name::new(text).map_err(|bad| ErrorCode::Malformed(bad.to_string()))
 }
 

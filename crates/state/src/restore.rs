@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::checkpoint::Change;
-use super::queue::consumers::{Attachment, QueueConsumer};
+use super::queue::consumers::{Life, QueueConsumer};
 use super::records::{self, BadRecord, InboxRecord, Kind, MetaRecord, OwnedProducerRecord, ProducerRecord};
 use super::revisions::Revisions;
 use super::sessions::{Link, Session};
@@ -61,11 +61,12 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
             let mut consumer = records::decode_all::<QueueConsumer>(value)?;
             if !consumer.has_ended() {
                 // The first entry returns its messages, without counting an attempt.
-                (consumer.attachment, consumer.started) = (Attachment::Lost { until: Time(0) }, 0);
+                (consumer.attachment.server, consumer.life, consumer.started) =
+                    (None, Life::Lost { until: Time(0) }, 0);
             }
             records::encode(&consumer)
         }
-        Kind::Cursor => records::encode(&Cursor { is_open: false, ..records::decode_all(value)? }),
+        Kind::Cursor => records::encode(&Cursor { consumer: None, ..records::decode_all(value)? }),
         Kind::Session => {
             let mut session = records::decode_all::<Session>(value)?;
             if let Link::Connected(_) = session.link {

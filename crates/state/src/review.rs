@@ -113,7 +113,8 @@ impl StateMachine {
         let (registration, is_inbox) = (*registration, *role == Role::Client);
         // An inbox's consumer may have received its prefetch window.
         let window_end = inbox
-            .consumer()
+            .consumer
+            .as_ref()
             .map_or(Ok(0), |consumer| inbox.log.nth_offset(&self.messages.spans, consumer.prefetch.into()))?;
         let rest = loop {
             let Some(found) = self.first_unleased(key, from, to)? else { break None };

@@ -15,8 +15,7 @@ use super::log::LogId;
 use super::messages::MessagesRecord;
 use super::producers::Producer;
 use super::records::{
-    self, ConsumerRecord, InboxRecord, Kind, MetaRecord, ProducerRecord, ProgressRecord, RegistrationRecord,
-    ServerRecord, TopicRecord,
+    self, InboxRecord, Kind, MetaRecord, ProducerRecord, ProgressRecord, RegistrationRecord, ServerRecord, TopicRecord,
 };
 use super::registry::Destination;
 use super::servers::{Progress, Servers};
@@ -139,13 +138,7 @@ pub(super) fn inbox(client: &Destination, to: &mut impl Records) {
         scheduled: client.scheduled,
         epoch: inbox.epoch(),
         attached_by: client.attached_by,
-        consumer: inbox.consumer().map(|consumer| ConsumerRecord {
-            request_id: consumer.request_id,
-            prefetch: consumer.prefetch,
-            connected: consumer.connected,
-            server: consumer.server.as_deref(),
-            stream: consumer.stream.as_deref(),
-        }),
+        consumer: inbox.consumer.clone(),
         redelivered_up_to: inbox.redelivered_up_to(),
         possibly_seen_up_to: inbox.possibly_seen_up_to(),
         config: client.config.as_ref().map(|config| config.revisions.clone()),

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use restante_proto::consumer::{Attach, Attached};
 use restante_proto::limits::CURSORS_MAX;
 use restante_proto::operation::Outcome;
 use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
@@ -16,6 +17,7 @@ use super::StateMachine;
 use super::actor::{Acting, Principal};
 use super::annotations::KeyHash;
 use super::apply::{CommandContext, EffectSink, RequestError};
+use super::attachment::{Admission, Attachment};
 use super::checkpoint::DirtyKey;
 use super::effect::Effect;
 use super::log::{Located, LogId};
@@ -41,8 +43,8 @@ pub(super) struct Cursor {
     /// The id of the command that last opened or moved it, without the cluster's id base. So no epoch is used twice,
     /// even if the cursor is deleted or restored.
     pub epoch: u64,
-    /// Whether it was opened under `epoch` and not closed since.
-    pub is_open: bool,
+    /// The consumer that has attached under `epoch`, until it closes the cursor.
+    pub consumer: Option<Attachment>,
     /// The first user who opened it. No other can.
     pub owner: Option<Principal>,
     pub last_seen: Time,
@@ -192,19 +194,40 @@ impl StateMachine {
         Ok(low)
     }
 
-    /// Opens a cursor or moves it, under a new epoch. `start` applies if it is moved or new.
+    /// Attaches the consumer of a cursor, which is created at `start` if it is missing.
+    pub(super) fn attach_cursor(
+        &mut self,
+        context: CommandContext<'_>,
+        attach: &Attach<'_>,
+        new: Attachment,
+        (name, start): (&Name, Start),
+        emit: EffectSink<'_>,
+    ) -> Result<Attached, RequestError> {
+        let key = self.topic_log(context.namespace(), attach.name)?;
+        let topic = self.registry.get(key);
+        let cursor = self.cursors.get(topic.log_id(), name);
+        if !context.acting.may_use(cursor.and_then(|cursor| cursor.owner)) {
+            return Err(ErrorCode::NotOwner.into());
+        }
+        let epoch = Epoch(cursor.map_or(0, |cursor| self.id_base.apply(restante_proto::Id(cursor.epoch)).0));
+        match (new.admit(attach, epoch, cursor.and_then(|cursor| cursor.consumer.as_ref()))?, cursor) {
+            (Admission::Resumed, Some(cursor)) => Ok(Attached::exclusive(topic.id, epoch, 0, Offset(cursor.position))),
+            _ => self.place_cursor(context, key, (name, start), Some(new), emit),
+        }
+    }
+
+    /// Gives a cursor of the topic at `key` a new epoch. It moves to `start` if it is new or gets no `consumer`.
     pub(super) fn place_cursor(
         &mut self,
         context: CommandContext<'_>,
-        (topic, name): (&str, &Name),
-        start: Start,
-        opens: bool,
+        key: u32,
+        (name, start): (&Name, Start),
+        consumer: Option<Attachment>,
         emit: EffectSink<'_>,
-    ) -> Result<Outcome, RequestError> {
-        let key = self.topic_log(context.namespace(), topic)?;
+    ) -> Result<Attached, RequestError> {
+        let opens = consumer.is_some();
         let (id, log) = (self.registry.get(key).id, self.registry.get(key).log_id());
         let position = match self.cursors.get(log, name) {
-            Some(cursor) if opens && !context.acting.may_use(cursor.owner) => return Err(ErrorCode::NotOwner.into()),
             Some(cursor) if opens => cursor.position,
             None if self.cursors.count >= CURSORS_MAX => {
                 return Err(ErrorCode::TooManyCursors { limit: CURSORS_MAX }.into());
@@ -212,12 +235,13 @@ impl StateMachine {
             _ => self.resolve_start(key, start)?,
         };
         let cursor = self.cursors.entry(log, name);
-        (cursor.position, cursor.epoch, cursor.is_open, cursor.last_seen) = (position, context.id.0, opens, self.time);
+        (cursor.position, cursor.epoch, cursor.consumer, cursor.last_seen) =
+            (position, context.id.0, consumer, self.time);
         cursor.owner = cursor.owner.or(context.acting.as_owner().filter(|_| opens));
         self.changes.touch(DirtyKey::Cursor(log, name.clone()));
         emit(Effect::Changed { id });
         let epoch = Epoch(self.id_base.apply(context.id).0);
-        Ok(Outcome::Cursor { epoch, bookmark: Bookmark { log: id, after: Offset(position) } })
+        Ok(Attached::exclusive(id, epoch, 0, Offset(position)))
     }
 
     /// The user who owns a cursor, if it exists and has an owner.
@@ -232,7 +256,7 @@ impl StateMachine {
         match cursor.epoch == self.id_base.strip(restante_proto::Id(open.epoch.0)).0 {
             _ if !acting.may_use(cursor.owner) => Err(ErrorCode::NotOwner),
             true => Ok((key, cursor.position)),
-            false if cursor.is_open => Err(ErrorCode::CursorTaken),
+            false if cursor.consumer.is_some() => Err(ErrorCode::CursorTaken),
             false => Err(ErrorCode::CursorMoved),
         }
     }
@@ -252,7 +276,7 @@ impl StateMachine {
         let cursor = self.cursors.entry(log, &open.name);
         cursor.meter.end(self.time, ReleaseReason::Acked, up_to.0.saturating_sub(position));
         (cursor.position, cursor.last_seen) = (position.max(up_to.0), self.time);
-        cursor.is_open &= !close;
+        cursor.consumer.take_if(|_| close);
         self.changes.touch(DirtyKey::Cursor(log, open.name.clone()));
         Ok(Outcome::Done)
     }

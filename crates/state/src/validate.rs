@@ -1,6 +1,7 @@
 //! Command validation and per-entry work limits.
 
 use restante_proto::command::{self, Command};
+use restante_proto::consumer::{ConsumerSource, Transport};
 use restante_proto::frame;
 use restante_proto::limits;
 use restante_proto::session::{SessionChange, Source};
@@ -61,7 +62,7 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
             }
             return Ok((command, content));
         }
-        Command::Ack { up_to, ranges, .. } | Command::AckSessionless { up_to, ranges, .. } => {
+        Command::Ack { up_to, ranges, .. } => {
             if ranges.len() > limits::ACK_RANGES_MAX {
                 return Err(MalformedCommand("the ack has too many ranges"));
             }
@@ -73,12 +74,18 @@ pub fn check_command(kind: u8, payload: &[u8]) -> Result<(Command<'_>, &[u8]), M
                 below = *to;
             }
         }
-        Command::OpenSession { will: Some(will), .. } => {
-            if !is_topic(&will.topic) || !(1..=limits::CONTENT_BYTES_MAX).contains(&content.len()) {
-                return Err(MalformedCommand("the will has an invalid topic or size"));
+        Command::Attach(attach) => match (&attach.source, attach.transport) {
+            (ConsumerSource::Session { will: Some(will), .. }, Transport::Push(_)) => {
+                if !is_topic(&will.topic) || !(1..=limits::CONTENT_BYTES_MAX).contains(&content.len()) {
+                    return Err(MalformedCommand("the will has an invalid topic or size"));
+                }
+                return Ok((command, content));
             }
-            return Ok((command, content));
-        }
+            (ConsumerSource::Inbox { .. }, _)
+            | (ConsumerSource::Queue { .. } | ConsumerSource::Session { .. }, Transport::Push(_))
+            | (ConsumerSource::Cursor { .. }, Transport::Poll) => {}
+            _ => return Err(MalformedCommand("the consumer's source does not support its transport")),
+        },
         Command::UpdateSession { change, .. } => check_session_change(change)?,
         Command::DenySends { count, .. } if !(1..=limits::RUN_MESSAGES_MAX).contains(&(*count as usize)) => {
             return Err(MalformedCommand("the run is empty or too large"));
@@ -177,7 +184,14 @@ mod tests {
 
     fn ack(up_to: u64, ranges: &[(u64, u64)]) -> Vec<u8> {
         let ranges = ranges.iter().map(|(a, b)| (Offset(*a), Offset(*b))).collect();
-        let command = Command::Ack { registration: Id(1), epoch: Epoch(1), up_to: Offset(up_to), ranges };
+        let command = Command::Ack {
+            registration: Id(1),
+            epoch: Epoch(1),
+            up_to: Offset(up_to),
+            ranges,
+            request_id: None,
+            name: None,
+        };
         payload(&command, b"")
     }
 

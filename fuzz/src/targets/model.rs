@@ -139,6 +139,9 @@ fn operation(u: &mut Unstructured<'_>) -> Result<Operation> {
         15 => Operation::Open { request_id: request_id(u)?, name: name(u)? },
         16 => Operation::Close { producer: producer(u)? },
         17 | 18 => Operation::Attach {
+            registration: if u.ratio(1, 4)? { Some(client(u)?) } else { None },
+            transport: u.int_in_range(0..=3u8)?.into(),
+            connection: u.int_in_range(0..=2)?,
             request_id: request_id(u)?,
             name: name(u)?,
             server: name(u)?,
@@ -150,7 +153,12 @@ fn operation(u: &mut Unstructured<'_>) -> Result<Operation> {
             let delivered = if bool::arbitrary(u)? { Some(u.int_in_range(-1..=4)?) } else { None };
             Operation::Detach { client: client(u)?, epoch: small_delta(u)?, delivered }
         }
-        20 => Operation::ConsumerLost { client: client(u)?, epoch: small_delta(u)?, server: name(u)? },
+        20 => Operation::ConsumerLost {
+            client: client(u)?,
+            connection: small_delta(u)?,
+            epoch: small_delta(u)?,
+            server: name(u)?,
+        },
         21 => Operation::Join { server: name(u)?, address: u.int_in_range(0..=2)?, disk: request_id(u)? },
         22 => {
             Operation::AddServer { request_id: request_id(u)? + 1, server: name(u)?, address: u.int_in_range(0..=2)? }
@@ -214,17 +222,8 @@ fn fanout(u: &mut Unstructured<'_>) -> Result<Operation> {
 fn sessionless(u: &mut Unstructured<'_>) -> Result<Operation> {
     let small = |u: &mut Unstructured<'_>| -> Result<usize> { Ok(u.int_in_range(0..=3u8)?.into()) };
     let named = |u: &mut Unstructured<'_>| -> Result<usize> { Ok(u.int_in_range(0..=4u8)?.into()) };
-    Ok(match u.int_in_range(0..=4)? {
-        4 => Operation::StreamOpened { client: small(u)?, epoch: u.int_in_range(-1..=1)?, server: named(u)? },
-        0 => Operation::AttachSessionless {
-            stream: if bool::arbitrary(u)? { Some(named(u)?) } else { None },
-            request_id: u.int_in_range(0..=3u8)?.into(),
-            name: named(u)?,
-            registration: if u.ratio(1, 4)? { Some(small(u)?) } else { None },
-            epoch: u.int_in_range(-1..=1)?,
-            prefetch: u.int_in_range(0..=3)?,
-        },
-        1 => Operation::AckSessionless {
+    Ok(match u.int_in_range(1..=3)? {
+        1 => Operation::AckByName {
             client: small(u)?,
             name: if u.ratio(1, 8)? { Some(named(u)?) } else { None },
             epoch: u.int_in_range(-1..=1)?,

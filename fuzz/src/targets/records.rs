@@ -8,6 +8,7 @@ use arbitrary::{Arbitrary, Unstructured};
 use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, Link};
 use restante_proto::operation::Operation;
 use restante_proto::permission::Grants;
 use restante_proto::queue::{Nack, Settlement};
@@ -194,8 +195,15 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
         change,
     };
     let (registration, epoch) = (Id::at(index, 1), Epoch(1));
-    let attach = Command::Attach { request_id, name: "b", server: "s", expected: Epoch(0), resumes: None, prefetch: 3 };
-    let ack = Command::Ack { registration, epoch, up_to: Offset(1), ranges: vec![(Offset(3), Offset(3))] };
+    let attach = Attach::inbox(request_id, "b", "s", 3).at(Epoch(0));
+    let ack = Command::Ack {
+        registration,
+        epoch,
+        up_to: Offset(1),
+        ranges: vec![(Offset(3), Offset(3))],
+        request_id: None,
+        name: None,
+    };
     let retention =
         InboxSettings { overflow: Overflow::DropOldest, retain_messages: 2, retain_ms: 5000, max_bytes: Some(1 << 20) };
     let sizes = vec![3, 3, 5];
@@ -218,7 +226,14 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
         (Command::Join { server: "t", address: "x:2", disk: request_id + 8 }, b""),
         (Command::SetDrained { request_id: request_id + 2, server: "s", drained: true }, b""),
         (Command::RemoveServer { request_id: request_id + 1, server: "t" }, b""),
-        (Command::ConsumerLost { registration, epoch, server: "s" }, b""),
+        (
+            Command::ConsumerLost {
+                link: Link { consumer: registration, epoch, connection: 0 },
+                server: "s",
+                closed_by_client: false,
+            },
+            b"",
+        ),
         (Command::Tick, b""),
         (Command::CreateTopic { request_id, topic: "x.y" }, b""),
         (update_client("a", Id::at(index, 0), request_id + 1, ClientUpdate::Subscribe("x.y", WhenFull::Skip)), b""),
@@ -239,8 +254,8 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
         (send_with_options(10, Target::Topic("x.y"), true), b"delayed 1"),
         (send_with_options(11, Target::Clients(vec!["a", "b"]), false), b"delayed message 2"),
         (run, b"onetwothree"),
-        (Command::Ack { registration, epoch, up_to: Offset(4), ranges: vec![] }, b""),
-        (Command::Ack { registration, epoch, up_to: Offset(5), ranges: vec![] }, b""),
+        (Command::Ack { registration, epoch, up_to: Offset(4), ranges: vec![], request_id: None, name: None }, b""),
+        (Command::Ack { registration, epoch, up_to: Offset(5), ranges: vec![], request_id: None, name: None }, b""),
     ];
     let consumer = Id::at(index, of_inboxes.iter().map(|(command, _)| command.id_count() as u16).sum::<u16>() + 6);
     [of_inboxes, queue_commands(request_id + 16, producer, consumer)].concat()
@@ -268,7 +283,7 @@ fn queue_commands(request_id: u128, producer: Id, consumer: Id) -> Vec<(Command<
         (Command::Settle { request_id, consumer, started: Tag(1), settlements: retry }, b""),
         operate(1, Operation::SetRetention { topic: name("kept"), retention: Some(Retention::default()) }),
         (send(20, Target::Topic("kept")), KEYED),
-        operate(2, Operation::OpenCursor { topic: name("kept"), name: name("c"), start: Start::Earliest }),
+        (Attach::cursor(2, "kept", name("c"), Start::Earliest).at(Epoch(0)), b""),
     ]
 }
 
@@ -276,7 +291,17 @@ fn queue_commands(request_id: u128, producer: Id, consumer: Id) -> Vec<(Command<
 fn commands_on_sample() -> Vec<(Command<'static>, &'static [u8])> {
     let (registration, epoch) = (Id::at(1, 1), Epoch(1));
     vec![
-        (Command::Ack { registration, epoch, up_to: Offset(6), ranges: vec![(Offset(8), Offset(8))] }, b""),
+        (
+            Command::Ack {
+                registration,
+                epoch,
+                up_to: Offset(6),
+                ranges: vec![(Offset(8), Offset(8))],
+                request_id: None,
+                name: None,
+            },
+            b"",
+        ),
         (Command::Receive { request_id: 1, queue: "q", max_messages: 9, max_bytes: 99, lease_ms: Some(10) }, b""),
         (Command::DeleteTopic { request_id: 1, topic: "kept" }, b""),
         (Command::Deregister { request_id: 1, name: "a", registration: None }, b""),

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use arbitrary::Arbitrary;
 use restante_proto::client::{self, ClientInfo, DeliveryRun, OutcomeRun, Reply, SendFailure};
+use restante_proto::consumer::{Attached, Link};
 use restante_proto::query::{Answer, Page};
 use restante_proto::queue::{LeaseStatus, Tags};
 use restante_proto::{
@@ -187,9 +188,7 @@ impl ArbitraryReply {
             },
             Self::Attached { request_id: n, registration, epoch, acked } => Reply::Attached {
                 request_id: request_id(n),
-                registration: id(registration),
-                epoch: Epoch((epoch % 5).into()),
-                acked: Offset(acked.into()),
+                attached: Attached::exclusive(id(registration), Epoch((epoch % 5).into()), 0, Offset(acked.into())),
             },
             Self::Detached(n) => Reply::Detached { request_id: request_id(n) },
             Self::Deliver { registration, epoch, offsets, content_bytes, contents: bytes } => {
@@ -227,9 +226,10 @@ impl ArbitraryReply {
             }
             Self::Done(n) => Reply::Done { request_id: request_id(n) },
             Self::Servers(servers) => Reply::Servers { servers: names(servers) },
-            Self::Consuming { request_id: n, consumer, lease_ms } => {
-                Reply::Consuming { request_id: request_id(n), consumer: id(consumer), lease_ms: lease_ms.into() }
-            }
+            Self::Consuming { request_id: n, consumer, lease_ms } => Reply::Attached {
+                request_id: request_id(n),
+                attached: Attached::queue(id(consumer), 0, lease_ms.into()),
+            },
             Self::Leased { consumer, lease_ms, runs } => {
                 let run = |(first, more): (u8, u8)| {
                     (tag(first), DeliveryRun { first: delivery(first, 1), rest: vec![1; usize::from(more % 3)] })
@@ -250,9 +250,11 @@ impl ArbitraryReply {
             Self::LeasesExpired { consumer, first, last } => {
                 Reply::LeasesExpired { consumer: id(consumer), tags: Tags { first: tag(first), last: tag(last) } }
             }
-            Self::ConsumerDetached { consumer, connection } => {
-                Reply::ConsumerDetached { consumer: id(consumer), connection: (connection % 4).into() }
-            }
+            Self::ConsumerDetached { consumer, connection } => Reply::ConsumerDetached(Link {
+                consumer: id(consumer),
+                epoch: Epoch(0),
+                connection: (connection % 4).into(),
+            }),
         };
         (reply, contents)
     }

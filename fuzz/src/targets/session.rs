@@ -63,7 +63,6 @@ enum Step {
     TakeJob(u8),
     /// Acks, nacks or extends a job.
     Settle(u8, u8),
-    CloseQueueConsumer(u8),
     Close,
     Reply(ArbitraryReply),
     /// A reply frame with a raw payload.
@@ -85,7 +84,6 @@ struct Run {
     waiting: BTreeSet<usize>,
     producers: Vec<usize>,
     consumers: Vec<usize>,
-    queue_consumers: Vec<usize>,
     /// The jobs that were taken and are not settled yet.
     jobs: Vec<LeaseId>,
     request_ids: Vec<RequestId>,
@@ -114,7 +112,6 @@ pub fn session(data: &[u8]) {
         waiting: BTreeSet::new(),
         producers: Vec::new(),
         consumers: Vec::new(),
-        queue_consumers: Vec::new(),
         jobs: Vec::new(),
         request_ids: Vec::new(),
         acked_by_server: BTreeSet::new(),
@@ -168,7 +165,6 @@ impl Run {
                     assert!(self.waiting.remove(&token), "duplicate or unsolicited response");
                     match result {
                         Ok(Response::ProducerOpened(key)) => self.producers.push(key),
-                        Ok(Response::QueueConsumerStarted(key)) => self.queue_consumers.push(key),
                         Ok(Response::Batch(outcomes)) => {
                             for ack in outcomes.iter().flatten() {
                                 let was_acked = self.acked_by_server.contains(&(ack.sequence.0, ack.offset.0));
@@ -198,7 +194,6 @@ impl Run {
                 | Output::FetchToken
                 | Output::Capacity(_)
                 | Output::Arrived(_)
-                | Output::JobArrived(_)
                 | Output::Acked { .. } => {}
                 Output::Finish => {}
             }
@@ -345,7 +340,7 @@ impl Run {
                 self.session.consume_queue(now, &name(n), &ConsumeOptions::default(), token);
             }
             Step::TakeJob(n) => {
-                let Some(key) = pick(&self.queue_consumers, n) else { return };
+                let Some(key) = pick(&self.consumers, n) else { return };
                 if let NextJob::Job(lease, _) = self.session.next_job(now, key) {
                     self.jobs.push(lease);
                 }
@@ -362,13 +357,6 @@ impl Run {
                 }
             }
             Step::Settle(..) => {}
-            Step::CloseQueueConsumer(n) => {
-                if let Some(key) = pick(&self.queue_consumers, n) {
-                    self.queue_consumers.retain(|known| *known != key);
-                    let token = self.token();
-                    self.session.close_queue_consumer(key, Some(token));
-                }
-            }
             Step::Close => self.session.close(now),
             Step::Reply(generated) => {
                 let (reply, contents) = generated.reply(&self.request_ids, &self.settled);
@@ -452,22 +440,17 @@ impl Run {
             | Command::SetQuotas(_)
             | Command::SetInboxQuota { .. }
             | Command::UpdateQuotas { .. }
-            | Command::OpenSession { .. }
             | Command::UpdateSession { .. }
             | Command::DeclareFeatureLevel { .. }
             | Command::RaiseFeatureLevel { .. }
             | Command::Tick
             | Command::ConsumerLost { .. }
-            | Command::QueueConsumerLost { .. }
             | Command::Receive { .. }
-            | Command::StreamOpened { .. }
             | Command::ReadClock { .. }
             | Command::AddServer { .. }
             | Command::RemoveServer { .. }
             | Command::AssignServer { .. }
             | Command::ReassignClients { .. }
-            | Command::AttachSessionless { .. }
-            | Command::AckSessionless { .. }
             | Command::SetDrained { .. } => panic!("no client sends {command:?}"),
             _ => {}
         }

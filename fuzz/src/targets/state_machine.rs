@@ -8,6 +8,7 @@ use arbitrary::{Arbitrary, Unstructured};
 use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, Link};
 use restante_proto::permission::Grants;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target, WhenFull};
 use restante_proto::{Epoch, Id, NamespaceId, Offset, Origin, Quotas, Sequence, Time, Timestamp};
@@ -232,7 +233,17 @@ impl Run {
             Step::Ack { registration, epoch, up_to, ranges } => {
                 let ranges = ranges.into_iter().map(|(a, b)| (Offset(a.into()), Offset(b.into()))).collect();
                 let (epoch, up_to) = (Epoch(epoch.into()), Offset(up_to.into()));
-                put(Command::Ack { registration: registration.id(), epoch, up_to, ranges }, b"");
+                put(
+                    Command::Ack {
+                        registration: registration.id(),
+                        epoch,
+                        up_to,
+                        ranges,
+                        request_id: None,
+                        name: None,
+                    },
+                    b"",
+                );
             }
             Step::Confirm { producer, confirmed } => {
                 put(Command::Confirm { producer: producer.id(), confirmed: Sequence(confirmed) }, b"");
@@ -257,26 +268,15 @@ impl Run {
                 let (request_id, expected, resumes) =
                     (request_id.into(), Epoch(expected.into()), resumes.map(SmallId::id));
                 put(
-                    Command::Attach {
-                        request_id,
-                        name: name(n),
-                        server: name(assigned_server),
-                        expected,
-                        resumes,
-                        prefetch,
-                    },
+                    Attach { resumes, ..Attach::inbox(request_id, name(n), name(assigned_server), prefetch) }
+                        .at(expected),
                     b"",
                 );
             }
             Step::Detach { request_id, registration, epoch, delivered } => {
-                let (epoch, delivered) = (Epoch(epoch.into()), delivered.map(Offset));
+                let epoch = Epoch(epoch.into());
                 put(
-                    Command::Detach {
-                        request_id: request_id.into(),
-                        registration: registration.id(),
-                        epoch,
-                        delivered,
-                    },
+                    Command::Detach { request_id: request_id.into(), consumer: registration.id(), epoch, delivered },
                     b"",
                 );
             }
@@ -366,7 +366,14 @@ impl Run {
             Step::Tick => put(Command::Tick, b""),
             Step::ConsumerLost { registration, epoch, server: assigned_server } => {
                 let (registration, epoch) = (registration.id(), Epoch(epoch.into()));
-                put(Command::ConsumerLost { registration, epoch, server: name(assigned_server) }, b"");
+                put(
+                    Command::ConsumerLost {
+                        link: Link { consumer: registration, epoch, connection: 0 },
+                        server: name(assigned_server),
+                        closed_by_client: false,
+                    },
+                    b"",
+                );
             }
             Step::AddServer { request_id, server, address } => {
                 let address = format!("host{}:1", address % 3);

@@ -9,7 +9,8 @@ use bytes::BytesMut;
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::consumer::Attach;
+use restante_proto::operation::Operation;
 use restante_proto::permission::Grants;
 use restante_proto::query::Query;
 use restante_proto::queue::{LeaseStatus, Settlement};
@@ -80,7 +81,8 @@ impl Held {
     /// Describes the first one that is not rejected with the documented error.
     pub(crate) fn check_rejected_by(&self, state: &mut StateMachine) -> Result<(), String> {
         for &(ref name, registration, epoch, up_to) in &self.cursors {
-            let ack = Command::AckSessionless { request_id: 3, name, registration, epoch, up_to, ranges: Vec::new() };
+            let ack =
+                Command::Ack { registration, epoch, up_to, ranges: Vec::new(), request_id: Some(3), name: Some(name) };
             match apply(state, &ack) {
                 Some(Ok(Response::Rejected(ErrorCode::RegistrationEnded))) => {}
                 other => return Err(format!("an ack for {name} from an earlier cluster got {other:?}: {ack:?}")),
@@ -150,14 +152,18 @@ fn lease_a_message(state: &mut StateMachine, producer: ProducerId) {
 fn open_cursors(state: &mut StateMachine) -> Vec<(OpenCursor, Bookmark)> {
     operate(state, Operation::SetRetention { topic: late(), retention: Some(Retention::default()) });
     let retained = listings::topics(state, NAMESPACE).into_iter().filter(|topic| topic.retained.is_some());
-    let open = |topic: Name| match operate(
-        state,
-        Operation::OpenCursor { topic: topic.clone(), name: late(), start: Start::Latest },
-    )? {
-        Response::Operated(Outcome::Cursor { epoch, bookmark }) => {
-            Some((OpenCursor { topic, name: late(), epoch }, bookmark))
+    let open = |topic: Name| {
+        let attach = Attach::cursor(u128::from(state.applied()), &topic, late(), Start::Latest);
+        let mut expected = Epoch(0);
+        loop {
+            match apply(state, &attach.clone().at(expected))?.ok()? {
+                Response::Rejected(ErrorCode::EpochMismatch { current }) => expected = current,
+                Response::Attached(it) => {
+                    return Some((OpenCursor { topic, name: late(), epoch: it.link.epoch }, it.bookmark()));
+                }
+                _ => return None,
+            }
         }
-        _ => None,
     };
     retained.map(|topic| topic.name).filter_map(open).collect()
 }

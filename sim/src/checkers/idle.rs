@@ -14,8 +14,6 @@ const MAX_ENTRIES: u32 = 16;
 /// For this long into the checked period, a server may report the consumer of a half-open connection as lost. It
 /// notices such a connection after 30 s, and the period starts at least 20 s after the last fault.
 const HALF_OPEN_TIME: Duration = Duration::from_secs(12);
-/// The effects of losing the connection of an inbox's and of a queue's consumer.
-const LOST_CONSUMER: [&str; 2] = ["ConsumerLost", "ConsumerDetached"];
 
 /// Tracks what may cause an entry while the cluster is idle.
 #[derive(Debug, Default)]
@@ -48,7 +46,7 @@ impl IdleChecker {
                 }
                 self.entries += u32::from(is_idle);
                 let ends_half_open = now < self.idle_since + HALF_OPEN_TIME
-                    && entry.effects.iter().any(|effect| LOST_CONSUMER.iter().any(|kind| effect.starts_with(kind)));
+                    && entry.effects.iter().any(|effect| effect.starts_with("ConsumerDetached"));
                 let has_cause = ends_half_open || entry.time_ms < self.excused_until_ms;
                 if is_idle && (!has_cause || self.entries > MAX_ENTRIES) {
                     let (index, effects) = (entry.index, &entry.effects);
@@ -100,7 +98,7 @@ mod tests {
 
     #[test]
     fn consumers_are_lost_only_until_half_open_connections_time_out() {
-        let effects = vec!["ConsumerLost { .. }".to_owned()];
+        let effects = vec!["ConsumerDetached { .. }".to_owned()];
         let lost = Event::EntryEffects(Box::new(EntryEffects { effects, ..EntryEffects::default() }));
         let accepts_at = |seconds| IdleChecker::default().read("a", &lost, Duration::from_secs(seconds), true).is_ok();
         assert!(accepts_at(10) && !accepts_at(12));

@@ -1,6 +1,6 @@
 //! Option coverage: every field of every operation, on every protocol, must be drawn by some workload.
 //!
-//! An *option* is one way to fill in one field, such as `native Attach.resumes.None` or
+//! An *option* is one way to fill in one field, such as `native Attach.Attach.resumes.None` or
 //! `GET /v1/clients query.local=true`. The set of all options is derived from the protocol's types and from the OpenAPI
 //! document, so a new field is missing until a workload sends it. The options that were drawn are read from the bytes
 //! that clients write, by the network that [`tap`] returns. Like probes, they do not affect the trace hash.
@@ -41,8 +41,8 @@ mod tests {
     fn options_are_derived_for_every_protocol() {
         let listed = all().collect::<Vec<_>>().join("\n");
         for option in [
-            "native Attach.resumes.None",
-            "native Attach.resumes.Some.Id",
+            "native Attach.Attach.resumes.None",
+            "native Attach.Attach.resumes.Some.Id",
             "native Goodbye",
             "native RemoveServer.force.false",
             "native RemoveServer.force.true",

@@ -8,6 +8,7 @@ use restante_proto::auth::Actor;
 use restante_proto::batch::{Batch, decode_entry, take_batch};
 use restante_proto::client::{Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request};
 use restante_proto::command::{self, Command, decode_content};
+use restante_proto::consumer::{Attach, Attached, Link};
 use restante_proto::frame::{self, Frame};
 use restante_proto::peer::{self, Bootstrap, BootstrapReply, Hello, HelloReply};
 use restante_proto::queue::Tags;
@@ -110,7 +111,7 @@ impl FrameInterpreter {
                 let to = if let Target::Client(name) = to { name.to_owned() } else { format!("{to:?}") };
                 format!("Send #{sequence}..{last} to {to} ({} B){again}", content.len())
             }
-            Command::Ack { registration, epoch, up_to, ranges } => {
+            Command::Ack { registration, epoch, up_to, ranges, .. } => {
                 let ranges: Vec<String> = ranges.iter().map(|(from, to)| format!("{from}..{to}")).collect();
                 let ranges = if ranges.is_empty() { String::new() } else { format!(" and {}", ranges.join(", ")) };
                 sends.extend(self.offsets.get(&(registration, up_to)).cloned());
@@ -130,19 +131,18 @@ impl FrameInterpreter {
                 format!("Open a producer for {name}")
             }
             Command::CloseProducer { producer, .. } => format!("Close producer {producer}"),
-            Command::Attach { request_id, name, server, expected, resumes, prefetch } => {
+            Command::Attach(Attach {
+                request_id, name, transport, expected, resumes, connection, prefetch, ..
+            }) => {
                 self.record_requester(request_id, name);
                 let how = if resumes.is_some() { "resumes" } else { "new" };
-                format!("Attach to {name} at {server}, after epoch {expected}, {how}, prefetch {prefetch}")
+                format!("Attach to {name}, {transport:?} #{connection}, epoch {expected}, {how}, prefetch {prefetch}")
             }
-            Command::Detach { registration, epoch, .. } => {
+            Command::Detach { consumer: registration, epoch, .. } => {
                 format!("Detach from {}, epoch {epoch}", self.owner(registration))
             }
-            Command::ConsumerLost { registration, epoch, server } => {
+            Command::ConsumerLost { link: Link { consumer: registration, epoch, .. }, server, .. } => {
                 format!("Consumer of {} lost at {server}, epoch {epoch}", self.owner(registration))
-            }
-            Command::StreamOpened { registration, epoch, server } => {
-                format!("Consumer of {} streams from {server}, epoch {epoch}", self.owner(registration))
             }
             Command::DeclareFeatureLevel { supported } => format!("Declare feature level {supported}"),
             Command::RaiseFeatureLevel { level } => format!("Raise the feature level to {level}"),
@@ -152,13 +152,6 @@ impl FrameInterpreter {
             Command::RemoveServer { server, .. } => format!("Remove server {server}"),
             Command::AssignServer { name, server, .. } => format!("Assign {name} to {server}"),
             Command::ReassignClients { from, to, .. } => format!("Reassign clients from {from} to {}", to.join(", ")),
-            Command::AttachSessionless { request_id, name, expected, prefetch, .. } => {
-                self.record_requester(request_id, name);
-                format!("Attach to {name} without a session, after epoch {expected}, prefetch {prefetch}")
-            }
-            Command::AckSessionless { name, epoch, up_to, .. } => {
-                format!("Ack {name} up to {up_to} without a session, epoch {epoch}")
-            }
             Command::SetDrained { server, drained: true, .. } => format!("Drain server {server}"),
             Command::SetDrained { server, drained: false, .. } => format!("Undrain server {server}"),
             Command::SendWithOptions { producer, sequence, to, options, .. } => {
@@ -183,19 +176,9 @@ impl FrameInterpreter {
             Command::UpdateQuotas { changes, .. } => format!("Set {changes:?}"),
             Command::SetInboxQuota { quota, .. } => format!("Set {quota:?}"),
             Command::Operate { operation, .. } => format!("{operation:?}"),
-            Command::Consume { queue, server, connection, resumes, prefetch, .. } => {
-                let how = resumes.map_or("new".to_owned(), |consumer| format!("resumes {consumer}"));
-                format!("Consume {queue} at {server}, connection {connection}, {how}, prefetch {prefetch}")
-            }
             Command::Receive { queue, max_messages, .. } => format!("Receive up to {max_messages} from {queue}"),
             Command::Settle { consumer, started, settlements, .. } => {
                 format!("Settle for consumer {consumer}, started up to {started}: {}", by_tags(&settlements))
-            }
-            Command::CloseConsumer { consumer, started, .. } => {
-                format!("Close consumer {consumer}, started up to {started}")
-            }
-            Command::QueueConsumerLost { consumer, connection, .. } => {
-                format!("Consumer {consumer} lost its connection {connection}")
             }
             Command::ActAs(Actor { namespace, subject }) => {
                 format!(
@@ -204,7 +187,6 @@ impl FrameInterpreter {
                     namespace.0
                 )
             }
-            Command::OpenSession { name, .. } => format!("Open the session of {name}"),
             Command::UpdateSession { change, .. } => format!("Session: {change:?}"),
             Command::DenySends { sequence, count, .. } => format!("Deny {count} sends from #{sequence}"),
             Command::SetQuotas(_) => "Set quotas".to_owned(),
@@ -295,7 +277,10 @@ impl FrameInterpreter {
                 let sends = self.sends.get(&(producer, sequence)).cloned().into_iter().collect();
                 FrameSummary { traffic: Traffic::Client, text: format!("Send #{sequence} failed: {reason}"), sends }
             }
-            Reply::Attached { request_id, registration, epoch, acked } => {
+            Reply::Attached {
+                request_id,
+                attached: Attached { link: Link { consumer: registration, epoch, .. }, acked, .. },
+            } => {
                 self.registrations.insert(registration, self.requester(request_id));
                 let owner = self.owner(registration);
                 client(format!("Attached to {owner}, epoch {epoch}, acked up to {acked}"))
@@ -320,15 +305,11 @@ impl FrameInterpreter {
             Reply::Rejected { error_code, .. } => client(format!("Rejected: {error_code}")),
             Reply::Redirect { reason } => client(format!("Redirect: {reason}")),
             Reply::Status { .. } => client("Status".to_owned()),
-            Reply::SessionOpened { session, .. } => client(format!("Session opened, epoch {}", session.epoch)),
             Reply::SessionUpdated { .. } => client("Session updated".to_owned()),
             Reply::Cluster { view, .. } => client(format!("The cluster is {}", view.health.name())),
             Reply::Operated { outcome, .. } => client(format!("{outcome:?}")),
             Reply::Answer { messages, .. } => {
                 client(format!("Answer with {} messages", messages.iter().map(|run| run.count()).sum::<usize>()))
-            }
-            Reply::Consuming { consumer, lease_ms, .. } => {
-                client(format!("Consuming as {consumer}, with leases of {lease_ms} ms"))
             }
             Reply::Leased { consumer, deliveries, .. } => {
                 let runs = deliveries
@@ -340,7 +321,7 @@ impl FrameInterpreter {
             Reply::LeasesExpired { consumer, tags } => {
                 client(format!("Leases {}..{} of consumer {consumer} expired", tags.first, tags.last))
             }
-            Reply::ConsumerDetached { consumer, connection } => {
+            Reply::ConsumerDetached(Link { consumer, connection, .. }) => {
                 client(format!("Consumer {consumer} left its connection {connection}"))
             }
         })

@@ -8,6 +8,7 @@ use restante_proto::access::{AccessChange, AccessQuery, ListChange, NamespaceQuo
 use restante_proto::auth::{Actor, AuthFailure, Credentials, Secret, TokenHash};
 use restante_proto::client::{Reply, Request, StatusDetail};
 use restante_proto::command::{Command, REPLY_TO, encode_content};
+use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
 use restante_proto::history::Subject;
 use restante_proto::operation::Operation;
 use restante_proto::overview::{Listing, OverviewQuery, Sort};
@@ -123,9 +124,9 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (Command::CloseProducer { request_id, producer }, needs("").owned()),
         (Command::Confirm { producer, confirmed }, needs("").owned()),
         (Command::CollectReceipts { producer, up_to: 0 }, needs("").owned()),
-        (Command::Attach { request_id, name, server, expected: epoch, resumes: None, prefetch: 1 }, needs("consume client:{name}")),
-        (Command::Ack { registration, epoch, up_to: Offset(1), ranges: Vec::new() }, needs("consume client:{name}").owned().silent()),
-        (Command::Detach { request_id, registration, epoch, delivered: None }, needs("").owned()),
+        (Attach::inbox(request_id, name, server, 1).at(epoch), needs("consume client:{name}")),
+        (Command::Ack { registration, epoch, up_to: Offset(1), ranges: Vec::new(), request_id: None, name: None }, needs("consume client:{name}").owned().silent()),
+        (Command::Detach { request_id, consumer: registration, epoch, delivered: None }, needs("").owned()),
         (update(ClientUpdate::Subscribe(topic, WhenFull::Skip)), subscribe()),
         (update(ClientUpdate::SubscribeFilter(topic, WhenFull::Skip)), subscribe()),
         (update(ClientUpdate::Unsubscribe(topic)), manage()),
@@ -134,10 +135,11 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (Command::CreateTopic { request_id, topic: &names.new }, needs("manage topic:{new}")),
         (Command::DeleteTopic { request_id, topic }, needs("manage topic:{topic}")),
         (Command::ReadClock { request_id }, needs("")),
-        (Command::Consume { request_id, queue, server, connection: 1, resumes: None, prefetch: 1, lease_ms: None, reports_starts: false }, needs("consume queue:{queue}")),
+        (Command::Attach(Attach::new(request_id, queue, ConsumerSource::Queue { lease_ms: None, reports_starts: false }, Transport::Push(server), 1)), needs("consume queue:{queue}")),
         (Command::Settle { request_id, consumer, started, settlements: vec![(Tag(1).into(), Settlement::Ack)] }, needs("consume queue:{queue}").owned()),
-        (Command::CloseConsumer { request_id, consumer, started }, needs("").owned()),
-        (Command::OpenSession { request_id, name: &names.new, server, expected: Id(0), is_clean: true, expiry_ms: None, prefetch: 1, will: None }, needs("manage client:{new}, consume client:{new}")),
+        (Command::Detach { request_id, consumer, epoch: Epoch(0), delivered: Some(started.0) }, needs("").owned()),
+        (Attach::new(request_id, &names.new, ConsumerSource::Session { is_clean: true, expiry_ms: None, will: None }, Transport::Push(server), 1).at(Epoch(0)), needs("manage client:{new}, consume client:{new}")),
+        (Attach::cursor(request_id, topic, names.cursor.clone(), Start::Earliest).at(Epoch(fixture.cursor_epoch)), needs("subscribe topic:{topic}").owned()),
         // The fixture's producer belongs to no session. `mqtt::users_have_the_same_permissions_as_elsewhere` has one.
         (subscribe_session(Source::Topics(names.topic.clone())), needs("subscribe topic:{topic}").may_fail()),
         (subscribe_session(Source::Queue(names.queue.clone())), needs("consume queue:{queue}").may_fail()),
@@ -147,20 +149,18 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         Command::SetQuotas(Quotas::default()),
         Command::UpdateQuotas { request_id, changes: Vec::new() },
         Command::Tick,
-        Command::ConsumerLost { registration, epoch, server },
+        Command::ConsumerLost { link: Link { consumer: registration, epoch, connection: 0 }, server, closed_by_client: false },
         Command::AddServer { request_id, server, address: "a:1" },
         Command::RemoveServer { request_id, server },
         Command::AssignServer { request_id, name, server, instead_of: None },
         Command::ReassignClients { from: server, to: Vec::new(), until: Time(0) },
-        Command::AttachSessionless { request_id, name, registration: None, expected: epoch, prefetch: 1, stream: None },
-        Command::AckSessionless { request_id, name, registration, epoch, up_to: Offset(1), ranges: Vec::new() },
+        Attach::new(request_id, name, ConsumerSource::Inbox { registration: None }, Transport::Poll, 1).at(epoch),
+        Command::Ack { registration, epoch, up_to: Offset(1), ranges: Vec::new(), request_id: Some(request_id), name: Some(name) },
         Command::SetDrained { request_id, server, drained: true },
-        Command::StreamOpened { registration, epoch, server },
         Command::DeclareFeatureLevel { supported: FeatureLevel::INITIAL },
         Command::RaiseFeatureLevel { level: FeatureLevel::INITIAL },
         Command::SetInboxQuota { request_id, quota: InboxQuota { max_bytes: 1, max_messages: None } },
         Command::Receive { request_id, queue, max_messages: 1, max_bytes: 1, lease_ms: None },
-        Command::QueueConsumerLost { consumer, connection: 0, closed_by_client: true },
         Command::ActAs(Actor::default()),
         Command::DenySends { producer, sequence, confirmed, count: 1 },
     ];
@@ -195,7 +195,6 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::UpdateInboxRetry { client: client(), settings: vec![to_target()] }, needs("manage client:{name}, consume client:{name}, send queue:{target}")),
         (Operation::NackInbox { client: client(), registration, epoch, offset: Offset(1), nack: Nack::Release }, needs("consume client:{name}")),
         (Operation::SetRetention { topic: topic(), retention: None }, manage_topic()),
-        (Operation::OpenCursor { topic: topic(), name: cursor(), start: Start::Earliest }, subscribe().owned()),
         (Operation::MoveCursor { topic: topic(), name: cursor(), to: Start::Latest }, subscribe().unless("manage topic:{topic}")),
         (Operation::CommitCursor { cursor: names.open_cursor(fixture), up_to: Offset(1), close: false }, subscribe().owned()),
         (Operation::DeleteCursor { topic: topic(), name: cursor() }, subscribe().unless("manage topic:{topic}")),

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
 use restante_proto::command::{self, Command, Headers};
+use restante_proto::consumer::{Attach, Attached, Link};
 use restante_proto::types::ErrorCode;
 use restante_proto::{
     CLIENT_MAGIC, CLIENT_VERSIONS, Epoch, Offset, ProducerId, RegistrationId, RequestId, Sequence, frame,
@@ -194,11 +195,12 @@ impl Raw {
         prefetch: u32,
     ) -> (RegistrationId, Epoch, Offset) {
         let request_id = self.request_id();
-        let command = Command::Attach { request_id, name, server, expected, resumes: None, prefetch };
+        let command = Attach::inbox(request_id, name, server, prefetch).at(expected);
         self.answer("an attachment", &command, &[], |reply| match reply {
-            Reply::Attached { request_id: n, registration, epoch, acked } if *n == request_id => {
-                Some((*registration, *epoch, *acked))
-            }
+            Reply::Attached {
+                request_id: n,
+                attached: Attached { link: Link { consumer: registration, epoch, .. }, acked, .. },
+            } if *n == request_id => Some((*registration, *epoch, *acked)),
             _ => None,
         })
     }

@@ -6,6 +6,7 @@
 use restante_proto::access::{AccessChange, AccessQuery};
 use restante_proto::auth::TokenId;
 use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, ConsumerSource};
 use restante_proto::history::Subject;
 use restante_proto::operation::Operation;
 use restante_proto::permission::{Action, Kind};
@@ -146,19 +147,15 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
             checker.check_reply_addresses(sizes.iter().copied(), content)
         }
         Command::OpenProducer { name, .. } => checker.require(Need::Sender(name)),
-        Command::Consume { queue, .. } | Command::Receive { queue, .. } => {
-            checker.require(Need::On(Action::Consume, Kind::Queue, queue))
-        }
+        Command::Receive { queue, .. } => checker.require(Need::On(Action::Consume, Kind::Queue, queue)),
         Command::Settle { consumer, .. } => checker.require(Need::Consumer(*consumer)),
-        Command::Attach { name, .. }
-        | Command::AttachSessionless { name, .. }
-        | Command::AckSessionless { name, .. } => checker.require(Need::On(Action::Consume, Kind::Client, name)),
+        Command::Attach(attach) => check_attach(checker, attach, content),
+        Command::Ack { name: Some(name), .. } => checker.require(Need::On(Action::Consume, Kind::Client, name)),
         Command::Ack { registration, .. } => checker.require(Need::Inbox(*registration)),
         // The state machine lets only their owner use these, and no one is kept from freeing what they hold.
         Command::Confirm { .. }
         | Command::CollectReceipts { .. }
         | Command::CloseProducer { .. }
-        | Command::CloseConsumer { .. }
         | Command::Detach { .. } => Ok(()),
         Command::Deregister { name, .. } if restante_proto::internal::is_reply_name(name) => Ok(()),
         Command::Register { name, .. } | Command::Deregister { name, .. } | Command::AssignServer { name, .. } => {
@@ -177,14 +174,6 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
             checker.require(Need::On(Action::Manage, Kind::Topic, topic))
         }
         Command::Operate { operation, .. } => check_operation(checker, operation),
-        Command::OpenSession { name, expected, expiry_ms, will, .. } => {
-            // Such a session is new and ends with its connection, so it gives access to nothing that others own.
-            if !(is_assigned_name(name) && *expected == ProducerId::default() && *expiry_ms == Some(0)) {
-                checker.require(Need::On(Action::Manage, Kind::Client, name))?;
-                checker.require(Need::On(Action::Consume, Kind::Client, name))?;
-            }
-            will.iter().try_for_each(|will| check_send(checker, &Target::Topic(&will.topic), content))
-        }
         Command::UpdateSession { change, .. } => check_session_change(checker, change),
         Command::ReadClock { .. } => Ok(()),
         // Clients change the server list through `AdminRequest`, which checks the quorum before it proposes.
@@ -197,13 +186,28 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
         | Command::UpdateQuotas { .. }
         | Command::Tick
         | Command::ConsumerLost { .. }
-        | Command::QueueConsumerLost { .. }
-        | Command::StreamOpened { .. }
         | Command::DeclareFeatureLevel { .. }
         | Command::RaiseFeatureLevel { .. }
         | Command::ReassignClients { .. }
         | Command::ActAs(_)
         | Command::DenySends { .. } => Err(not_for_clients()),
+    }
+}
+
+fn check_attach(checker: &mut Checker<'_>, attach: &Attach<'_>, content: &[u8]) -> Result<(), ErrorCode> {
+    let name = attach.name;
+    match &attach.source {
+        ConsumerSource::Inbox { .. } => checker.require(Need::On(Action::Consume, Kind::Client, name)),
+        ConsumerSource::Queue { .. } => checker.require(Need::On(Action::Consume, Kind::Queue, name)),
+        ConsumerSource::Cursor { .. } => checker.require(Need::On(Action::Subscribe, Kind::Topic, name)),
+        ConsumerSource::Session { expiry_ms, will, .. } => {
+            // Such a session is new and ends with its connection, so it gives access to nothing that others own.
+            if !(is_assigned_name(name) && attach.expected.0 == 0 && *expiry_ms == Some(0)) {
+                checker.require(Need::On(Action::Manage, Kind::Client, name))?;
+                checker.require(Need::On(Action::Consume, Kind::Client, name))?;
+            }
+            will.iter().try_for_each(|will| check_send(checker, &Target::Topic(&will.topic), content))
+        }
     }
 }
 
@@ -284,7 +288,6 @@ fn check_operation(checker: &mut Checker<'_>, operation: &Operation) -> Result<(
         }
         Operation::NackInbox { client, .. } => checker.require(Need::On(Action::Consume, Kind::Client, client)),
         Operation::SetRetention { topic, .. } => checker.require(Need::On(Action::Manage, Kind::Topic, topic)),
-        Operation::OpenCursor { topic, .. } => checker.require(Need::On(Action::Subscribe, Kind::Topic, topic)),
         Operation::CommitCursor { cursor, .. } => {
             checker.require(Need::On(Action::Subscribe, Kind::Topic, &cursor.topic))
         }

@@ -7,6 +7,7 @@ use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, ListChange
 use restante_proto::auth::{Actor, AuthFailure, Credentials, Secret, TokenHash};
 use restante_proto::client::{Reply, SendFailure};
 use restante_proto::command::{Command, REPLY_TO, encode_content};
+use restante_proto::consumer::{Attach, Link};
 use restante_proto::operation::Operation;
 use restante_proto::permission::Permission;
 use restante_proto::query::{Answer, Page, Query};
@@ -139,7 +140,7 @@ impl Connection {
 
     async fn attach(&mut self, name: &str) -> Reply {
         let (expected, resumes) = (Epoch(0), None);
-        self.ask(Command::Attach { request_id: 2, name, server: "a", expected, resumes, prefetch: 8 }).await
+        self.ask(Attach { resumes, ..Attach::inbox(2, name, "a", 8) }.at(expected)).await
     }
 
     /// The next `count` outcomes, and the permissions that the denials before them named.
@@ -171,7 +172,11 @@ async fn not_even_an_administrator_can_submit_the_commands_of_servers() {
         Command::Tick,
         Command::ActAs(Actor::default()),
         Command::DenySends { producer: Id(1), sequence: Sequence(1), confirmed: Sequence(0), count: 1 },
-        Command::QueueConsumerLost { consumer: Id(1), connection: 1, closed_by_client: true },
+        Command::ConsumerLost {
+            link: Link { consumer: Id(1), epoch: Epoch(0), connection: 1 },
+            server: "server",
+            closed_by_client: true,
+        },
         Command::DeclareFeatureLevel { supported: FeatureLevel(2) },
         Command::RaiseFeatureLevel { level: FeatureLevel(2) },
         Command::RemoveServer { request_id: 1, server: "b" },
@@ -250,12 +255,14 @@ async fn ids_of_another_user_neither_leak_nor_disturb() {
         assert!(matches!(connection.next().await, Reply::SendFailed { reason: SendFailure::ProducerClosed, .. }));
         let poll = connection.ask(Command::CollectReceipts { producer, up_to: 0 }).await;
         assert!(matches!(poll, Reply::SendFailed { reason: SendFailure::ProducerClosed, .. }));
-        let ack = Command::Ack { registration, epoch, up_to: Offset(9), ranges: Vec::new() };
+        let ack =
+            Command::Ack { registration, epoch, up_to: Offset(9), ranges: Vec::new(), request_id: None, name: None };
         connection.pipeline.submit(&[encode(&ack, &[])]).await.unwrap();
         if shares_namespace {
             assert_eq!(connection.next().await, Reply::AckDenied { registration, epoch, user: "eve".to_owned() });
         }
-        let detached = connection.ask(Command::Detach { request_id: 2, registration, epoch, delivered: None }).await;
+        let detached =
+            connection.ask(Command::Detach { request_id: 2, consumer: registration, epoch, delivered: None }).await;
         assert!(matches!(detached, Reply::Rejected { request_id: Some(2), .. }), "{detached:?}");
         let other = session(&other);
         other.close_producer(producer).await.unwrap();
@@ -362,10 +369,7 @@ async fn subscriber_moves_and_deletes_only_its_own_cursors() {
     server.session().operate(retain).await.unwrap();
     let alice = user(&server.caller, "alice", &["subscribe topic:news"]).await;
     let eve = user(&server.caller, "eve", &["subscribe topic:news"]).await;
-    session(&alice)
-        .operate(Operation::OpenCursor { topic: topic(), name: cursor(), start: Start::Latest })
-        .await
-        .unwrap();
+    session(&alice).attach_cursor(&topic(), cursor(), Start::Latest).await.unwrap();
     let rewind = Operation::MoveCursor { topic: topic(), name: cursor(), to: Start::Earliest };
     for operation in [rewind, Operation::DeleteCursor { topic: topic(), name: cursor() }] {
         assert_eq!(missing(session(&eve).operate(operation.clone()).await), "manage topic:news");
@@ -469,7 +473,14 @@ async fn rate_quota_rejects_requests_and_holds_back_pipelined_sends_but_not_acks
     assert!(connection.pipeline.would_wait(next[0].len()));
     let mut held = std::pin::pin!(connection.pipeline.submit(&next));
     assert!(futures::poll!(&mut held).is_pending());
-    let ack = Command::Ack { registration: Id(1), epoch: Epoch(1), up_to: Offset(1), ranges: Vec::new() };
+    let ack = Command::Ack {
+        registration: Id(1),
+        epoch: Epoch(1),
+        up_to: Offset(1),
+        ranges: Vec::new(),
+        request_id: None,
+        name: None,
+    };
     assert_eq!(connection.pipeline.overtake(&encode(&ack, &[])), Overtake::Submitted);
     let quotas = vec![NamespaceQuota::MessagesPerSecond(None)];
     change(&admin, AccessChange::UpdateNamespace { namespace: name("tenant"), quotas }).await;

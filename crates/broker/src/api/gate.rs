@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use restante_proto::client::{Reply, SendFailure};
 use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::internal::is_internal_request_id;
 use restante_proto::operation;
 use restante_proto::sharing::Target;
@@ -50,17 +51,19 @@ fn validate_encoded<'a>(encoded: &'a [u8], this_server: &str) -> Result<(Command
     match command {
         // Reject an attach that names another server: our disconnect notice would not match it, so the consumer would
         // stay online.
-        Command::Attach { server, .. } | Command::Consume { server, .. } | Command::OpenSession { server, .. }
-            if server != this_server =>
-        {
+        Command::Attach(Attach { transport: Transport::Push(server), .. }) if server != this_server => {
             Err(ErrorCode::Malformed(format!(
                 "a consumer must attach to the server it is connected to, which is {this_server}, not {server}"
             )))
         }
         // Only the `Session` methods may build these, because they check the state first.
         Command::AssignServer { .. }
-        | Command::AttachSessionless { .. }
-        | Command::AckSessionless { .. }
+        | Command::Attach(Attach {
+            source: ConsumerSource::Inbox { .. },
+            transport: Transport::Poll | Transport::Stream(_),
+            ..
+        })
+        | Command::Ack { name: Some(_), .. }
         | Command::UpdateQuotas { .. }
         | Command::Receive { .. } => Err(not_for_clients()),
         Command::OpenProducer { request_id, .. } if is_internal_request_id(request_id) => Err(not_for_clients()),
@@ -641,14 +644,7 @@ mod tests {
     #[test]
     fn pipelines_cannot_submit_the_commands_of_sessions() {
         let error_for = |command: Command<'_>| validate_encoded(&frame::encode(&command), "a").err();
-        let attach = |server| Command::Attach {
-            request_id: 1,
-            name: "bob",
-            server,
-            expected: Epoch(0),
-            resumes: None,
-            prefetch: 1,
-        };
+        let attach = |server| Attach::inbox(1, "bob", server, 1).at(Epoch(0));
         assert_eq!(error_for(attach("a")), None);
         assert!(error_for(attach("b")).is_some());
         for command in [

@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use restante_proto::client::Delivery;
 use restante_proto::command::Command;
+use restante_proto::consumer::{ATTACH_RETRIES_MAX, Attach, Attached, ConsumerSource, Transport};
 use restante_proto::internal::is_reply_name;
+use restante_proto::retention::Start;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, RequestId, limits};
 use restante_runtime as runtime;
 use restante_state::{ConsumerKind, ConsumerView, PendingRun, Response, StateMachine};
@@ -22,17 +24,6 @@ use crate::metrics::limits::Limit;
 use crate::random::new_request_id;
 use crate::registry::outbox::Permit;
 use crate::trace;
-
-/// The state of a newly attached sessionless consumer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Attachment {
-    /// The client's registration.
-    pub registration: RegistrationId,
-    /// The consumer's epoch, which its acks must name.
-    pub epoch: Epoch,
-    /// The ack floor.
-    pub acked: Offset,
-}
 
 /// Parameters of [`Session::peek`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -280,26 +271,43 @@ impl Session {
         registration: Option<RegistrationId>,
         epoch: Option<Epoch>,
         prefetch: u32,
-    ) -> Result<Attachment, RequestError> {
-        self.attach_with(name, request_id, (registration, epoch), prefetch, None).await
+    ) -> Result<Attached, RequestError> {
+        self.attach_with(name, request_id, (registration, epoch), prefetch, Transport::Poll).await
     }
 
-    /// Like [`Self::attach`], for a consumer that has a stream on the server `stream` if one is given.
+    /// Like [`Self::attach`], over the given transport.
     pub(crate) async fn attach_with(
         &self,
         name: &Name,
         request_id: RequestId,
         (registration, epoch): (Option<RegistrationId>, Option<Epoch>),
         prefetch: u32,
-        stream: Option<&str>,
-    ) -> Result<Attachment, RequestError> {
+        transport: Transport<'_>,
+    ) -> Result<Attached, RequestError> {
         let expected = match epoch {
             Some(epoch) => epoch,
             None => self.registration(Request::ConsumeInbox(name), name).await?.epoch,
         };
-        let command = Command::AttachSessionless { request_id, name, registration, expected, prefetch, stream };
-        match self.propose(request_id, &command).await? {
-            Response::Attached { registration, epoch, acked } => Ok(Attachment { registration, epoch, acked }),
+        let attach = Attach::new(request_id, name, ConsumerSource::Inbox { registration }, transport, prefetch);
+        self.propose_attach(attach, expected).await
+    }
+
+    /// Attaches as the consumer of a named cursor, fencing the current one. A new cursor begins at `start`.
+    pub async fn attach_cursor(&self, topic: &Name, cursor: Name, start: Start) -> Result<Attached, RequestError> {
+        let attach = Attach::cursor(new_request_id(), topic, cursor, start);
+        let mut expected = Epoch(0);
+        for _ in 0..=ATTACH_RETRIES_MAX {
+            match self.propose_attach(attach.clone(), expected).await {
+                Err(RequestError::Rejected(ErrorCode::EpochMismatch { current })) => expected = current,
+                result => return result,
+            }
+        }
+        Err(RequestError::Busy)
+    }
+
+    async fn propose_attach(&self, attach: Attach<'_>, expected: Epoch) -> Result<Attached, RequestError> {
+        match self.propose(attach.request_id, &attach.at(expected)).await? {
+            Response::Attached(attached) => Ok(attached),
             _ => Err(RequestError::Unknown),
         }
     }
@@ -333,20 +341,21 @@ impl Session {
         if current.ok_or(RequestError::Rejected(ErrorCode::NotRegistered))?.registration != registration {
             return Err(RequestError::Rejected(ErrorCode::RegistrationEnded));
         }
-        // A native consumer can be detached only through its own connection. It would not be notified otherwise, and
-        // would wait for messages forever.
+        // A native consumer can be detached only through its own connection: no other caller knows what it received.
         let consumer = self.state().consumer(registration);
         if consumer.is_some_and(|consumer| consumer.epoch == epoch && consumer.kind == ConsumerKind::Session) {
             return Err(RequestError::Rejected(ErrorCode::AttachedBySession));
         }
-        let request_id = new_request_id();
-        self.propose(request_id, &Command::Detach { request_id, registration, epoch, delivered }).await.map(drop)
+        let (request_id, delivered) = (new_request_id(), delivered.map(|offset| offset.0));
+        self.propose(request_id, &Command::Detach { request_id, consumer: registration, epoch, delivered })
+            .await
+            .map(drop)
     }
 
     /// Detaches a consumer without waiting for the result. If the command is lost, the next attach fences the consumer.
     pub fn detach_in_background(&self, registration: RegistrationId, epoch: Epoch, delivered: Offset) {
-        let (request_id, delivered) = (new_request_id(), Some(delivered));
-        self.propose_and_forget(&Command::Detach { request_id, registration, epoch, delivered });
+        let (request_id, delivered) = (new_request_id(), Some(delivered.0));
+        self.propose_and_forget(&Command::Detach { request_id, consumer: registration, epoch, delivered });
     }
 
     /// Acks everything up to `up_to` plus `ranges`, and returns the new ack floor.
@@ -371,7 +380,8 @@ impl Session {
         }
         let request_id = new_request_id();
         let covered: Vec<_> = std::iter::once((Offset(0), up_to)).chain(ranges.iter().copied()).collect();
-        let command = Command::AckSessionless { request_id, name, registration, epoch, up_to, ranges };
+        let command =
+            Command::Ack { registration, epoch, up_to, ranges, request_id: Some(request_id), name: Some(name) };
         let Response::Acked { up_to: mut floor, .. } = self.propose(request_id, &command).await? else {
             return Err(RequestError::Unknown);
         };

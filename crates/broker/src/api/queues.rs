@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use restante_proto::client::Delivery;
 use restante_proto::command::Command;
+use restante_proto::consumer::{Attached, Link};
 use restante_proto::queue::{LeaseStatus, Nack, Settlement, Tags, check_lease};
 use restante_proto::sharing::Address;
 use restante_proto::{ConsumerId, ErrorCode, Id, Name, Tag, limits};
@@ -179,7 +180,9 @@ impl Session {
         let (request_id, max_messages) = (new_request_id(), claim.messages as u32);
         let max_bytes = self.response_limits().1 as u32;
         let command = Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms };
-        let Response::Consuming { consumer, lease_ms } = self.propose(request_id, &command).await? else {
+        let Response::Attached(Attached { link: Link { consumer, .. }, lease_ms, .. }) =
+            self.propose(request_id, &command).await?
+        else {
             return Err(RequestError::Unknown);
         };
         // A consumer that was given no message has ended, and has no duration.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use restante_proto::client::Reply;
 use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{Answer, Query, Stats};
 use restante_proto::queue::{LeaseStatus, Settlement, Tags};
@@ -96,20 +97,16 @@ impl Server {
         let pipeline = self.caller.open_pipeline(None).unwrap();
         pipeline.take_events();
         let (queue, server, resumes, lease_ms, reports_starts) = ("jobs", "a", None, None, true);
-        let consume = Command::Consume {
-            request_id: 7,
-            queue,
-            server,
-            connection,
+        let consume = Command::Attach(Attach {
             resumes,
-            prefetch: 2,
-            lease_ms,
-            reports_starts,
-        };
+            connection,
+            ..Attach::new(7, queue, ConsumerSource::Queue { lease_ms, reports_starts }, Transport::Push(server), 2)
+        });
         pipeline.submit(&[Bytes::copy_from_slice(&frame::encode(&consume))]).await.unwrap();
-        let attached = || self.session().state().queue_consumers_at("a", None).find(|(_, at)| *at == connection);
+        let links = || self.session().state().consumers_at("a", &mut Default::default(), 9);
+        let attached = || links().into_iter().find(|link| link.connection == connection);
         until(async || attached().is_some()).await;
-        (pipeline, attached().unwrap().0)
+        (pipeline, attached().unwrap().consumer)
     }
 }
 

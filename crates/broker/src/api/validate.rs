@@ -31,19 +31,15 @@ pub(crate) fn validate_command(command: &Command<'_>, content: &[u8]) -> Result<
         Command::Register { name, .. } if is_assigned_name(name) => Err(ErrorCode::InvalidSetting(format!(
             "names that start with {ASSIGNED_PREFIX} are reserved for MQTT clients without an id; choose another name"
         ))),
-        Command::OpenSession { name, will, .. } => {
-            validate_name(name).and_then(|()| will.iter().try_for_each(|_| validate_content(content)))
-        }
-        Command::Register { name, server, .. }
-        | Command::Attach { name, server, .. }
-        | Command::AssignServer { name, server, .. }
-        | Command::Consume { queue: name, server, .. } => {
+        // Only a will has content.
+        Command::Attach(attach) if content.is_empty() => validate_name(attach.name),
+        Command::Attach(attach) => validate_name(attach.name).and_then(|()| validate_content(content)),
+        Command::Register { name, server, .. } | Command::AssignServer { name, server, .. } => {
             validate_name(name).and_then(|()| validate(NameKind::Server, server))
         }
         Command::Deregister { name, .. }
         | Command::OpenProducer { name, .. }
-        | Command::AttachSessionless { name, .. }
-        | Command::AckSessionless { name, .. }
+        | Command::Ack { name: Some(name), .. }
         | Command::Receive { queue: name, .. }
         | Command::CreateTopic { topic: name, .. }
         | Command::DeleteTopic { topic: name, .. } => validate_name(name),

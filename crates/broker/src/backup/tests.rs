@@ -15,6 +15,7 @@ use crate::raft::{CheckpointMeta, load, restored_at};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
+use restante_proto::consumer::Attach;
 use restante_proto::sharing::{ClientUpdate, SendOptions, Target};
 use restante_proto::{
     ClusterId, Epoch, Id, IdBase, Name, NamespaceId, Offset, Origin, ProducerId, SendOutcome, Sequence, Time,
@@ -68,13 +69,20 @@ fn sample_state() -> (StateMachine, ProducerId) {
         panic!()
     };
     ask(Command::RemoveServer { request_id: 4, server: "b" });
-    ask(Command::Attach { request_id: 5, name: "bob", server: "a", expected: Epoch(0), resumes: None, prefetch: 1 });
+    ask(Attach::inbox(5, "bob", "a", 1).at(Epoch(0)));
     for sequence in 1..=3 {
         let sent = send(&mut state, ORIGIN, producer, sequence, format!("message {sequence}").as_bytes());
         assert_eq!(sent, Ok(SendOutcome::Accepted(Offset(sequence))));
     }
     let registration = state.registration(NamespaceId::DEFAULT, "bob").unwrap().registration;
-    let ack = Command::Ack { registration, epoch: Epoch(1), up_to: Offset(1), ranges: Vec::new() };
+    let ack = Command::Ack {
+        registration,
+        epoch: Epoch(1),
+        up_to: Offset(1),
+        ranges: Vec::new(),
+        request_id: None,
+        name: None,
+    };
     run(&mut state, ORIGIN, &ack, b"");
     (state, producer)
 }
@@ -292,7 +300,14 @@ fn renewed_ids_keep_receipts_delayed_messages_and_subscriptions_connected() {
         state.subscriptions(NamespaceId::DEFAULT, "bob"),
         Some((bob.0, vec![Name::new("news").unwrap()], Vec::new()))
     );
-    let ack = |registration| Command::Ack { registration, epoch: Epoch(1), up_to: Offset(4), ranges: vec![] };
+    let ack = |registration| Command::Ack {
+        registration,
+        epoch: Epoch(1),
+        up_to: Offset(4),
+        ranges: vec![],
+        request_id: None,
+        name: None,
+    };
     run(&mut state, ORIGIN, &ack(old_bob), b"");
     assert_eq!(state.totals().backlog, 3);
     run(&mut state, ORIGIN, &ack(bob), b"");

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::StreamExt;
-use restante_proto::Id;
+use restante_proto::consumer::Link;
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 use restante_state::PendingRun;
@@ -14,7 +14,6 @@ use crate::delivery::expiry::{set_ttls, withhold_expired};
 use crate::delivery::failure::{MessageList, READ_RETRY_DELAY, ReadFailure};
 use crate::delivery::pull::{Fetch, Need, position, queue_frame};
 use crate::metrics::DeliveryStats;
-use crate::registry::consumers::Attachment;
 use crate::registry::outbox::Permit;
 use crate::registry::{SessionId, SessionRegistry};
 use crate::replica::Replica;
@@ -48,11 +47,9 @@ struct Fetcher {
 
 impl Fetcher {
     /// Completes one fetch and marks its consumer as ready.
-    async fn complete(&self, Fetch { key, session, attachment, need }: Fetch) {
+    async fn complete(&self, Fetch { session, link, need }: Fetch) {
         let obtained = match need {
-            Need::Contents(runs, reserved) => {
-                self.deliver((key, session, attachment), runs, reserved).await.map(|()| None)
-            }
+            Need::Contents(runs, reserved) => self.deliver(link, session, runs, reserved).await.map(|()| None),
             Need::Index(failure) => Err(failure),
             Need::Capacity(holder, bytes) => {
                 let outboxes = self.registry.lock().outbox_pool.clone();
@@ -65,10 +62,10 @@ impl Fetcher {
         let mut registry = self.registry.lock();
         // After a permanent failure the consumer stays paused until it is redirected.
         if !matches!(obtained, Err(ReadFailure::Permanent))
-            && let Some(consumer) = registry.consumer_on(key, session, attachment)
+            && let Some(consumer) = registry.consumer_on(link, session)
         {
             (consumer.fetching, consumer.reserved) = (false, obtained.ok().flatten());
-            registry.mark_ready(key);
+            registry.mark_ready(link.consumer);
         }
         if let Some(outbox) = registry.session(session) {
             outbox.fetches -= 1;
@@ -80,12 +77,13 @@ impl Fetcher {
     /// Loads `runs` and queues them for the consumer. If that is not possible, rewinds the consumer to the first.
     async fn deliver(
         &self,
-        (key, session, attachment): (Id, SessionId, Attachment),
+        link: Link,
+        session: SessionId,
         runs: Vec<PendingRun>,
         reserved: Permit,
     ) -> Result<(), ReadFailure> {
         let (Some(first), Some(last)) = (runs.first(), runs.last()) else { return Ok(()) };
-        let start = position(attachment, first);
+        let (key, start) = (link.consumer, position(link, first));
         let (first, last, count) =
             (first.deliveries.first.offset, last.deliveries.last_offset(), count_messages(&runs));
         let Replica { store, clock, metrics, .. } = &*self.replica;
@@ -95,10 +93,7 @@ impl Fetcher {
         runtime::probe(Probe::PayloadsLoaded);
 
         let state = store.state_machine.lock();
-        let list = match attachment {
-            Attachment::Inbox(_) => MessageList::Backlog(key),
-            Attachment::Queue(_) => MessageList::Leases(key),
-        };
+        let list = if link.is_queue() { MessageList::Leases(key) } else { MessageList::Backlog(key) };
         let deliverable = loaded.and_then(|loaded| {
             let mut runs = match loaded {
                 Ok(runs) => runs,
@@ -108,7 +103,7 @@ impl Fetcher {
                     return Ok(None);
                 }
             };
-            if let Attachment::Queue(_) = attachment {
+            if link.is_queue() {
                 set_ttls(&mut runs, clock.recent_time());
                 return Ok(Some(runs));
             }
@@ -122,7 +117,7 @@ impl Fetcher {
             Ok(Some(runs))
         });
         let mut registry = self.registry.lock();
-        let Some(consumer) = registry.consumer_on(key, session, attachment) else { return Ok(()) };
+        let Some(consumer) = registry.consumer_on(link, session) else { return Ok(()) };
         // Nor must a lease be delivered after the notice of its expiry.
         let deliverable = deliverable.map(|runs| runs.filter(|_| !consumer.has_lost_lease));
         let Ok(Some(runs)) = deliverable else {

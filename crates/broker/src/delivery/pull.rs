@@ -3,6 +3,7 @@
 use std::io;
 
 use restante_proto::client::Reply;
+use restante_proto::consumer::Link;
 use restante_proto::{Id, Offset, Tag, Time};
 use restante_state::{PendingRun, StateMachine};
 
@@ -11,7 +12,7 @@ use crate::delivery::expiry::{set_ttls, withhold_expired};
 use crate::delivery::failure::ReadFailure;
 use crate::metrics::DeliveryStats;
 use crate::pool::Holder;
-use crate::registry::consumers::{Attachment, LocalConsumer};
+use crate::registry::consumers::LocalConsumer;
 use crate::registry::outbox::Permit;
 use crate::registry::{RegistryState, SessionId};
 use crate::trace;
@@ -22,9 +23,8 @@ const FETCHES_PER_SESSION: usize = 4;
 
 /// Something that must be obtained before a consumer can receive more.
 pub(crate) struct Fetch {
-    pub key: Id,
     pub session: SessionId,
-    pub attachment: Attachment,
+    pub link: Link,
     pub need: Need,
 }
 
@@ -91,39 +91,32 @@ pub(crate) fn pull(source: &Source<'_>, registry: &mut RegistryState, id: Sessio
 /// How many messages a consumer may receive at most from `consumer.next` on. For an inbox, it also moves that
 /// past the ack floor and notes whether the prefetch limit is reached.
 fn credit(state: &StateMachine, key: Id, consumer: &mut LocalConsumer) -> io::Result<u64> {
-    match consumer.attachment {
-        Attachment::Inbox(epoch) => {
-            let Some(inbox) = state.consumer(key).filter(|inbox| inbox.epoch == epoch) else { return Ok(0) };
-            consumer.next = consumer.next.max(inbox.acked.0 + 1);
-            let next = consumer.next;
-            let credit = u64::from(inbox.prefetch).saturating_sub(state.unacked(key, Offset(1), Offset(next - 1))?);
-            consumer.full = credit == 0;
-            Ok(if next > inbox.end.0 { 0 } else { credit })
-        }
+    if consumer.link.is_queue() {
         // The state has applied the prefetch limit when it granted the leases.
-        Attachment::Queue(_) => {
-            Ok(state.queue_consumer(key).map_or(0, |view| (view.last_tag.0 + 1).saturating_sub(consumer.next)))
-        }
+        return Ok(state.queue_consumer(key).map_or(0, |view| (view.last_tag.0 + 1).saturating_sub(consumer.next)));
     }
+    let Some(inbox) = state.consumer(key).filter(|inbox| inbox.epoch == consumer.link.epoch) else { return Ok(0) };
+    consumer.next = consumer.next.max(inbox.acked.0 + 1);
+    let next = consumer.next;
+    let credit = u64::from(inbox.prefetch).saturating_sub(state.unacked(key, Offset(1), Offset(next - 1))?);
+    consumer.full = credit == 0;
+    Ok(if next > inbox.end.0 { 0 } else { credit })
 }
 
 /// The offset or tag of the first message of `run`.
-pub(crate) fn position(attachment: Attachment, run: &PendingRun) -> u64 {
-    match attachment {
-        Attachment::Inbox(_) => run.deliveries.first.offset.0,
-        Attachment::Queue(_) => run.tag.0,
-    }
+pub(crate) fn position(link: Link, run: &PendingRun) -> u64 {
+    if link.is_queue() { run.tag.0 } else { run.deliveries.first.offset.0 }
 }
 
 /// Tries to queue one frame of deliveries. Returns `None` if the consumer can receive nothing now.
 fn next_frame(source: &Source<'_>, registry: &mut RegistryState, key: Id, stats: &mut DeliveryStats) -> Option<Step> {
     let (state, sizes) = (source.state, registry.session_limits());
     let consumer = registry.consumers.get_mut(&key).filter(|consumer| !consumer.fetching)?;
-    let (session, attachment, permit) = (consumer.session, consumer.attachment, consumer.reserved.take());
+    let (session, link, permit) = (consumer.session, consumer.link, consumer.reserved.take());
     let fetch = |registry: &mut RegistryState, need| {
         let consumer = registry.consumers.get_mut(&key)?;
         (consumer.fetching, consumer.has_lost_lease) = (true, false);
-        Some(Step::Fetch(Fetch { key, session, attachment, need }))
+        Some(Step::Fetch(Fetch { session, link, need }))
     };
     let max_messages = match credit(state, key, consumer) {
         Ok(credit) => sizes.frame_messages.min(credit as usize),
@@ -139,19 +132,20 @@ fn next_frame(source: &Source<'_>, registry: &mut RegistryState, key: Id, stats:
         return Some(Step::OutboxFull);
     }
 
-    let selected = match attachment {
-        Attachment::Inbox(_) => state.backlog(key, Offset(next), max_messages, sizes.frame_bytes),
-        Attachment::Queue(_) => state.leased(key, Tag(next), max_messages, sizes.frame_bytes),
+    let selected = if link.is_queue() {
+        state.leased(key, Tag(next), max_messages, sizes.frame_bytes)
+    } else {
+        state.backlog(key, Offset(next), max_messages, sizes.frame_bytes)
     };
     let mut runs = match selected {
         Ok(runs) => runs,
         Err(error) => return fetch(registry, Need::Index((source.record_error)(&error))),
     };
     let now = source.now.max(state.time());
-    match attachment {
-        Attachment::Inbox(_) => drop(withhold_expired(&mut runs, now)),
+    match link.is_queue() {
+        false => drop(withhold_expired(&mut runs, now)),
         // Only the end of its lease removes a message, so the client must get an expired one in order to release it.
-        Attachment::Queue(_) => set_ttls(&mut runs, now),
+        true => set_ttls(&mut runs, now),
     }
     // Only a frame with a single message can exceed the frame size.
     let bytes = runs.first()?.deliveries.first.content_bytes as usize;
@@ -169,7 +163,7 @@ fn next_frame(source: &Source<'_>, registry: &mut RegistryState, key: Id, stats:
     let on_disk = runs.iter().take_while(|run| stored(run).is_some()).count();
     runs.truncate(in_memory.max(on_disk));
     let (consumer, last) = (registry.consumers.get_mut(&key)?, runs.last()?);
-    consumer.next = position(attachment, last) + last.deliveries.count() as u64;
+    consumer.next = position(link, last) + last.deliveries.count() as u64;
     for run in runs.iter().filter(|run| run.wants_receipt) {
         consumer.note_receipt_requested(run.deliveries.first.offset);
     }
@@ -189,15 +183,15 @@ pub(crate) fn queue_frame(
     reserved: Permit,
     stats: &mut DeliveryStats,
 ) {
-    let Some(&LocalConsumer { session, attachment, .. }) = registry.consumers.get(&key) else { return };
+    let Some(&LocalConsumer { session, link, .. }) = registry.consumers.get(&key) else { return };
     stats.record(count_messages(&runs), runs.last().map(|run| run.visible_since));
     trace::delivered(key, &runs);
-    let (reply, contents) = match attachment {
-        Attachment::Inbox(epoch) => {
+    let (reply, contents) = match link.is_queue() {
+        false => {
             let (deliveries, contents) = runs.into_iter().map_while(into_contents).unzip();
-            (Reply::Deliver { registration: key, epoch, deliveries }, contents)
+            (Reply::Deliver { registration: key, epoch: link.epoch, deliveries }, contents)
         }
-        Attachment::Queue(_) => {
+        true => {
             let tagged = runs.into_iter().map_while(|run| Some((run.tag, into_contents(run)?)));
             let (deliveries, contents) = tagged.map(|(tag, (run, contents))| ((tag, run), contents)).unzip();
             let lease_ms = state.queue_consumer(key).map_or(0, |view| view.lease_ms);
@@ -215,6 +209,7 @@ mod tests {
     use bytes::BytesMut;
     use restante_proto::batch::{Batch, BatchHeader, encode_entry};
     use restante_proto::command::Command;
+    use restante_proto::consumer::Attach;
     use restante_proto::{ClusterId, Epoch, Name, Origin, Sequence, limits};
 
     use super::*;
@@ -232,8 +227,7 @@ mod tests {
         let mut frames = BytesMut::new();
         Command::Register { request_id: 1, name: "bob", server: "a" }.put(&mut frames, b"");
         Command::OpenProducer { request_id: 2, name: "bob" }.put(&mut frames, b"");
-        let (expected, resumes) = (Epoch(0), None);
-        let attach = Command::Attach { request_id: 3, name: "bob", server: "a", expected, resumes, prefetch: 8 };
+        let attach = Attach::inbox(3, "bob", "a", 8).at(Epoch(0));
         attach.put(&mut frames, b"");
         registry.lock().submit(session, Author::SERVER, &(attach, &[]), &mut None);
         registry.next_batch(restante_runtime::now());

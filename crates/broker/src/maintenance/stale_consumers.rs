@@ -5,12 +5,11 @@
 
 use std::time::Duration;
 
-use restante_proto::{ConsumerId, Id, RegistrationId};
 use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};
+use restante_state::Sweep;
 
 use crate::registry::SessionRegistry;
-use crate::registry::consumers::Attachment;
 use crate::replica::Replica;
 
 /// Time between sweeps, which is also how long consumers have to reconnect after a restart.
@@ -21,15 +20,14 @@ const SWEEP_PAGE_SIZE: usize = 1000;
 /// The progress of the sweep.
 pub(crate) struct StaleConsumerReaper {
     last_sweep: Instant,
-    after: RegistrationId,
-    after_consumer: Option<ConsumerId>,
-    /// The batch that holds the last proposed detach.
+    sweep: Sweep,
+    /// The batch that holds the last report. The next one waits for it, so that none pile up without a quorum.
     last_batch: u64,
 }
 
 impl StaleConsumerReaper {
     pub fn new() -> Self {
-        Self { last_sweep: runtime::now(), after: Id(0), after_consumer: None, last_batch: 0 }
+        Self { last_sweep: runtime::now(), sweep: Sweep::default(), last_batch: 0 }
     }
 
     /// Sweeps the next page of clients and queue consumers if the interval has passed.
@@ -44,15 +42,13 @@ impl StaleConsumerReaper {
         self.last_sweep = runtime::now();
         // Holding the state lock keeps the registry consistent with the state, because apply updates both under it.
         let state = replica.store.state_machine.lock();
-        let (attached, next) = state.consumers_at(&replica.me.name, self.after, SWEEP_PAGE_SIZE);
-        self.after = next.unwrap_or(Id(0));
-        let consumers: Vec<_> =
-            state.queue_consumers_at(&replica.me.name, self.after_consumer).take(SWEEP_PAGE_SIZE).collect();
-        self.after_consumer = consumers.get(SWEEP_PAGE_SIZE - 1).map(|(id, _)| *id);
-        let inboxes = attached.into_iter().map(|(id, epoch)| (id, Attachment::Inbox(epoch)));
-        let queues = consumers.into_iter().map(|(id, connection)| (id, Attachment::Queue(connection)));
-        let attached: Vec<_> = inboxes.chain(queues).collect();
-        if registry.detach_stale_consumers(&mut self.last_batch, &attached) {
+        let links = state.consumers_at(&replica.me.name, &mut self.sweep, SWEEP_PAGE_SIZE);
+        let mut locked = registry.lock();
+        if locked.batcher.is_applied(self.last_batch)
+            && let Some(batch) = locked.report_lost(links, false)
+        {
+            self.last_batch = batch;
+            registry.forward.notify_one();
             runtime::probe(Probe::StaleConsumerDetached);
         }
     }

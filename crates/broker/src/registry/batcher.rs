@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader};
 use restante_proto::command::Command;
+use restante_proto::consumer::Attach;
 use restante_proto::operation::Operation;
 use restante_proto::{Origin, command, frame, limits};
 use restante_runtime::Instant;
@@ -332,9 +333,7 @@ pub(crate) fn is_replay_unsafe(command: &Command<'_>) -> bool {
         Command::Register { .. }
             | Command::CreateTopic { .. }
             | Command::DeleteTopic { .. }
-            | Command::Attach { .. }
-            | Command::AttachSessionless { .. }
-            | Command::OpenSession { .. }
+            | Command::Attach(Attach { resumes: None, .. })
             | Command::Receive { .. }
             | Command::Join { .. }
             | Command::AddServer { .. }

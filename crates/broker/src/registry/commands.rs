@@ -117,11 +117,13 @@ impl RegistryState {
                 }
             }
             // Stop delivering immediately, before the detach is applied.
-            Command::Detach { registration, epoch, .. } if self.is_consumer_of(registration, principal) => {
-                self.forget_consumer(registration, epoch)
+            Command::Detach { consumer, epoch, .. } if self.is_consumer_of(consumer, principal) => {
+                self.forget_consumer(consumer, epoch)
             }
             // Most acks are not urgent and can linger.
-            Command::Ack { registration, up_to, ref ranges, .. } if self.is_consumer_of(registration, principal) => {
+            Command::Ack { registration, up_to, ref ranges, request_id: None, .. }
+                if self.is_consumer_of(registration, principal) =>
+            {
                 let consumer = self.consumers.get_mut(&registration);
                 if consumer.is_some_and(|consumer| !consumer.is_ack_urgent(up_to, !ranges.is_empty())) {
                     return self.batcher.push_lingering(author, encoded, runtime::now());

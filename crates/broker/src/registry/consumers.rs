@@ -1,28 +1,24 @@
-//! The consumers attached through this server's sessions.
+//! The consumers that are connected to this server.
 //!
-//! A consumer's key is the id of its inbox, or its own id if it consumes a queue.
+//! The replicated state says which [`Link`] serves each consumer. This server delivers only over that link, and reports
+//! it as lost once it has no connection for it. A consumer's key is its [`Link::consumer`].
 
+use restante_proto::client::Reply;
 use restante_proto::command::Command;
-use restante_proto::{Epoch, ErrorCode, Id, Offset};
+use restante_proto::consumer::{Attached, Link};
+use restante_proto::queue::{LeaseStatus, Tags};
+use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Offset, RegistrationId, RequestId, limits};
 use restante_state::Principal;
 
 use crate::config::batch_limits::BatchLimits;
-use crate::registry::outbox::Permit;
+use crate::registry::outbox::{OUTBOX_PAUSE_BYTES, Permit};
 use crate::registry::{RegistryState, SessionId};
-
-/// What a consumer reads, and which of the successive attachments to it this is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Attachment {
-    Inbox(Epoch),
-    /// Holds the `connection` of its `Consume` command.
-    Queue(u32),
-}
 
 /// A consumer attached through one of this server's sessions.
 #[derive(Debug)]
 pub(crate) struct LocalConsumer {
     pub session: SessionId,
-    pub attachment: Attachment,
+    pub link: Link,
     /// The next offset to deliver from an inbox, or the next tag from a queue.
     pub next: u64,
     /// Whether a fetch is in progress for it.
@@ -40,10 +36,10 @@ pub(crate) struct LocalConsumer {
 }
 
 impl LocalConsumer {
-    pub fn new(session: SessionId, attachment: Attachment, next: u64) -> Self {
+    pub fn new(session: SessionId, link: Link, next: u64) -> Self {
         Self {
             session,
-            attachment,
+            link,
             next,
             fetching: false,
             has_lost_lease: false,
@@ -73,27 +69,53 @@ impl LocalConsumer {
 }
 
 impl RegistryState {
-    /// Starts to deliver to a consumer, in place of any other with its key.
-    pub fn add_consumer(&mut self, key: Id, consumer: LocalConsumer) {
+    /// Starts to deliver to a consumer that the session `id` has attached, in place of any other with its key. If the
+    /// session has closed meanwhile, the consumer is lost.
+    pub(super) fn on_attached(
+        &mut self,
+        id: SessionId,
+        principal: Principal,
+        attached: &Attached,
+        closed_by_client: bool,
+    ) {
+        let key = attached.link.consumer;
         self.remove_consumer(key);
-        if let Some(session) = self.sessions.get_mut(&consumer.session) {
-            session.consumers.insert(key);
-        }
-        self.consumers.insert(key, consumer);
+        let Some(session) = self.sessions.get_mut(&id) else {
+            self.report_lost([attached.link], closed_by_client);
+            return;
+        };
+        session.consumers.insert(key);
+        self.consumers.insert(key, LocalConsumer::new(id, attached.link, attached.acked.0 + 1));
+        attached.session.iter().for_each(|session| self.route_producer((principal, session.producer), id));
         self.mark_ready(key);
     }
 
-    /// Proposes that a consumer has lost its connection to this server.
-    pub fn report_lost(&mut self, key: Id, attachment: Attachment, closed_by_client: bool) -> u64 {
-        self.batcher.push(&match attachment {
-            Attachment::Inbox(epoch) => Command::ConsumerLost { registration: key, epoch, server: &self.server_name },
-            Attachment::Queue(connection) => Command::QueueConsumerLost { consumer: key, connection, closed_by_client },
-        })
+    /// Whether a session or a stream on this server serves `link`.
+    pub(super) fn is_connected(&self, link: Link) -> bool {
+        self.consumers.get(&link.consumer).is_some_and(|local| local.link == link) || self.streams.contains_key(&link)
     }
 
-    /// The session of the consumer with this attachment.
-    pub fn session_of(&self, key: Id, attachment: Attachment) -> Option<SessionId> {
-        self.consumers.get(&key).filter(|consumer| consumer.attachment == attachment).map(|consumer| consumer.session)
+    /// The inboxes whose consumers have a session or a stream here.
+    pub fn connected_inboxes(&self) -> Vec<RegistrationId> {
+        let links = self.consumers.values().map(|local| &local.link).chain(self.streams.keys());
+        links.filter(|link| !link.is_queue()).map(|link| link.consumer).collect()
+    }
+
+    /// Reports as lost those of `links` that have no connection here. Returns the batch of the last report, if any.
+    pub fn report_lost(&mut self, links: impl IntoIterator<Item = Link>, closed_by_client: bool) -> Option<u64> {
+        let mut batch = None;
+        for link in links {
+            if !self.is_connected(link) {
+                let lost = Command::ConsumerLost { link, server: &self.server_name, closed_by_client };
+                batch = Some(self.batcher.push(&lost));
+            }
+        }
+        batch
+    }
+
+    /// The session of the consumer with this key and epoch.
+    pub fn session_of(&self, key: Id, epoch: Epoch) -> Option<SessionId> {
+        self.consumers.get(&key).filter(|consumer| consumer.link.epoch == epoch).map(|consumer| consumer.session)
     }
 
     /// Whether the consumer with this key is attached through a session of `principal`.
@@ -136,7 +158,7 @@ impl RegistryState {
 
     /// Stops delivering to the consumer with this epoch.
     pub fn forget_consumer(&mut self, key: Id, epoch: Epoch) {
-        if self.session_of(key, Attachment::Inbox(epoch)).is_some() {
+        if self.session_of(key, epoch).is_some() {
             self.remove_consumer(key);
         }
     }
@@ -149,25 +171,47 @@ impl RegistryState {
         }
     }
 
-    /// Returns the consumer only if it is still attached through `session`. A client that reconnects before its attach
-    /// is answered keeps its epoch but restarts from its ack floor, so payloads fetched for the old session would
-    /// arrive out of order.
-    pub fn consumer_on(&mut self, key: Id, session: SessionId, attachment: Attachment) -> Option<&mut LocalConsumer> {
-        self.consumers.get_mut(&key).filter(|consumer| consumer.session == session && consumer.attachment == attachment)
+    /// Returns the consumer only if it is still attached through `session` and `link`. A consumer that resumes restarts
+    /// from its ack floor, so payloads fetched for its old link would arrive out of order.
+    pub fn consumer_on(&mut self, link: Link, session: SessionId) -> Option<&mut LocalConsumer> {
+        self.consumers.get_mut(&link.consumer).filter(|consumer| (consumer.session, consumer.link) == (session, link))
     }
 
-    /// Whether a newer session holds the inbox at the same epoch. A client repeats its attach on each connection, and
-    /// the copy from an old connection can arrive late. Honouring it would bind the inbox to a dead connection.
-    pub fn is_held_by_newer_session(&self, key: Id, epoch: Epoch, id: SessionId) -> bool {
-        self.session_of(key, Attachment::Inbox(epoch)).is_some_and(|session| session > id)
+    /// Stops delivering over a link that the state has ended, because further deliveries would not be marked as
+    /// redelivered for the next consumer.
+    pub(super) fn on_consumer_detached(&mut self, link: Link) {
+        if let Some(id) = self.consumers.get(&link.consumer).filter(|it| it.link == link).map(|it| it.session) {
+            self.remove_consumer(link.consumer);
+            self.reply(id, Reply::ConsumerDetached(link));
+        }
     }
 
-    /// Handles the state machine recording that a consumer left this server. A session that still has it must
-    /// reconnect, because further deliveries would not be marked as redelivered for the next consumer.
-    pub fn on_consumer_left(&mut self, key: Id, epoch: Epoch) {
-        if let Some(id) = self.session_of(key, Attachment::Inbox(epoch)) {
-            self.remove_consumer(key);
-            self.redirect_session(id, &ErrorCode::AttachedElsewhere);
+    /// Answers a `Settle` command.
+    pub(super) fn on_settled(
+        &mut self,
+        id: SessionId,
+        request_id: RequestId,
+        lease_ms: u64,
+        statuses: &[(Tags, LeaseStatus)],
+    ) {
+        // One range can have thousands of statuses, so the limit on unapplied commands does not bound these replies.
+        if statuses.len() > limits::SETTLEMENTS_MAX
+            && let Some(outbox) = self.sessions.get(&id).filter(|outbox| outbox.bytes() >= 2 * OUTBOX_PAUSE_BYTES)
+        {
+            if !outbox.ending {
+                self.redirect_session(id, &ErrorCode::Busy);
+            }
+            return;
+        }
+        self.reply(id, Reply::Settled { request_id, lease_ms, statuses: statuses.to_vec() });
+    }
+
+    pub(super) fn on_leases_expired(&mut self, key: ConsumerId, tags: Tags) {
+        // Leases that were not delivered need no notice, so the outbox of a client that does not read stays bounded.
+        if let Some(consumer) = self.consumers.get_mut(&key).filter(|consumer| tags.first.0 < consumer.next) {
+            consumer.has_lost_lease = true;
+            let id = consumer.session;
+            self.reply(id, Reply::LeasesExpired { consumer: key, tags });
         }
     }
 }
@@ -178,7 +222,7 @@ mod tests {
 
     #[test]
     fn ack_is_urgent_when_prefetch_is_full_or_a_receipt_is_due() {
-        let mut consumer = LocalConsumer::new(1, Attachment::Inbox(Epoch(1)), 1);
+        let mut consumer = LocalConsumer::new(1, Link::default(), 1);
         assert!(!consumer.is_ack_urgent(Offset(9), true), "no receipt requested");
         consumer.note_receipt_requested(Offset(11));
         consumer.note_receipt_requested(Offset(14));

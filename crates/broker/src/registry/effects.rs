@@ -2,10 +2,10 @@
 
 use restante_proto::client::{OutcomeRun, PresenceChange, Reply, SendFailure};
 use restante_proto::{ErrorCode, Sequence};
-use restante_state::{Effect, Response, StateMachine};
+use restante_state::{Effect, Response, StateMachine, Sweep};
 
 use crate::registry::author::{ProducerKey, RequestKey};
-use crate::registry::consumers::{Attachment, LocalConsumer};
+use crate::registry::consumers::LocalConsumer;
 use crate::registry::outbox::OUTBOX_PAUSE_BYTES;
 use crate::registry::routes::{Route, SendResult};
 use crate::registry::{RegistryState, SessionId, SessionRegistry};
@@ -44,7 +44,7 @@ impl RegistryState {
             Effect::Acked { registration, epoch, up_to } => {
                 // A sessionless consumer may be waiting for prefetch credit.
                 self.watchers.wake(*registration);
-                if let Some(id) = self.session_of(*registration, Attachment::Inbox(*epoch)) {
+                if let Some(id) = self.session_of(*registration, *epoch) {
                     self.mark_ready(*registration);
                     let (registration, epoch, up_to) = (*registration, *epoch, *up_to);
                     self.reply(id, Reply::Acked { registration, epoch, up_to });
@@ -52,22 +52,15 @@ impl RegistryState {
             }
             Effect::Fenced { registration, epoch, by } => {
                 self.watchers.wake(*registration);
-                if let Some(id) = self.session_of(*registration, Attachment::Inbox(*epoch)) {
+                if let Some(id) = self.session_of(*registration, *epoch) {
                     self.remove_consumer(*registration);
                     self.reply(id, Reply::Fenced { registration: *registration, epoch: *epoch, by: *by });
                 }
             }
-            Effect::ConsumerLost { registration, epoch, server } => {
-                if *server == self.server_name {
-                    self.on_consumer_left(*registration, *epoch);
-                }
-            }
             Effect::Withdrawn { registration, offset, .. } => {
                 // Withdrawing a delivered message frees prefetch credit.
-                if let Some(LocalConsumer { session: id, attachment: Attachment::Inbox(epoch), next, .. }) =
-                    self.consumers.get(registration)
-                {
-                    let (id, epoch, was_delivered) = (*id, *epoch, offset.0 < *next);
+                if let Some(LocalConsumer { session: id, link, next, .. }) = self.consumers.get(registration) {
+                    let (id, epoch, was_delivered) = (*id, link.epoch, offset.0 < *next);
                     self.mark_ready(*registration);
                     if was_delivered {
                         let (registration, offset) = (*registration, *offset);
@@ -89,9 +82,9 @@ impl RegistryState {
             }
             Effect::Leased { consumer, .. } => self.mark_ready(*consumer),
             Effect::LeasesExpired { consumer, tags } => self.on_leases_expired(*consumer, *tags),
-            Effect::ConsumerDetached { consumer, connection, server } => {
+            Effect::ConsumerDetached { link, server } => {
                 if *server == self.server_name {
-                    self.on_consumer_detached(*consumer, *connection);
+                    self.on_consumer_detached(*link);
                 }
             }
             Effect::Changed { id } => self.watchers.wake(*id),
@@ -100,7 +93,7 @@ impl RegistryState {
             Effect::Presence(namespace, event) => {
                 self.journal.record(*namespace, event);
                 if event.change == PresenceChange::Offline {
-                    self.on_offline(event.client.registration);
+                    self.resume_streams(Some(event.client.registration));
                 }
             }
             Effect::Skipped { origin, reason } => {
@@ -139,27 +132,11 @@ impl RegistryState {
         &mut self,
         id: SessionId,
         route: &Route,
-        request @ (principal, request_id): RequestKey,
+        (principal, request_id): RequestKey,
         answer: &Response,
     ) {
-        // Leave the inbox to a newer session that has repeated the attach, or the end of this one would detach it.
-        let is_repeated = |later: &Route| later.request() == Some(request) && later.pipeline() > Some(id);
-        if matches!(answer, Response::Attached { .. }) && self.routes.iter().any(is_repeated) {
-            return;
-        }
-        if !self.sessions.contains_key(&id) {
-            // The session closed while its attach was in flight, so report the consumer as lost. Skip that if it has
-            // reattached here. If it reattached elsewhere, the state machine ignores the report.
-            let attached = match answer {
-                Response::Attached { registration, epoch, .. } => Some((*registration, Attachment::Inbox(*epoch))),
-                Response::SessionOpened(session) => Some((session.registration, Attachment::Inbox(session.epoch))),
-                Response::Consuming { consumer, .. } => Some((*consumer, Attachment::Queue(route.connection))),
-                _ => None,
-            };
-            if let Some((key, attachment)) = attached.filter(|(key, to)| self.session_of(*key, *to).is_none()) {
-                self.report_lost(key, attachment, route.closed_by_client);
-            }
-            return;
+        if let (Response::Attached(attached), true) = (answer, route.is_pushed) {
+            self.on_attached(id, principal, attached, route.closed_by_client);
         }
         let reply = match answer {
             Response::Registered { registration } => Reply::Registered { request_id, registration: *registration },
@@ -169,27 +146,11 @@ impl RegistryState {
                 Reply::ProducerOpened { request_id, producer: *producer, registration: *registration }
             }
             Response::ProducerClosed => Reply::ProducerClosed { request_id },
-            Response::Attached { registration, epoch, acked } => {
-                if self.is_held_by_newer_session(*registration, *epoch, id) {
-                    return;
-                }
-                self.add_consumer(*registration, LocalConsumer::new(id, Attachment::Inbox(*epoch), acked.0 + 1));
-                Reply::Attached { request_id, registration: *registration, epoch: *epoch, acked: *acked }
-            }
-            Response::SessionOpened(session) => {
-                self.route_producer((principal, session.producer), id);
-                let consumer = LocalConsumer::new(id, Attachment::Inbox(session.epoch), session.acked.0 + 1);
-                self.add_consumer(session.registration, consumer);
-                Reply::SessionOpened { request_id, session: session.clone() }
-            }
-            &Response::Consuming { consumer, lease_ms } => {
-                self.add_consumer(consumer, LocalConsumer::new(id, Attachment::Queue(route.connection), 1));
-                Reply::Consuming { request_id, consumer, lease_ms }
-            }
+            Response::Attached(attached) => Reply::Attached { request_id, attached: attached.clone() },
             Response::SessionUpdated(copied) => Reply::SessionUpdated { request_id, copied: copied.clone() },
             Response::Detached => Reply::Detached { request_id },
             Response::Clock(time) => Reply::Clock { request_id, time: *time },
-            Response::Done => Reply::Done { request_id },
+            Response::Done | Response::Acked { .. } => Reply::Done { request_id },
             Response::Operated(outcome) => Reply::Operated { request_id, outcome: *outcome },
             Response::Settled { lease_ms, statuses } => return self.on_settled(id, request_id, *lease_ms, statuses),
             // Only servers propose the commands that have these answers.
@@ -197,8 +158,7 @@ impl RegistryState {
             | Response::ServerAdded
             | Response::ServerRemoved
             | Response::ServerDrained
-            | Response::ServerAssigned { .. }
-            | Response::Acked { .. } => return,
+            | Response::ServerAssigned { .. } => return,
             Response::Rejected(code) => Reply::Rejected { request_id: Some(request_id), error_code: code.clone() },
         };
         self.reply(id, reply);
@@ -211,8 +171,9 @@ impl RegistryState {
         self.forget_applied_routes();
         self.watchers.wake_all();
         self.consumers.clear();
-        self.report_all_queue_consumers(state);
-        self.report_all_streams();
+        self.report_lost(state.consumers_at(&self.server_name, &mut Sweep::default(), usize::MAX), false);
+        // The snapshot may hide that their clients went offline.
+        self.resume_streams(None);
 
         self.redirect_sessions(&ErrorCode::NoLeader);
         self.wake();

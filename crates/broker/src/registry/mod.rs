@@ -21,7 +21,6 @@ pub(crate) mod effects;
 pub(crate) mod outbox;
 pub(crate) mod presence;
 pub(crate) mod producer_pool;
-pub(crate) mod queue_consumers;
 pub(crate) mod reserve;
 pub(crate) mod routes;
 pub(crate) mod send_window;
@@ -34,7 +33,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use restante_proto::client::Reply;
-use restante_proto::{ClusterId, Epoch, ErrorCode, Id, Name, Origin, RegistrationId, ServerAddress};
+use restante_proto::consumer::Link;
+use restante_proto::{ClusterId, ErrorCode, Id, Name, Origin, ServerAddress};
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
 
@@ -48,6 +48,7 @@ use crate::registry::presence::PresenceJournal;
 use crate::registry::producer_pool::ProducerPool;
 use crate::registry::routes::Route;
 use crate::registry::send_window::SendWindow;
+use crate::registry::streams::Streams;
 use crate::registry::watchers::Watchers;
 
 /// Identifies a session on this server. Later sessions have larger ids.
@@ -97,8 +98,8 @@ pub(crate) struct RegistryState {
     routes: VecDeque<Route>,
     /// Consumers attached through this server's sessions, by the id of the inbox or of the queue consumer.
     pub consumers: FxHashMap<Id, LocalConsumer>,
-    /// Number of open WebSockets and event streams of each sessionless consumer.
-    streams: BTreeMap<(RegistrationId, Epoch), usize>,
+    /// The open WebSockets and event streams of each polling consumer.
+    streams: BTreeMap<Link, Streams>,
     /// The long polls in progress.
     pub watchers: Watchers,
     /// Recent presence changes.
@@ -207,9 +208,9 @@ impl SessionRegistry {
         }
         for key in session.consumers {
             if let Some(consumer) = registry.consumers.get(&key).filter(|consumer| consumer.session == id) {
-                let attachment = consumer.attachment;
+                let link = consumer.link;
                 registry.consumers.remove(&key);
-                registry.report_lost(key, attachment, session.closed_by_client);
+                registry.report_lost([link], session.closed_by_client);
             }
         }
         if session.closed_by_client

@@ -5,9 +5,10 @@
 //! is used up, they wait like any other command.
 
 use restante_proto::command::Command;
+use restante_proto::consumer::ConsumerSource;
+use restante_proto::limits;
 use restante_proto::operation::Operation;
 use restante_proto::session::SessionChange;
-use restante_proto::{ProducerId, limits};
 
 use crate::registry::author::Author;
 use crate::registry::commands::EncodedCommand;
@@ -17,13 +18,13 @@ use crate::registry::{RegistryState, SessionId, SessionRegistry};
 /// on them, or it removes messages. An ack-and-send may not, because it has a place in its producer's sequence.
 pub(crate) fn may_overtake(command: &Command<'_>) -> bool {
     match command {
-        Command::Attach { .. } | Command::Ack { .. } | Command::Detach { .. } => true,
-        Command::Consume { .. } | Command::Settle { .. } | Command::CloseConsumer { .. } => true,
+        // A session may register a client and store a will.
+        Command::Attach(attach) => !matches!(attach.source, ConsumerSource::Session { .. }),
+        Command::Ack { .. } | Command::Settle { .. } | Command::Detach { .. } => true,
         Command::UpdateSession { change, .. } => matches!(change, SessionChange::Progress { .. }),
         Command::Operate { operation, .. } => matches!(
             operation,
             Operation::NackInbox { .. }
-                | Operation::OpenCursor { .. }
                 | Operation::CommitCursor { .. }
                 | Operation::DeleteCursor { .. }
                 | Operation::Purge(_)
@@ -31,8 +32,6 @@ pub(crate) fn may_overtake(command: &Command<'_>) -> bool {
                 | Operation::DeleteMessage { .. }
                 | Operation::CancelScheduled { .. }
         ),
-        // A consumer flushes ack ranges by closing a producer that does not exist.
-        Command::CloseProducer { producer, .. } => *producer == ProducerId::default(),
         _ => false,
     }
 }
@@ -42,9 +41,7 @@ fn is_releasing(command: &Command<'_>) -> bool {
     may_overtake(command)
         || matches!(
             command,
-            Command::AttachSessionless { .. }
-                | Command::AckSessionless { .. }
-                | Command::Receive { .. }
+            Command::Receive { .. }
                 | Command::Confirm { .. }
                 | Command::CollectReceipts { .. }
                 | Command::CloseProducer { .. }
@@ -94,7 +91,14 @@ mod tests {
         };
         assert!(!submit(&Command::CreateTopic { request_id: 1, topic: "news" }), "it releases nothing");
         let ranges = vec![(Offset(u64::MAX), Offset(u64::MAX)); 100];
-        let ack = Command::Ack { registration: Id(7), epoch: Epoch(1), up_to: Offset(1), ranges };
+        let ack = Command::Ack {
+            registration: Id(7),
+            epoch: Epoch(1),
+            up_to: Offset(1),
+            ranges,
+            request_id: None,
+            name: None,
+        };
         let admitted = (0..limits::PENDING_RESERVE_BYTES).take_while(|_| submit(&ack)).count();
         assert!((1..=limits::PENDING_RESERVE_BYTES / 2000).contains(&admitted), "{admitted}");
         assert_eq!(registry.lock().batcher.bytes(), 0);

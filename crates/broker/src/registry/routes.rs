@@ -7,6 +7,7 @@ use futures::StreamExt;
 use futures::channel::mpsc;
 use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, Transport};
 use restante_proto::{ProducerId, RequestId, SendOutcome, Sequence};
 use restante_state::{Principal, Response};
 
@@ -67,8 +68,8 @@ pub(super) struct Route {
     awaited: Awaited,
     /// Number of results to come.
     count: u32,
-    /// The `connection` of a command that attaches a consumer.
-    pub connection: u32,
+    /// Whether the command attaches a consumer to which the pipeline pushes messages.
+    pub is_pushed: bool,
     /// Whether the client has closed the pipeline meanwhile.
     pub closed_by_client: bool,
 }
@@ -93,9 +94,9 @@ impl RegistryState {
             (.., Command::CollectReceipts { producer, .. }) => Awaited::Send(*producer, Sequence(0)),
             _ => return,
         };
-        let connection = if let Command::Consume { connection, .. } = command { *connection } else { 0 };
+        let is_pushed = matches!(command, Command::Attach(Attach { transport: Transport::Push(_), .. }));
         let (batch, count) = (self.batcher.next_sequence(), send_count(command));
-        self.routes.push_back(Route { to, batch, principal, awaited, count, connection, closed_by_client: false });
+        self.routes.push_back(Route { to, batch, principal, awaited, count, is_pushed, closed_by_client: false });
     }
 
     /// Takes the route of a result in the batch that is being applied. The commands before it have no more results.

@@ -1,72 +1,56 @@
-//! The streams over which sessionless consumers read from this server.
+//! The streams over which polling consumers read from this server.
 //!
 //! This server knows which streams it holds, and keeps the replicated state in step: it reports each one that opens or
 //! closes, and reports an open one again whenever the state takes its client offline. That happens when the leader
 //! mistakes this server for down, and when the consumer closes a second stream on another server.
 
-use restante_proto::command::Command;
-use restante_proto::{Epoch, RegistrationId};
+use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
+use restante_proto::{Name, RegistrationId, RequestId};
 
-use crate::registry::consumers::Attachment;
+use crate::registry::author::Author;
 use crate::registry::{RegistryState, SessionRegistry};
 
+/// The open streams of one consumer, and what it takes to resume that consumer here.
+pub(crate) struct Streams {
+    pub count: usize,
+    pub author: Author,
+    pub name: Name,
+    pub request_id: RequestId,
+}
+
 impl SessionRegistry {
-    /// Records a new stream of a consumer, and reports it unless it `is_known` to the state.
-    pub fn open_stream(&self, consumer: (RegistrationId, Epoch), is_known: bool) {
+    /// Records new streams of a consumer, and resumes it here unless the link `is_known` to the state.
+    pub fn open_stream(&self, link: Link, new: Streams, is_known: bool) {
         let mut registry = self.lock();
-        *registry.streams.entry(consumer).or_default() += 1;
+        registry.streams.entry(link).and_modify(|streams| streams.count += new.count).or_insert(new);
         if !is_known {
-            registry.report_stream(consumer);
+            registry.resume_streams(Some(link.consumer));
             self.forward.notify_one();
         }
     }
 
     /// Records the end of a stream, and reports it if it was the consumer's last one here.
-    pub fn close_stream(&self, consumer @ (registration, epoch): (RegistrationId, Epoch)) {
+    pub fn close_stream(&self, link: Link) {
         let mut registry = self.lock();
-        let RegistryState { streams, batcher, server_name: server, .. } = &mut *registry;
-        let Some(count) = streams.get_mut(&consumer) else { return };
-        *count -= 1;
-        if *count == 0 {
-            streams.remove(&consumer);
-            batcher.push(&Command::ConsumerLost { registration, epoch, server });
+        let Some(streams) = registry.streams.get_mut(&link) else { return };
+        streams.count -= 1;
+        if streams.count == 0 {
+            registry.streams.remove(&link);
+            registry.report_lost([link], false);
             self.forward.notify_one();
         }
     }
 }
 
 impl RegistryState {
-    /// Whether a consumer of the inbox has a session or a stream here.
-    pub(super) fn is_connected(&self, registration: RegistrationId) -> bool {
-        self.consumers.contains_key(&registration) || self.newest_stream(registration).is_some()
-    }
-
-    /// The inboxes whose consumers have a session or a stream here.
-    pub fn connected_inboxes(&self) -> Vec<RegistrationId> {
-        let sessions =
-            self.consumers.iter().filter(|(_, consumer)| matches!(consumer.attachment, Attachment::Inbox(_)));
-        sessions.map(|(inbox, _)| *inbox).chain(self.streams.keys().map(|(inbox, _)| *inbox)).collect()
-    }
-
-    /// Handles the state taking a client offline. The state ignores the report if the consumer is no longer attached.
-    pub(super) fn on_offline(&mut self, registration: RegistrationId) {
-        if let Some(consumer) = self.newest_stream(registration) {
-            self.report_stream(consumer);
+    /// Resumes the consumers that stream from one inbox, or from any. The state rejects those that have ended.
+    pub(super) fn resume_streams(&mut self, inbox: Option<RegistrationId>) {
+        let streams = self.streams.range(Link { consumer: inbox.unwrap_or_default(), ..Link::default() }..);
+        for (link, streams) in streams.take_while(|(link, _)| inbox.is_none_or(|inbox| inbox == link.consumer)) {
+            let source = ConsumerSource::Inbox { registration: None };
+            let attach =
+                Attach::new(streams.request_id, &streams.name, source, Transport::Stream(&self.server_name), 0);
+            self.batcher.push_as(&streams.author, &Attach { resumes: Some(link.consumer), ..attach }.at(link.epoch));
         }
-    }
-
-    /// Reports all streams again, because a snapshot may hide that their clients went offline.
-    pub(super) fn report_all_streams(&mut self) {
-        let consumers: Vec<_> = self.streams.keys().copied().collect();
-        consumers.into_iter().for_each(|consumer| self.report_stream(consumer));
-    }
-
-    fn newest_stream(&self, registration: RegistrationId) -> Option<(RegistrationId, Epoch)> {
-        let epochs = (registration, Epoch(0))..=(registration, Epoch(u64::MAX));
-        self.streams.range(epochs).next_back().map(|(consumer, _)| *consumer)
-    }
-
-    fn report_stream(&mut self, (registration, epoch): (RegistrationId, Epoch)) {
-        self.batcher.push(&Command::StreamOpened { registration, epoch, server: &self.server_name });
     }
 }

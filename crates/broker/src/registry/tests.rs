@@ -1,18 +1,18 @@
 use futures::FutureExt;
 use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, Attached, ConsumerSource, Transport};
 use restante_proto::queue::Tags;
 use restante_proto::sharing::Target;
 use restante_proto::{Epoch, Id, Offset, RequestId, SendOutcome, Sequence, Tag, frame};
 use restante_state::{Effect, Principal, Response, StateMachine};
 
 use super::*;
-use crate::registry::consumers::Attachment;
 use crate::registry::producer_pool::InternalProducer;
 
 const ORIGIN: Origin = Origin { replica_id: 1, boot: 1 };
 const OTHER: Origin = Origin { replica_id: 2, boot: 1 };
-const INBOX: RegistrationId = Id(7);
+const INBOX: Id = Id(7);
 const REQUEST_ID: RequestId = 5;
 
 fn name(text: &str) -> Name {
@@ -44,21 +44,21 @@ fn apply(registry: &SessionRegistry) -> Vec<String> {
 
 fn request_attach(registry: &SessionRegistry, id: SessionId) {
     let (request_id, expected) = (REQUEST_ID, Epoch(0));
-    submit(
-        registry,
-        id,
-        &Command::Attach { request_id, name: "bob", server: "a", expected, resumes: None, prefetch: 1 },
-    );
+    submit(registry, id, &Attach::inbox(request_id, "bob", "a", 1).at(expected));
     apply(registry);
 }
 
 fn attached(origin: Origin, epoch: u64) -> Effect<'static> {
-    let answer = Response::Attached { registration: INBOX, epoch: Epoch(epoch), acked: Offset(0) };
+    let answer = Response::Attached(Attached::exclusive(INBOX, Epoch(epoch), 0, Offset(0)));
     Effect::Responded { origin, principal: Principal(0), request_id: REQUEST_ID, response: answer }
 }
 
+fn link(epoch: u64) -> Link {
+    Link { consumer: INBOX, epoch: Epoch(epoch), connection: 0 }
+}
+
 fn left(server: &str, epoch: u64) -> Effect<'static> {
-    Effect::ConsumerLost { registration: INBOX, epoch: Epoch(epoch), server: name(server) }
+    Effect::ConsumerDetached { link: link(epoch), server: name(server) }
 }
 
 /// Drains the session's outbox.
@@ -100,14 +100,7 @@ fn losing_the_leader_cancels_replay_unsafe_session_commands() {
     let _waits = registry.propose(Author::SERVER, &register(7));
     // A delayed copy of this attach would fence the current consumer, although its own client may be gone.
     let (expected, resumes) = (Epoch(4), None);
-    registry.lock().batcher.push(&Command::Attach {
-        request_id: REQUEST_ID,
-        name: "bob",
-        server: "a",
-        expected,
-        resumes,
-        prefetch: 1,
-    });
+    registry.lock().batcher.push(&Attach { resumes, ..Attach::inbox(REQUEST_ID, "bob", "a", 1) }.at(expected));
     registry.set_unavailable(Some(ErrorCode::NoLeader));
     assert_eq!(proposed(&registry), [Command::Tick, register(7), Command::Tick].map(|command| format!("{command:?}")));
     registry.cancel((Principal(0), 7));
@@ -122,7 +115,10 @@ fn only_the_local_copy_of_an_attach_takes_effect() {
     assert_eq!(replies(&registry, id), []);
     assert!(registry.lock().consumers.is_empty(), "the attach went through another server");
     registry.effect(&attached(ORIGIN, 1));
-    assert!(matches!(replies(&registry, id)[..], [Reply::Attached { request_id: REQUEST_ID, epoch: Epoch(1), .. }]));
+    assert!(matches!(
+        replies(&registry, id)[..],
+        [Reply::Attached { request_id: REQUEST_ID, attached: Attached { link: Link { epoch: Epoch(1), .. }, .. } }]
+    ));
     assert!(registry.lock().consumers.contains_key(&INBOX));
     registry.effect(&attached(ORIGIN, 1));
     assert_eq!(replies(&registry, id), [], "answered only once");
@@ -136,10 +132,14 @@ fn stale_attach_does_not_take_the_inbox_from_a_newer_session() {
     // The client reconnected and retried before its request on the old connection was read.
     request_attach(&registry, new);
     (0..2).for_each(|_| registry.effect(&attached(ORIGIN, 1)));
-    assert!(matches!(replies(&registry, new)[..], [Reply::Attached { epoch: Epoch(1), .. }]));
+    assert!(matches!(
+        replies(&registry, new)[..],
+        [Reply::Attached { attached: Attached { link: Link { epoch: Epoch(1), .. }, .. }, .. }]
+    ));
     request_attach(&registry, old);
-    registry.effect(&attached(ORIGIN, 1));
-    assert_eq!(replies(&registry, old), [], "the stale attach is ignored");
+    let response = Response::Rejected(ErrorCode::AttachedElsewhere);
+    registry.effect(&Effect::Responded { origin: ORIGIN, principal: Principal(0), request_id: REQUEST_ID, response });
+    assert_eq!(replies(&registry, new), [], "the rejection belongs to the stale copy");
     assert_eq!(registry.lock().consumers[&INBOX].session, new);
     registry.close_session(old);
     assert_eq!(registry.lock().consumers[&INBOX].session, new, "closing the old session keeps the consumer");
@@ -149,14 +149,14 @@ fn stale_attach_does_not_take_the_inbox_from_a_newer_session() {
 fn fetch_for_an_older_session_is_discarded() {
     let (registry, old) = attaching_session();
     registry.effect(&attached(ORIGIN, 1));
-    assert!(registry.lock().consumer_on(INBOX, old, Attachment::Inbox(Epoch(1))).is_some());
+    assert!(registry.lock().consumer_on(link(1), old).is_some());
     // The connection died before the client read the answer. It retries and gets the same epoch.
     let (new, _) = registry.open_session(ClusterId(1), Author::SERVER).expect("server is available");
     request_attach(&registry, new);
     registry.effect(&attached(ORIGIN, 1));
-    assert!(registry.lock().consumer_on(INBOX, old, Attachment::Inbox(Epoch(1))).is_none());
-    assert!(registry.lock().consumer_on(INBOX, new, Attachment::Inbox(Epoch(1))).is_some());
-    assert!(registry.lock().consumer_on(INBOX, new, Attachment::Inbox(Epoch(2))).is_none());
+    assert!(registry.lock().consumer_on(link(1), old).is_none());
+    assert!(registry.lock().consumer_on(link(1), new).is_some());
+    assert!(registry.lock().consumer_on(link(2), new).is_none());
 }
 
 #[test]
@@ -167,12 +167,15 @@ fn newer_epoch_wins_over_newer_session() {
     (0..2).for_each(|_| registry.effect(&attached(ORIGIN, 1)));
     request_attach(&registry, old);
     registry.effect(&attached(ORIGIN, 2));
-    assert!(matches!(replies(&registry, old)[..], [Reply::Attached { epoch: Epoch(2), .. }]));
+    assert!(matches!(
+        replies(&registry, old)[..],
+        [_, Reply::Attached { attached: Attached { link: Link { epoch: Epoch(2), .. }, .. }, .. }]
+    ));
     assert_eq!(registry.lock().consumers[&INBOX].session, old);
 }
 
 #[test]
-fn consumer_that_left_this_server_is_redirected() {
+fn consumer_that_left_this_server_is_told_to_resume() {
     let (registry, id) = attaching_session();
     registry.effect(&attached(ORIGIN, 2));
     replies(&registry, id);
@@ -182,8 +185,7 @@ fn consumer_that_left_this_server_is_redirected() {
     assert!(registry.lock().consumers.contains_key(&INBOX));
     registry.effect(&left("a", 2));
     assert!(registry.lock().consumers.is_empty());
-    assert_eq!(replies(&registry, id), [Reply::Redirect { reason: ErrorCode::AttachedElsewhere }]);
-    assert!(registry.lock().drain(id).ending);
+    assert_eq!(replies(&registry, id), [Reply::ConsumerDetached(link(2))]);
     registry.close_session(id);
     assert!(
         registry.next_batch(restante_runtime::now()).is_none(),
@@ -311,47 +313,61 @@ fn pooled_sends_are_limited_and_confirm_the_applied_ones() {
 
 const CONSUMER: Id = Id(11);
 
-/// Submits a copy of one consumer's `Consume` command on a new session.
+/// Submits a copy of one consumer's `Attach` command on a new session.
 fn consuming_session(registry: &SessionRegistry, connection: u32) -> SessionId {
     let (id, _) = registry.open_session(ClusterId(1), Author::SERVER).expect("server is available");
     replies(registry, id);
     let (request_id, queue, server, resumes, lease_ms) = (6, "jobs", "a", None, None);
-    let command = Command::Consume {
-        request_id,
-        queue,
-        server,
-        connection,
+    let command = Command::Attach(Attach {
         resumes,
-        prefetch: 1,
-        lease_ms,
-        reports_starts: true,
-    };
+        connection,
+        ..Attach::new(
+            request_id,
+            queue,
+            ConsumerSource::Queue { lease_ms, reports_starts: true },
+            Transport::Push(server),
+            1,
+        )
+    });
     submit(registry, id, &command);
     id
 }
 
-/// Applies the open batch, with an answer to each of its `copies` of a `Consume` command.
+/// Applies the open batch, with an answer to each of its `copies` of a `Attach` command.
 fn answer_consumes(registry: &SessionRegistry, copies: usize) {
     assert_eq!(apply(registry).len(), copies);
-    for _ in 0..copies {
-        let response = Response::Consuming { consumer: CONSUMER, lease_ms: 1 };
+    for connection in 1..=copies as u32 {
+        let response = Response::Attached(Attached::queue(CONSUMER, connection, 1));
         registry.effect(&Effect::Responded { origin: ORIGIN, principal: Principal(0), request_id: 6, response });
     }
 }
 
 fn lost(connection: u32, closed_by_client: bool) -> String {
-    format!("{:?}", Command::QueueConsumerLost { consumer: CONSUMER, connection, closed_by_client })
+    format!(
+        "{:?}",
+        Command::ConsumerLost {
+            link: Link { consumer: CONSUMER, epoch: Epoch(0), connection },
+            server: "a",
+            closed_by_client
+        }
+    )
 }
 
 #[test]
-fn each_copy_of_a_consume_attaches_its_own_connection() {
+fn each_copy_of_an_attach_links_its_own_connection() {
     let (registry, _) = attaching_session();
     let [old, new] = [1, 2].map(|connection| consuming_session(&registry, connection));
     answer_consumes(&registry, 2);
     for session in [old, new] {
-        assert!(matches!(replies(&registry, session)[..], [Reply::Consuming { consumer: CONSUMER, .. }]));
+        assert!(matches!(
+            replies(&registry, session)[..],
+            [Reply::Attached { attached: Attached { link: Link { consumer: CONSUMER, .. }, .. }, .. }]
+        ));
     }
-    registry.effect(&Effect::ConsumerDetached { consumer: CONSUMER, connection: 1, server: name("a") });
+    registry.effect(&Effect::ConsumerDetached {
+        link: Link { consumer: CONSUMER, epoch: Epoch(0), connection: 1 },
+        server: name("a"),
+    });
     registry.close_session(old);
     assert_eq!((replies(&registry, new), proposed(&registry)), (vec![], vec![]));
     registry.close_session(new);

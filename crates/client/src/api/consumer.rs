@@ -12,13 +12,13 @@ use futures::FutureExt as _;
 
 use super::client::{Client, unexpected};
 use super::settle::outcome;
-use crate::connection::shared::{LazyNow, ResponseFuture, Shared, State};
+use crate::connection::shared::{LazyNow, Shared, State};
 use crate::error::Error;
 use crate::message::{AckTarget, Acker, Delivery, DeliveryBatch, Message, Settling};
 use crate::session::{Hold, Next, Response, Session, Token};
 use restante_proto::internal::is_reply_name;
 use restante_proto::queue::{LeaseStatus, Nack};
-use restante_proto::sharing::{Address, Delivered};
+use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, Name, Offset, RegistrationId, limits};
 use restante_runtime as runtime;
 use restante_runtime::Event;
@@ -97,21 +97,6 @@ impl Attachment {
         if self.open.load(Relaxed) { session.hold(self.key, offset) } else { Err(Error::Closed) }
     }
 
-    /// Queues an ack-and-send of a held message under the current epoch, unless that is still the one of `expired`.
-    fn send_results(
-        &self,
-        hold: Hold,
-        results: &[(Address, Message)],
-        expired: Option<Delivered>,
-    ) -> Option<(Delivered, ResponseFuture)> {
-        let current = self.shared.with(|state, _| state.session.held_delivery(hold));
-        let ack = current.filter(|current| Some(current) != expired.as_ref())?;
-        let send =
-            |session: &mut Session, _, token| session.ack_and_send(&self.name, ack.clone(), results, false, token);
-        let response = self.shared.request(send);
-        Some((ack, response))
-    }
-
     /// Starts detaching, unless that has already happened.
     fn detach(&self, session: &mut Session, token: Option<Token>) {
         if self.open.swap(false, Relaxed) {
@@ -137,18 +122,12 @@ impl AckTarget for Attachment {
 
     fn ack_and_send(self: Arc<Self>, offset: Offset, results: Vec<(Address, Message)>) -> Result<Settling, Error> {
         let hold = self.shared.with(|state, _| self.hold(&mut state.session, offset))?;
-        let mut attempt = self.send_results(hold, &results, None);
+        let ack = self.shared.with(|state, _| state.session.held_delivery(hold));
+        let ack = ack.ok_or(Error::LeaseEnded(LeaseStatus::Expired))?;
+        let response =
+            self.shared.request(|session, _, token| session.ack_and_send(&self.name, ack, &results, false, token));
         Ok(Box::pin(async move {
-            let mut result = Err(Error::LeaseEnded(LeaseStatus::Expired));
-            while let Some((delivered, response)) = attempt.take() {
-                result = outcome(response.await);
-                // Resuming on a new connection changes the epoch, which expires a copy that was not applied before.
-                if result == Err(Error::LeaseEnded(LeaseStatus::Expired))
-                    && self.shared.request(|session, _, token| session.await_attached(hold, token)).await.is_ok()
-                {
-                    attempt = self.send_results(hold, &results, Some(delivered));
-                }
-            }
+            let result = outcome(response.await);
             let has_left = matches!(result, Ok(()) | Err(Error::LeaseEnded(LeaseStatus::Forgotten)));
             self.shared.with_and_notify(|state, _| state.session.end_hold(hold, has_left));
             result
@@ -202,7 +181,7 @@ impl Consumer {
 
     /// The registration that owns the inbox. Registering the same name again creates a different inbox.
     pub fn registration(&self) -> Option<RegistrationId> {
-        self.attachment.shared.with(|state, _| state.session.registration_of(self.attachment.key))
+        self.attachment.shared.with(|state, _| state.session.consumer_id(self.attachment.key))
     }
 
     /// Whether the consumer has stopped receiving messages.

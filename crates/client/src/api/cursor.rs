@@ -10,13 +10,12 @@ use tokio::sync::Notify;
 
 use super::ack_and_send::sender_name;
 use super::client::{Client, unexpected};
-use super::manage::mismatch;
 use super::settle::outcome;
 use crate::connection::shared::{ResponseFuture, Shared};
 use crate::error::Error;
 use crate::message::{AckTarget, Message, Settling};
 use crate::session::Response;
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::operation::Operation;
 use restante_proto::queue::{LeaseStatus, Nack};
 use restante_proto::retention::{Bookmark, OpenCursor, Start};
 use restante_proto::sharing::{Address, Delivered};
@@ -72,35 +71,20 @@ impl Progress {
 }
 
 impl CursorGuard {
-    /// Opens a cursor, and returns it with its position.
+    /// Opens a cursor, and returns it with its position. Unless it `times_out`, the request waits through outages.
     pub(super) async fn open(
         client: &Client,
-        topic: Name,
-        name: Name,
+        (topic, name): (Name, Name),
         start: Start,
+        times_out: bool,
     ) -> Result<(Self, Bookmark), Error> {
-        let outcome = client.operate(Operation::OpenCursor { topic: topic.clone(), name: name.clone(), start }).await?;
-        Self::opened(client, topic, name, outcome)
-    }
-
-    /// Opens a cursor that was moved. `position` applies if it has also been deleted.
-    ///
-    /// The request has no timeout, because a late copy of an abandoned one would fence its successor.
-    pub(super) async fn reopen(
-        client: &Client,
-        moved: &OpenCursor,
-        position: Bookmark,
-    ) -> Result<(Self, Bookmark), Error> {
-        let (topic, name) = (moved.topic.clone(), moved.name.clone());
-        let open = Operation::OpenCursor { topic: topic.clone(), name: name.clone(), start: Start::Bookmark(position) };
-        match client.request(|session, _, token| session.operate_without_timeout(open, token)).await? {
-            Response::Operated(outcome) => Self::opened(client, topic, name, outcome),
-            other => unexpected(&other),
-        }
-    }
-
-    fn opened(client: &Client, topic: Name, name: Name, outcome: Outcome) -> Result<(Self, Bookmark), Error> {
-        let Outcome::Cursor { epoch, bookmark } = outcome else { return Err(mismatch(&outcome)) };
+        let request = client.request(|session, now, token| {
+            session.attach_cursor(times_out.then_some(now), &topic, name.clone(), start, token)
+        });
+        let (epoch, bookmark) = match request.await? {
+            Response::CursorAttached(attached) => (attached.link.epoch, attached.bookmark()),
+            other => return unexpected(&other),
+        };
         let state = Arc::new(CursorState {
             shared: Arc::clone(&client.handle.0),
             id: OpenCursor { topic, name, epoch },

@@ -64,7 +64,7 @@ impl QueueConsumer {
         let sender = sender_name(options.sender.as_deref())?;
         let source = Arc::new(Source { shared: Arc::clone(&client.handle.0), sender });
         match client.request(|session, now, token| session.consume_queue(now, &queue, &options, token)).await? {
-            Response::QueueConsumerStarted(key) => Ok(Self { client: client.clone(), queue, source, key, open: true }),
+            Response::ConsumerAttached(key) => Ok(Self { client: client.clone(), queue, source, key, open: true }),
             other => unexpected(&other),
         }
     }
@@ -77,7 +77,7 @@ impl QueueConsumer {
     /// The id under which the cluster lists this consumer, or `None` while it has none. It changes after an outage that
     /// outlasts the grace period.
     pub fn id(&self) -> Option<ConsumerId> {
-        self.source.shared.with_lazy_time(|state, _| state.session.queue_consumer_id(self.key))
+        self.source.shared.with_lazy_time(|state, _| state.session.consumer_id(self.key))
     }
 
     /// Returns the next job, or `None` once the consumer has ended. Cancel safe.
@@ -95,7 +95,7 @@ impl QueueConsumer {
         let next = self.source.shared.with(|state, now| {
             let next = state.session.next_job(now, self.key);
             if let NextJob::Pending = next {
-                state.wait_for_job(self.key, context.waker());
+                state.wait_for_arrival(self.key, context.waker());
             }
             state.notify_driver_of_settlements();
             next
@@ -157,7 +157,7 @@ impl QueueConsumer {
     /// A timeout, in which case closing continues in the background, or the error that shut the client down.
     pub async fn close(mut self) -> Result<(), Error> {
         self.open = false;
-        let closed = self.client.request(|session, _, token| session.close_queue_consumer(self.key, Some(token)));
+        let closed = self.client.request(|session, _, token| session.detach(self.key, Some(token)));
         self.client.with_timeout(closed, "closing a queue consumer").await
     }
 }
@@ -183,7 +183,7 @@ impl futures::Stream for QueueConsumer {
 impl Drop for QueueConsumer {
     fn drop(&mut self) {
         if self.open {
-            self.source.shared.with_and_notify(|state, _| state.session.close_queue_consumer(self.key, None));
+            self.source.shared.with_and_notify(|state, _| state.session.detach(self.key, None));
         }
     }
 }

@@ -140,7 +140,8 @@ impl Topic {
     /// The same as [`Topic::read`].
     pub async fn cursor(&self, name: &str, start: Start) -> Result<TopicReader, Error> {
         let topic = self.name()?;
-        let (cursor, position) = CursorGuard::open(&self.client, topic.clone(), Name::new(name)?, start).await?;
+        let (cursor, position) =
+            CursorGuard::open(&self.client, (topic.clone(), Name::new(name)?), start, true).await?;
         let page =
             read(&self.client, &topic, Start::Bookmark(position), Some(cursor.id().clone()), Duration::ZERO).await;
         // If the cursor has been moved or taken already, the next read finds that out again.
@@ -299,7 +300,10 @@ async fn fetch(client: Client, topic: Name, from: Bookmark, cursor: Option<OpenC
     loop {
         let fetched = match (read(&client, &topic, Start::Bookmark(from), cursor.clone(), POLL_WAIT).await, &cursor) {
             (Err(Error::Rejected(ErrorCode::CursorMoved)), Some(moved)) => {
-                CursorGuard::reopen(&client, moved, from).await.map(|(cursor, to)| Fetched::Moved(cursor, to))
+                // After a timeout, this reader would mistake its own abandoned attach for that of another.
+                let open =
+                    CursorGuard::open(&client, (topic.clone(), moved.name.clone()), Start::Bookmark(from), false);
+                open.await.map(|(cursor, to)| Fetched::Moved(cursor, to))
             }
             (page, _) => page.map(Fetched::Page),
         };

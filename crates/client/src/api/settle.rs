@@ -73,8 +73,7 @@ impl Delivery {
     /// The limits are those of [`Job::ack_and_send`](crate::Job::ack_and_send). The operation is queued at once, and is
     /// resent across failovers even if the future is dropped.
     ///
-    /// * In an inbox, the results come from the inbox's client. Several calls may be outstanding, but a failover can then
-    ///   reorder their results.
+    /// * In an inbox, the results come from the inbox's client. Several calls may be outstanding.
     /// * On a cursor, the results come from the anonymous sender, and the ack covers all earlier messages too. Await each
     ///   call before the next. For a higher rate, pass the results of several messages to the last of them.
     ///

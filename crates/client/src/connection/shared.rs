@@ -41,8 +41,6 @@ pub(crate) struct State {
     pub(crate) waitlist: Waitlist,
     /// Wakers of consumers waiting for a message, by consumer key.
     arrivals: BTreeMap<usize, Waker>,
-    /// The same for queue consumers.
-    job_arrivals: BTreeMap<usize, Waker>,
     /// Session outputs that need I/O, queued for the driver.
     actions: VecDeque<Output>,
     /// Events that the driver has yet to report to the runtime.
@@ -81,7 +79,6 @@ impl Shared {
             responses: Tickets::default(),
             waitlist: Waitlist::default(),
             arrivals: BTreeMap::new(),
-            job_arrivals: BTreeMap::new(),
             actions: VecDeque::new(),
             observations: Vec::new(),
             driver: None,
@@ -208,7 +205,6 @@ impl State {
                 }
                 Output::Capacity(producer) => self.waitlist.wake(producer, wakers),
                 Output::Arrived(consumer) => wakers.extend(self.arrivals.remove(&consumer)),
-                Output::JobArrived(consumer) => wakers.extend(self.job_arrivals.remove(&consumer)),
                 Output::Acked { consumer, up_to } => self.observations.push(Observation::Acked { consumer, up_to }),
                 action @ (Output::FetchToken
                 | Output::Connect { .. }
@@ -230,7 +226,6 @@ impl State {
         match unwanted {
             Ok(Response::ProducerOpened(key)) => self.session.close_producer(now.into(), key, None),
             Ok(Response::ConsumerAttached(key)) => self.session.detach(key, None),
-            Ok(Response::QueueConsumerStarted(key)) => self.session.close_queue_consumer(key, None),
             Ok(Response::NotAcked { lease: Some(lease), error }) => {
                 let nack = Nack::Retry { delay_ms: None, error: Some(error.to_string()) };
                 self.session.settle_lease(lease, Some(nack), None);
@@ -242,10 +237,6 @@ impl State {
 
     pub(crate) fn wait_for_arrival(&mut self, consumer: usize, waker: &Waker) {
         self.arrivals.insert(consumer, waker.clone());
-    }
-
-    pub(crate) fn wait_for_job(&mut self, consumer: usize, waker: &Waker) {
-        self.job_arrivals.insert(consumer, waker.clone());
     }
 }
 

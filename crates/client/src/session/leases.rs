@@ -68,7 +68,7 @@ const SETTLEMENTS_BYTES_MAX: usize = limits::COMMAND_HEADER_BYTES_MAX - 128;
 /// Invariant: `started_durable <= started_sent <= started`, and `taken <= started <= received`.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
-    /// The key of the queue consumer that receives the messages, until it closes or continues under another id.
+    /// The key of the queue consumer that receives the messages, until it ends or continues under another id.
     pub(super) owner: Option<usize>,
     prefetch: usize,
     auto_extend: bool,
@@ -98,8 +98,8 @@ pub(super) struct Leases {
     pub(super) sending: usize,
     /// Nothing is transmitted until this time, because a command was rejected.
     retry_at: Option<Duration>,
-    /// `Some` once the consumer is to be closed, with the token of the waiting future if there is one.
-    pub(super) closing: Option<Option<Token>>,
+    /// The owner detaches as soon as the leases are idle.
+    pub(super) is_closing: bool,
     /// The leases are in the transmit queue.
     pub(super) ready: bool,
 }
@@ -119,8 +119,10 @@ fn encoded_bytes_max(settlement: &Settlement) -> usize {
 }
 
 impl Leases {
-    pub(super) fn new(owner: usize, prefetch: u32, auto_extend: bool) -> Self {
-        Self { owner: Some(owner), prefetch: prefetch as usize, auto_extend, ..Self::default() }
+    /// Records that the consumer with the key `owner` has attached or resumed.
+    pub(super) fn attach(&mut self, owner: usize, prefetch: u32, auto_extend: bool, lease_ms: u64) {
+        (self.owner, self.prefetch, self.auto_extend) = (Some(owner), prefetch as usize, auto_extend);
+        self.set_duration(lease_ms);
     }
 
     /// Records the duration that the cluster reported. 0 means that the consumer has ended.
@@ -224,13 +226,13 @@ impl Leases {
     }
 
     /// Stops receiving, so that the consumer can be closed once it [is idle](Self::is_idle).
-    pub(super) fn close(&mut self, token: Option<Token>) {
+    pub(super) fn close(&mut self) {
         // A message that was reported as started but never taken must not cost an attempt.
         if self.prefetched.front().is_some_and(|first| first.tag <= self.started) {
             self.release_first();
         }
         self.forget(Tags { first: Tag(self.taken + 1), last: Tag(TAG_MAX) });
-        (self.owner, self.closing) = (None, Some(token));
+        self.is_closing = true;
     }
 
     /// Forgets all leases, because the cluster's consumer has ended.
@@ -265,7 +267,7 @@ impl Leases {
     pub(super) fn has_more(&self) -> bool {
         let settlements = !self.unsent.is_empty()
             && (self.unsent.len() >= self.prefetch / 4
-                || self.closing.is_some()
+                || self.is_closing
                 || self.in_flight.iter().all(|settle| settle.entries.is_empty()));
         let start = self.started > self.started_sent && (self.in_flight.is_empty() || self.started > self.taken);
         self.retry_at.is_none() && (settlements || start || self.is_extension_due())

@@ -6,12 +6,14 @@
 //! Operations that are unanswered when a connection is lost are resent in order on the next one. This is safe because
 //! sends have sequence numbers, requests have request ids, and acks and confirmations are monotonic.
 
+mod acks;
 mod bandwidth;
 mod byte_queue;
-mod consumer;
 mod consumers;
 mod heartbeat;
 mod implicit;
+mod inbox;
+mod jobs;
 mod leases;
 mod link;
 mod login;
@@ -19,7 +21,6 @@ mod nacks;
 mod producer;
 mod producers;
 mod queries;
-mod queue_consumers;
 mod ranges;
 mod receipt_tracker;
 mod receipts;
@@ -37,15 +38,15 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use self::consumers::Consumers;
-pub use self::consumers::Next;
+pub use self::inbox::Next;
+use self::jobs::Jobs;
+pub use self::jobs::NextJob;
 pub use self::leases::LeaseId;
 use self::link::Link;
 pub use self::nacks::Hold;
 pub use self::producer::DestinationKind;
 use self::producers::Producers;
 pub use self::producers::SendAttempt;
-pub use self::queue_consumers::NextJob;
-use self::queue_consumers::QueueConsumers;
 pub use self::requests::{AdminRequest, ClientChange, SecretRequest, TopicRequest};
 use self::requests::{RequestKind, Requests};
 use crate::error::{AbortReason, Error, ReceiptError, SendError};
@@ -83,8 +84,6 @@ pub enum Output {
     Capacity(Option<usize>),
     /// The consumer has new messages or has ended.
     Arrived(usize),
-    /// The queue consumer may have a message for the application, or has ended.
-    JobArrived(usize),
     /// The consumer's acks are durable up to this offset.
     Acked { consumer: usize, up_to: u64 },
     /// The session has ended: write the output of [`Session::transmit`], then close the connection.
@@ -98,7 +97,7 @@ pub enum Response {
     Registered(Registration),
     ProducerOpened(usize),
     ConsumerAttached(usize),
-    QueueConsumerStarted(usize),
+    CursorAttached(restante_proto::consumer::Attached),
     /// An ack-and-send changed nothing, and its delivery can still be settled. The caller must settle the `lease`.
     NotAcked {
         lease: Option<LeaseId>,
@@ -143,7 +142,7 @@ pub struct Session {
     requests: Requests,
     producers: Producers,
     consumers: Consumers,
-    queue_consumers: QueueConsumers,
+    jobs: Jobs,
     /// Identifies the current connection in client updates, whose order only one connection preserves.
     writer: u64,
     /// Encoded request frames, which are transmitted ahead of sends.
@@ -166,7 +165,7 @@ impl Session {
             requests: Requests::default(),
             producers: Producers::default(),
             consumers: Consumers::default(),
-            queue_consumers: QueueConsumers::default(),
+            jobs: Jobs::default(),
             writer: 0,
             control: BytesMut::new(),
             outputs: VecDeque::new(),
@@ -248,9 +247,7 @@ impl Session {
                 self.take_done(request_id, |kind| matches!(kind, RequestKind::Deregister { .. }))?
             }
             Reply::ProducerClosed { request_id } => {
-                self.take_done(request_id, |kind| {
-                    matches!(kind, RequestKind::CloseProducer { .. } | RequestKind::Barrier { .. })
-                })?;
+                self.take_done(request_id, |kind| matches!(kind, RequestKind::CloseProducer { .. }))?;
             }
             Reply::Detached { request_id } => {
                 self.take_done(request_id, |kind| matches!(kind, RequestKind::Detach { .. }))?
@@ -262,9 +259,7 @@ impl Session {
                 self.on_publish_acks(now, producer, first, &outcomes)?
             }
             Reply::SendFailed { producer, sequence, reason } => self.on_send_failed(now, producer, sequence, reason)?,
-            Reply::Attached { request_id, registration, epoch, acked } => {
-                self.on_attached(request_id, registration, epoch, acked)?;
-            }
+            Reply::Attached { request_id, attached } => self.on_attached(request_id, attached)?,
             Reply::Deliver { registration, epoch, deliveries } => {
                 self.on_deliver(now, registration, epoch, deliveries, contents)?;
             }
@@ -290,7 +285,7 @@ impl Session {
                     kind,
                     RequestKind::Admin(_)
                         | RequestKind::Topic(_)
-                        | RequestKind::CloseConsumer { .. }
+                        | RequestKind::Barrier { .. }
                         | RequestKind::Secret(SecretRequest::SetPassword { .. })
                 )
             })?,
@@ -312,13 +307,12 @@ impl Session {
             Reply::Answer { request_id, answer, messages } => {
                 self.on_answer(request_id, answer, &messages, contents)?
             }
-            Reply::Consuming { request_id, consumer, lease_ms } => self.on_consuming(request_id, consumer, lease_ms)?,
             Reply::Leased { consumer, lease_ms, deliveries } => {
                 self.on_leased(now, consumer, lease_ms, &deliveries, contents)?;
             }
             Reply::Settled { request_id, lease_ms, statuses } => self.on_settled(request_id, lease_ms, &statuses)?,
             Reply::LeasesExpired { consumer, tags } => self.on_leases_expired(consumer, tags),
-            Reply::ConsumerDetached { consumer, connection } => self.on_consumer_detached(consumer, connection),
+            Reply::ConsumerDetached(link) => self.on_consumer_detached(link),
             Reply::TokenCreated { request_id, id } => self.respond_to(
                 request_id,
                 |kind| matches!(kind, RequestKind::Secret(SecretRequest::CreateToken { .. })),
@@ -332,7 +326,7 @@ impl Session {
                 self.link.servers.learn(&current, &servers);
             }
             // This client keeps its own state, so it opens no session in the cluster.
-            Reply::SessionOpened { .. } | Reply::SessionUpdated { .. } => {}
+            Reply::SessionUpdated { .. } => {}
         }
         Ok(())
     }
@@ -398,8 +392,7 @@ impl Session {
         for request in self.requests.take_long_polls() {
             self.respond(request.token, Err(Error::Closed));
         }
-        self.close_consumers();
-        self.close_queue_consumers();
+        self.consumers.keys().into_iter().for_each(|key| self.detach(key, None));
         self.close_producers(now);
         self.close_if_done();
     }
@@ -413,8 +406,8 @@ impl Session {
         if self.closing.is_some()
             && self.ended.is_none()
             && self.requests.is_empty()
-            && !self.consumers.has_holds()
-            && self.queue_consumers.is_idle()
+            && self.consumers.all.is_empty()
+            && self.jobs.leases.is_empty()
             && self.producers.is_idle()
         {
             if self.link.is_up() {
@@ -437,9 +430,9 @@ impl Session {
         }
         let abort_reason =
             if error == Error::Closed { AbortReason::Closed } else { AbortReason::Ended(Box::new(error.clone())) };
-        self.end_queue_consumers(&error);
+        self.end_leases(&error);
         self.end_producers(&error, &abort_reason);
-        self.end_consumers(&error);
+        self.consumers.keys().into_iter().for_each(|key| self.end_consumer(key, error.clone()));
         self.outputs.push_back(Output::Attached(None));
         self.outputs.push_back(Output::Finish);
     }
@@ -448,8 +441,8 @@ impl Session {
     fn reset_connection_state(&mut self) {
         self.control.clear();
         self.rewind_producers();
-        self.disconnect_consumers();
-        self.disconnect_queue_consumers();
+        self.consumers.keys().into_iter().for_each(|key| self.resume(key));
+        self.rewind_leases();
         for request in self.requests.on_disconnect() {
             self.respond(request.token, Err(Error::Unknown { operation: request.kind.description(), cause: None }));
         }
@@ -458,8 +451,6 @@ impl Session {
     /// Resends everything outstanding after a successful handshake.
     fn resend_all(&mut self) {
         self.writer = self.rng.next_u64();
-        self.resume_consumers();
-        self.resume_queue_consumers();
         for id in self.requests.ids() {
             self.put_request(id);
         }
@@ -588,7 +579,7 @@ fn is_pushed(reply: &Reply) -> bool {
             | Reply::Fenced { .. }
             | Reply::Leased { .. }
             | Reply::LeasesExpired { .. }
-            | Reply::ConsumerDetached { .. }
+            | Reply::ConsumerDetached(_)
             | Reply::DeliveryReceipt { .. }
             | Reply::Servers { .. }
     )

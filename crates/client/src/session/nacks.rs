@@ -3,8 +3,7 @@
 //! An ack must not overtake either of these, or the message or its results would be lost. So the message is *held* until
 //! the outcome is known: the consumer's acks leave its offset out, and the consumer does not detach.
 
-use super::consumer::{ConsumerState, State};
-use super::consumers::Consumers;
+use super::consumers::{Consumer, Consumers};
 use super::requests::{PendingRequest, RequestKind};
 use super::{Error, Response, Session, Token};
 use restante_proto::operation::{Operation, Outcome};
@@ -23,18 +22,14 @@ pub struct Hold {
 
 impl Consumers {
     /// The consumer of a hold, unless either has ended.
-    fn holder(&self, hold: Hold) -> Option<&ConsumerState> {
-        self.all.get(hold.consumer).filter(|consumer| consumer.held.get(&hold.offset.0) == Some(&hold.id))
+    fn holder(&self, hold: Hold) -> Option<&Consumer> {
+        self.all.get(hold.consumer).filter(|consumer| consumer.inbox.held.get(&hold.offset.0) == Some(&hold.id))
     }
 
-    pub(super) fn has_holds(&self) -> bool {
-        self.all.iter().any(|(_, consumer)| !consumer.held.is_empty())
-    }
-
-    /// The operation for a nack, under the consumer's current epoch.
+    /// The operation for a nack, unless the consumer has ended.
     pub(super) fn nack_operation(&self, hold: Hold, nack: &Nack) -> Option<Operation> {
         let consumer = self.holder(hold)?;
-        let (client, registration, epoch) = (consumer.name.clone(), consumer.registration?, consumer.epoch);
+        let (client, registration, epoch) = (consumer.name.clone(), consumer.id?, consumer.epoch);
         Some(Operation::NackInbox { client, registration, epoch, offset: hold.offset, nack: nack.clone() })
     }
 }
@@ -49,24 +44,27 @@ impl Session {
             return Err(error);
         }
         let consumer = self.consumers.all.get_mut(key).ok_or(Error::Closed)?;
-        if consumer.state == State::Ended || consumer.closing.is_some() {
+        if !consumer.is_open() {
             return Err(consumer.error.clone().unwrap_or(Error::Closed));
         }
-        if consumer.held.contains_key(&offset.0) {
+        if consumer.inbox.held.contains_key(&offset.0) {
             return Err(Error::Unsettled { offset });
         }
-        if offset.0 > consumer.taken || offset.0 <= consumer.acked || consumer.ranges.contains(offset.0) {
+        if offset.0 > consumer.inbox.taken
+            || offset.0 <= consumer.inbox.acked
+            || consumer.inbox.ranges.contains(offset.0)
+        {
             return Err(ErrorCode::NoSuchMessage.into());
         }
         self.consumers.last_hold += 1;
-        consumer.held.insert(offset.0, self.consumers.last_hold);
+        consumer.inbox.held.insert(offset.0, self.consumers.last_hold);
         Ok(Hold { consumer: key, offset, id: self.consumers.last_hold })
     }
 
-    /// The held message under its consumer's current epoch, unless the consumer has ended.
+    /// The held message, unless its consumer has ended.
     pub fn held_delivery(&self, hold: Hold) -> Option<Delivered> {
         let consumer = self.consumers.holder(hold)?;
-        let (client, registration, epoch) = (consumer.name.clone(), consumer.registration?, consumer.epoch);
+        let (client, registration, epoch) = (consumer.name.clone(), consumer.id?, consumer.epoch);
         Some(Delivered::Inbox { client, registration, epoch, offset: hold.offset })
     }
 
@@ -75,19 +73,11 @@ impl Session {
         if self.consumers.holder(hold).is_none() {
             return;
         }
-        self.consumers.all[hold.consumer].held.remove(&hold.offset.0);
+        self.consumers.all[hold.consumer].inbox.held.remove(&hold.offset.0);
         if has_left {
             self.ack_one(hold.consumer, hold.offset);
         }
-        self.detach_if_wanted(hold.consumer);
-    }
-
-    /// Completes once the consumer of a hold is attached on the current connection, however long that takes.
-    pub fn await_attached(&mut self, hold: Hold, token: Token) {
-        match self.consumers.holder(hold) {
-            Some(_) => self.request_with(RequestKind::Barrier { consumer: hold.consumer }, Some(token), None),
-            None => self.respond(Some(token), Err(Error::Closed)),
-        }
+        self.detach_if_settled(hold.consumer);
     }
 
     /// Nacks a held message and ends the hold. Completes with [`Response::Operated`], and has no timeout.
@@ -112,15 +102,7 @@ impl Session {
         let Some(consumer) = self.consumers.holder(hold) else {
             return self.respond(request.token, Err(Error::Closed));
         };
-        let (name, epoch) = (consumer.name.clone(), consumer.epoch);
-        let result = match result {
-            // A copy from before the consumer resumed was rejected, and the cluster remembers that under this request
-            // id. Another attempt cannot nack the message twice, because a nacked message leaves its offset.
-            Err(ErrorCode::EpochMismatch { current }) if current <= epoch => return self.retry_with_new_id(request),
-            Err(ErrorCode::EpochMismatch { current }) => Err(Error::Fenced { name, epoch, by: Some(current) }),
-            Err(ErrorCode::RegistrationEnded) => Err(Error::RegistrationEnded { name }),
-            result => result.map(Response::Operated).map_err(|error_code| request.failure(error_code.into())),
-        };
+        let result = result.map(Response::Operated).map_err(|code| request.failure(consumer.error_for(code)));
         self.end_hold(hold, matches!(result, Ok(_) | Err(Error::Rejected(ErrorCode::NoSuchMessage))));
         self.respond(request.token, result);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::consumers::unpack_all;
+use super::inbox::unpack_all;
 use super::requests::RequestKind;
 use super::{Response, Session, Token};
 use restante_proto::client::DeliveryRun;
@@ -17,14 +17,6 @@ impl Session {
     /// Applies an operation. Completes with [`Response::Operated`].
     pub fn operate(&mut self, now: Duration, operation: Operation, token: Token) {
         self.request(now, RequestKind::Operate(Box::new(operation)), token);
-    }
-
-    /// Like [`Session::operate`], but is resent until the cluster answers.
-    pub fn operate_without_timeout(&mut self, operation: Operation, token: Token) {
-        match self.unusable() {
-            Some(error) => self.respond(Some(token), Err(error)),
-            None => self.request_with(RequestKind::Operate(Box::new(operation)), Some(token), None),
-        }
     }
 
     /// Runs a query that may be a long poll of up to `wait`. Completes with [`Response::Answer`].

@@ -15,10 +15,6 @@ impl Ranges {
         self.0.range(..=offset).next_back().is_some_and(|(_, end)| *end >= offset)
     }
 
-    pub(super) fn clear(&mut self) {
-        self.0.clear();
-    }
-
     /// Adds `low..=high`, merging it with overlapping and adjacent ranges.
     pub(super) fn insert(&mut self, mut low: u64, mut high: u64) {
         while let Some((&start, &end)) = self.0.range(..=high.saturating_add(1)).next_back() {

@@ -14,8 +14,8 @@ use restante_proto::queue::Nack;
 use restante_proto::quota::ClusterQuota;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, WhenFull};
 use restante_proto::{
-    CLIENT_VERSIONS, ConsumerId, ErrorCode, Id, InboxQuota, Name, ProducerId, RegistrationId, RequestId, ServerAddress,
-    Tag, Timestamp, VersionRange, frame,
+    CLIENT_VERSIONS, ErrorCode, Id, InboxQuota, Name, Offset, ProducerId, RegistrationId, RequestId, ServerAddress,
+    Timestamp, VersionRange, frame,
 };
 
 /// The operation that a request performs.
@@ -42,9 +42,11 @@ pub(super) enum RequestKind {
     },
     Detach {
         consumer: usize,
+        /// The last offset or tag that the application was given.
+        delivered: u64,
     },
     /// Completes after the consumer's earlier commands have been applied. Ack ranges get no reply of their own, so this
-    /// closes a nonexistent producer: a no-op that is applied in order and answered.
+    /// is an empty ack that asks for one.
     Barrier {
         consumer: usize,
     },
@@ -56,7 +58,7 @@ pub(super) enum RequestKind {
     Secret(SecretRequest),
     Topic(TopicRequest),
     Operate(Box<Operation>),
-    /// Nacks a message in an inbox. It is sent while its consumer is attached, under the epoch of that time.
+    /// Nacks a message in an inbox.
     Nack {
         hold: Hold,
         nack: Nack,
@@ -66,14 +68,6 @@ pub(super) enum RequestKind {
         /// The duration of the long poll, and the time at which it ends even if it is resent.
         wait: Duration,
         until: Duration,
-    },
-    /// Starts or resumes a queue consumer.
-    Consume {
-        consumer: usize,
-    },
-    CloseConsumer {
-        id: ConsumerId,
-        started: Tag,
     },
     ReadClock,
     Backup,
@@ -157,8 +151,6 @@ impl RequestKind {
             RequestKind::Topic(TopicRequest::UpdateClient { .. }) => "changing a subscription",
             RequestKind::Operate(_) => "applying the operation",
             RequestKind::Query { .. } => "the query",
-            RequestKind::Consume { .. } => "starting a queue consumer",
-            RequestKind::CloseConsumer { .. } => "closing a queue consumer",
             RequestKind::Nack { .. } => "nacking",
             RequestKind::Secret(SecretRequest::SetPassword { .. }) => "setting a password",
             RequestKind::Secret(SecretRequest::CreateToken { .. }) => "creating a token",
@@ -193,7 +185,7 @@ impl RequestKind {
     /// The consumer whose acks must be transmitted before this request, if any.
     fn follows(&self) -> Option<usize> {
         match self {
-            RequestKind::Detach { consumer } | RequestKind::Barrier { consumer } => Some(*consumer),
+            RequestKind::Detach { consumer, .. } | RequestKind::Barrier { consumer } => Some(*consumer),
             RequestKind::Nack { hold, .. } => Some(hold.consumer),
             _ => None,
         }
@@ -331,12 +323,11 @@ impl Requests {
         after_acks.any(|(_, id)| self.pending.get(id).is_some_and(|pending| !pending.sent))
     }
 
-    /// Removes and returns all requests of this consumer.
-    pub(super) fn take_for_consumer(&mut self, consumer: usize) -> Vec<PendingRequest> {
-        self.take_if(|pending| {
-            pending.kind.follows() == Some(consumer)
-                || matches!(pending.kind, RequestKind::Attach { consumer: key } if key == consumer)
-        })
+    /// Removes and returns the requests that follow this consumer's acks.
+    pub(super) fn take_after_acks(&mut self, consumer: usize) -> Vec<PendingRequest> {
+        let after_acks = self.after_acks.range((consumer, 0)..=(consumer, u64::MAX));
+        let request_ids: Vec<_> = after_acks.filter_map(|(_, id)| Some(self.pending.get(id)?.request_id)).collect();
+        request_ids.into_iter().filter_map(|request_id| self.take(request_id)).collect()
     }
 }
 
@@ -421,12 +412,11 @@ impl Session {
                 }
                 Command::CloseProducer { request_id, producer: *id }.put(control, &[]);
             }
-            RequestKind::Attach { consumer } => match self.consumers.attach_command(*consumer, request_id, server) {
-                Some(command) => command.put(control, &[]),
-                None => return Ok(()),
-            },
+            RequestKind::Attach { consumer } => {
+                self.consumers.all[*consumer].attach_command(request_id, server).put(control, &[]);
+            }
             // `transmit_acks` sends these after the consumer's acks.
-            RequestKind::Detach { consumer } | RequestKind::Barrier { consumer } => {
+            RequestKind::Detach { consumer, .. } | RequestKind::Barrier { consumer } => {
                 self.consumers.make_ready(*consumer);
                 return Ok(());
             }
@@ -465,13 +455,6 @@ impl Session {
                 let request = Request::Query { request_id, query: (**query).clone(), wait_ms };
                 put_supported(control, versions, &request)?;
             }
-            RequestKind::Consume { consumer } => match self.queue_consumers.consume_command(*consumer, server) {
-                Some(command) => command.put(control, &[]),
-                None => return Ok(()),
-            },
-            RequestKind::CloseConsumer { id, started } => {
-                Command::CloseConsumer { request_id, consumer: *id, started: *started }.put(control, &[]);
-            }
             RequestKind::ReadClock => Command::ReadClock { request_id }.put(control, &[]),
             RequestKind::Backup => put_supported(control, versions, &Request::Backup { request_id })?,
             RequestKind::ReadBackup { backup, offset } => {
@@ -506,19 +489,21 @@ impl Session {
     }
 
     /// Appends the requests that must follow this consumer's acks.
-    pub(super) fn transmit_after_acks(&mut self, consumer: usize, out: &mut bytes::BytesMut) {
+    pub(super) fn transmit_after_acks(&mut self, consumer: usize, registration: Id, out: &mut bytes::BytesMut) {
+        let epoch = self.consumers.all[consumer].epoch;
         let Requests { pending, after_acks, .. } = &mut self.requests;
         for (_, id) in after_acks.range((consumer, 0)..=(consumer, u64::MAX)) {
             let Some(pending) = pending.get_mut(id).filter(|a| !a.sent && a.retry.is_none()) else { continue };
             let request_id = pending.request_id;
             match pending.kind {
                 RequestKind::Barrier { .. } => {
-                    Command::CloseProducer { request_id, producer: Id::default() }.put(out, &[])
+                    let (up_to, ranges, request_id) = (Offset(0), Vec::new(), Some(request_id));
+                    Command::Ack { registration, epoch, up_to, ranges, request_id, name: None }.put(out, &[]);
                 }
-                RequestKind::Detach { .. } => match self.consumers.detach_command(consumer, request_id) {
-                    Some(command) => command.put(out, &[]),
-                    None => continue,
-                },
+                RequestKind::Detach { delivered, .. } => {
+                    Command::Detach { request_id, consumer: registration, epoch, delivered: Some(delivered) }
+                        .put(out, &[]);
+                }
                 RequestKind::Nack { hold, ref nack } => match self.consumers.nack_operation(hold, nack) {
                     Some(operation) => Command::Operate { request_id, operation }.put(out, &[]),
                     None => continue,
@@ -545,10 +530,9 @@ impl Session {
         let is_retried = match pending.kind {
             RequestKind::Query { .. } | RequestKind::Secret(_) => error_code == ErrorCode::Busy,
             // These and internal requests are retried until they get a definite answer.
-            RequestKind::Detach { .. }
-            | RequestKind::Barrier { .. }
-            | RequestKind::Nack { .. }
-            | RequestKind::CloseConsumer { .. } => is_transient(&error_code),
+            RequestKind::Detach { .. } | RequestKind::Barrier { .. } | RequestKind::Nack { .. } => {
+                is_transient(&error_code)
+            }
             _ => is_transient(&error_code) && pending.token.is_none(),
         };
         if is_retried {
@@ -569,17 +553,18 @@ impl Session {
         match pending.kind {
             RequestKind::OpenProducer { producer } => self.on_open_rejected(now, pending.token, producer, error_code),
             RequestKind::Attach { consumer } => self.on_attach_rejected(pending, consumer, error_code),
-            RequestKind::Consume { consumer } => self.on_consume_rejected(pending, consumer, error_code),
             RequestKind::Nack { hold, .. } => self.on_nacked(pending, hold, Err(error_code)),
-            RequestKind::Detach { consumer } if matches!(error_code, ErrorCode::PermissionDenied { .. }) => {
-                self.on_detached(consumer);
+            RequestKind::Detach { consumer, .. } if matches!(error_code, ErrorCode::PermissionDenied { .. }) => {
+                self.end_consumer(consumer, Error::Closed);
                 self.respond(pending.token, Err(pending.failure(error_code.into())));
             }
-            // Any other permanent rejection also achieves the goal: the producer is closed, the consumer is detached, or the
-            // earlier commands were applied.
-            RequestKind::CloseProducer { .. } | RequestKind::Detach { .. } | RequestKind::Barrier { .. } => {
-                self.done(pending)
+            RequestKind::Barrier { consumer } => {
+                // The request fails with its consumer.
+                self.requests.add(pending);
+                self.fail_consumer(consumer, error_code);
             }
+            // Any other permanent rejection also achieves the goal: the producer is closed, or the consumer is detached.
+            RequestKind::CloseProducer { .. } | RequestKind::Detach { .. } => self.done(pending),
             RequestKind::Deregister { .. }
                 if pending.maybe_applied
                     && matches!(error_code, ErrorCode::NotRegistered | ErrorCode::RegistrationEnded) =>
@@ -607,7 +592,7 @@ impl Session {
     pub(super) fn done(&mut self, pending: PendingRequest) {
         match pending.kind {
             RequestKind::CloseProducer { producer, .. } => self.producers.remove(producer),
-            RequestKind::Detach { consumer } => self.on_detached(consumer),
+            RequestKind::Detach { consumer, .. } => self.end_consumer(consumer, Error::Closed),
             _ => {}
         }
         self.respond(pending.token, Ok(Response::Done));
@@ -633,8 +618,7 @@ impl Session {
             let error = self.timeout_error(&pending.kind);
             match pending.kind {
                 RequestKind::OpenProducer { producer } => self.producers.remove(producer),
-                RequestKind::Attach { consumer } => self.consumers.remove(consumer),
-                RequestKind::Consume { consumer } => self.queue_consumers.remove(consumer),
+                RequestKind::Attach { consumer } => drop(self.consumers.all.remove(consumer)),
                 // Report the timeout, but keep retrying in the background.
                 RequestKind::CloseProducer { .. } | RequestKind::Detach { .. } => {
                     self.respond(pending.token.take(), Err(error));

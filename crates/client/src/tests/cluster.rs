@@ -8,6 +8,7 @@ use restante_proto::NamespaceId;
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::{OutcomeRun, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure};
 use restante_proto::command::{self, Command};
+use restante_proto::consumer::{Attached, Link};
 use restante_proto::permission::Grants;
 use restante_proto::query::Query;
 use restante_proto::{
@@ -72,13 +73,10 @@ fn reply_for(effect: Effect<'_>) -> Option<Reply> {
                 Reply::ProducerOpened { request_id, producer, registration }
             }
             Response::ProducerClosed => Reply::ProducerClosed { request_id },
-            Response::Attached { registration, epoch, acked } => {
-                Reply::Attached { request_id, registration, epoch, acked }
-            }
+            Response::Attached(attached) => Reply::Attached { request_id, attached },
             Response::Detached => Reply::Detached { request_id },
             Response::Clock(time) => Reply::Clock { request_id, time },
             Response::Operated(outcome) => Reply::Operated { request_id, outcome },
-            Response::Consuming { consumer, lease_ms } => Reply::Consuming { request_id, consumer, lease_ms },
             Response::Settled { lease_ms, statuses } => Reply::Settled { request_id, lease_ms, statuses },
             Response::Rejected(error_code) => Reply::Rejected { request_id: Some(request_id), error_code },
             _ => Reply::Done { request_id },
@@ -333,8 +331,8 @@ impl Handler {
                 faults.cut_after = faults.cut_after.and_then(|left| left.checked_sub(count));
             }
             Command::Ack { .. } => replica.acks += 1,
-            Command::Detach { registration, delivered, .. } => {
-                replica.detached_at = delivered;
+            Command::Detach { consumer: registration, delivered, .. } => {
+                replica.detached_at = delivered.map(Offset);
                 self.consumers.retain(|consumer| consumer.0 != registration);
             }
             _ => {}
@@ -342,11 +340,14 @@ impl Handler {
         for reply in replica.apply(command, content) {
             match reply {
                 Reply::ProducerOpened { producer, .. } => replica.producers.push(producer),
-                Reply::Consuming { consumer, .. } => {
-                    let Command::Consume { connection, .. } = *command else { panic!("{command:?}") };
-                    self.queue_consumers.push((consumer, connection, Tag(1)));
+                Reply::Attached { attached: Attached { link, .. }, .. } if link.is_queue() => {
+                    self.queue_consumers.push((link.consumer, link.connection, Tag(1)));
                 }
-                Reply::Attached { registration, epoch, acked, .. } => self.consumers.push((registration, epoch, acked)),
+                Reply::Attached { attached: Attached { link, acked, .. }, .. }
+                    if replica.machine.consumer(link.consumer).is_some() =>
+                {
+                    self.consumers.push((link.consumer, link.epoch, acked));
+                }
                 _ => {}
             }
             self.reply(&reply);
@@ -360,7 +361,12 @@ impl Handler {
         self.queue_consumers.retain_mut(|&mut (consumer, connection, ref mut next)| {
             let view = machine.queue_consumer(consumer).unwrap();
             if view.connection != Some((self.name.clone(), connection)) {
-                frame::put(&mut self.out, REPLY_KIND, &Reply::ConsumerDetached { consumer, connection }, &[]);
+                frame::put(
+                    &mut self.out,
+                    REPLY_KIND,
+                    &Reply::ConsumerDetached(Link { consumer, epoch: Epoch(0), connection }),
+                    &[],
+                );
                 return false;
             }
             let runs = machine.leased(consumer, *next, usize::MAX, usize::MAX).unwrap();

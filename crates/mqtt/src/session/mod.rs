@@ -248,8 +248,9 @@ impl Session {
             Reply::Withdrawn { offset, .. } => self.outbound.on_withdrawn(offset),
             Reply::LeasesExpired { consumer, tags } => self.outbound.on_leases_ended(consumer, tags),
             Reply::SessionUpdated { request_id, copied } => self.on_updated(request_id, *copied),
-            Reply::Consuming { request_id, consumer, .. } => self.on_consuming(request_id, consumer),
-            Reply::ConsumerDetached { consumer, .. } if self.outbound.consumers.contains_key(&consumer) => {
+            Reply::Attached { request_id, attached } => self.on_consuming(request_id, attached.link.consumer),
+            Reply::ConsumerDetached(link) if !link.is_queue() => return Err(ErrorCode::AttachedElsewhere.into()),
+            Reply::ConsumerDetached(link) if self.outbound.consumers.contains_key(&link.consumer) => {
                 return Err(Failure::new(
                     Code::AdministrativeAction,
                     "the queue of a subscription was deleted; reconnect",

@@ -438,7 +438,14 @@ impl Outbound {
             }
         }
         let (registration, epoch) = (self.registration, self.epoch);
-        let ack = |ranges: &[_]| Command::Ack { registration, epoch, up_to, ranges: ranges.to_vec() };
+        let ack = |ranges: &[_]| Command::Ack {
+            registration,
+            epoch,
+            up_to,
+            ranges: ranges.to_vec(),
+            request_id: None,
+            name: None,
+        };
         if ranges.is_empty() { vec![ack(&[])] } else { ranges.chunks(limits::ACK_RANGES_MAX).map(ack).collect() }
     }
 

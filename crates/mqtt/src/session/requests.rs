@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use mqtt_proto::v5::{self, RetainHandling, SubscribeReasonCode as Subscribed, UnsubscribeReasonCode as Unsubscribed};
 use mqtt_proto::{Pid, QoS, TopicFilter};
 use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::session::{Copied, Replay, SessionChange, SessionSubscription, Source, plain_filters};
 use restante_proto::sharing::WhenFull;
-use restante_proto::{ConsumerId, ErrorCode, RequestId, Tag, frame, limits};
+use restante_proto::{ConsumerId, Epoch, ErrorCode, RequestId, Tag, frame, limits};
 
 use super::Session;
 use super::outbound::Shared;
@@ -220,17 +221,12 @@ impl Session {
             return;
         }
         let request_id = self.request_id();
-        self.commands.push(frame::encode(&Command::Consume {
-            request_id,
-            queue: &queue,
-            server: &self.server,
-            connection: 1,
-            resumes: None,
-            prefetch: self.outbound.window.min(SHARED_PREFETCH_MAX) as u32,
-            // MQTT redelivers only after a disconnect. A plain queue keeps its own rules.
-            lease_ms: matches!(source, Source::Group { .. }).then_some(limits::LEASE_MS_MAX),
-            reports_starts: true,
-        }));
+        let prefetch = self.outbound.window.min(SHARED_PREFETCH_MAX) as u32;
+        // MQTT redelivers only after a disconnect. A plain queue keeps its own rules.
+        let lease_ms = matches!(source, Source::Group { .. }).then_some(limits::LEASE_MS_MAX);
+        let leases = ConsumerSource::Queue { lease_ms, reports_starts: true };
+        let attach = Attach::new(request_id, &queue, leases, Transport::Push(&self.server), prefetch);
+        self.commands.push(frame::encode(&Command::Attach(attach)));
         self.requests.insert(request_id, Request::Consume(source));
     }
 
@@ -257,7 +253,8 @@ impl Session {
         self.commands.extend(settlements);
         let Some(Shared { started, .. }) = self.outbound.consumers.remove(&consumer) else { return };
         let request_id = self.request_id();
-        self.commands.push(frame::encode(&Command::CloseConsumer { request_id, consumer, started }));
+        let detach = Command::Detach { request_id, consumer, epoch: Epoch(0), delivered: Some(started.0) };
+        self.commands.push(frame::encode(&detach));
     }
 
     /// The commands that ack and nack the finished leases. Their replies are of no interest.

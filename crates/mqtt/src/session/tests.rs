@@ -99,8 +99,14 @@ fn pubrel_and_cumulative_ack_wait_until_the_pubrec_is_recorded() {
     session.receive(v5::Pubrec::new_success(exactly_once));
     session.receive(v5::Puback::new_success(at_least_once));
     let [ack, progress] = &session.take_acks()[..] else { panic!("expected two commands") };
-    let expected =
-        Command::Ack { registration: Id(1), epoch: Epoch(1), up_to: Offset(0), ranges: vec![(Offset(2), Offset(2))] };
+    let expected = Command::Ack {
+        registration: Id(1),
+        epoch: Epoch(1),
+        up_to: Offset(0),
+        ranges: vec![(Offset(2), Offset(2))],
+        request_id: None,
+        name: None,
+    };
     assert_eq!((Command::decode(ack).unwrap().0, session.sent()), (expected, Vec::new()));
     let request_id = Command::decode(progress).unwrap().0.request_id().unwrap();
     session.reply(Reply::SessionUpdated { request_id, copied: Box::default() });

@@ -9,6 +9,7 @@ use restante_proto::cluster::{
     ClusterEvent, ClusterTotals, ClusterView, Health, PeerRecord, Problem, Report, ServerDetails, ServerState,
     ServerView, Severity,
 };
+use restante_proto::consumer::{Attached, Link};
 use restante_proto::operation::Outcome;
 use restante_proto::query::{Answer, Query};
 use restante_proto::queue::{DeadLetter, History, LeaseStatus, Tags};
@@ -108,8 +109,8 @@ mod replies {
         Welcome, Pong, Registered, Deregistered, ProducerOpened, ProducerClosed, PublishAcks, SendFailed, Attached, Detached,
         Deliver, Acked, Fenced, Rejected, Redirect, Status, Done, Servers,
         BackupStarted, BackupPart, DeliveryReceipt, Withdrawn,
-        Clock, Operated, Answer, Consuming, Leased, Settled, LeasesExpired,
-        ConsumerDetached, TokenCreated, SendDenied, AckDenied, Cluster, SessionOpened, SessionUpdated,
+        Clock, Operated, Answer, Leased, Settled, LeasesExpired,
+        ConsumerDetached, TokenCreated, SendDenied, AckDenied, Cluster, SessionUpdated,
     );
 
     fn session_state() -> SessionState {
@@ -355,11 +356,22 @@ mod replies {
             ("", Reply::ProducerClosed { request_id }, b""),
             ("", Reply::PublishAcks { producer, first: Sequence(40), outcomes }, b""),
             ("", Reply::SendFailed { producer, sequence: Sequence(3), reason: SendFailure::ProducerClosed }, b""),
-            ("", Reply::Attached { request_id, registration, epoch, acked: Offset(77) }, b""),
+            (
+                "",
+                Reply::Attached { request_id, attached: Attached::exclusive(registration, epoch, 0, Offset(77)) },
+                b"",
+            ),
             ("", Reply::Detached { request_id }, b""),
             ("", Reply::Deliver { registration, epoch, deliveries }, b"\x00x\x00\x00w\x00yz"),
             ("", Reply::Acked { registration, epoch, up_to: Offset(200) }, b""),
-            ("", Reply::SessionOpened { request_id, session: Box::new(session_state()) }, b""),
+            (
+                ".session",
+                Reply::Attached {
+                    request_id,
+                    attached: Attached { session: Some(Box::new(session_state())), ..Attached::default() },
+                },
+                b"",
+            ),
             (
                 "",
                 Reply::SessionUpdated {
@@ -395,11 +407,11 @@ mod replies {
             (".topic-and-receipt", Reply::Deliver { registration, epoch, deliveries: shared }, b"\x00x"),
             ("", Reply::Operated { request_id, outcome: Outcome::Created }, b""),
             ("", Reply::Answer { request_id, answer, messages: vec![delivery(3, false, 2).into()] }, b"\x00x"),
-            ("", Reply::Consuming { request_id, consumer, lease_ms: 300 }, b""),
+            (".queue", Reply::Attached { request_id, attached: Attached::queue(consumer, 0, 300) }, b""),
             ("", Reply::Leased { consumer, lease_ms: 300, deliveries: vec![(Tag(2), leased.into())] }, b"\x00x"),
             ("", Reply::Settled { request_id, lease_ms: 5000, statuses: vec![(tags, LeaseStatus::Acked)] }, b""),
             ("", Reply::LeasesExpired { consumer, tags }, b""),
-            ("", Reply::ConsumerDetached { consumer, connection: 300 }, b""),
+            ("", Reply::ConsumerDetached(Link { consumer, epoch: Epoch(0), connection: 300 }), b""),
         ]
     }
 

@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use restante_proto::command::{Command, decode_content, encode_content};
+use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
 use restante_proto::operation::Operation;
 use restante_proto::queue::{Nack, Settlement, Tags};
 use restante_proto::quota::ClusterQuota;
+use restante_proto::retention::Start;
 use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source, Will};
 use restante_proto::sharing::{
     AckAndSend, Address, ClientUpdate, Delivered, InboxSettings, LastValue, Overflow, ResultHeader, SendOptions,
@@ -18,10 +20,10 @@ use crate::{Golden, ID, REQUEST_ID, access, name, queues, variants};
 
 variants!(Command:
     Send, Ack, Confirm, Register, Deregister, OpenProducer, CloseProducer, Attach, Detach, Join, SetQuotas, Tick,
-        ConsumerLost, AddServer, RemoveServer, AssignServer, ReassignClients, AttachSessionless, AckSessionless, SetDrained,
-        SendWithOptions, CollectReceipts, CreateTopic, DeleteTopic, UpdateClient, StreamOpened, ReadClock, SendBatch,
-        DeclareFeatureLevel, RaiseFeatureLevel, SetInboxQuota, Operate, Consume, Receive, Settle, CloseConsumer,
-        QueueConsumerLost, ActAs, DenySends, UpdateQuotas, OpenSession, UpdateSession,
+        ConsumerLost, AddServer, RemoveServer, AssignServer, ReassignClients, SetDrained,
+        SendWithOptions, CollectReceipts, CreateTopic, DeleteTopic, UpdateClient, ReadClock, SendBatch,
+        DeclareFeatureLevel, RaiseFeatureLevel, SetInboxQuota, Operate, Receive, Settle,
+        ActAs, DenySends, UpdateQuotas, UpdateSession,
 );
 
 fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
@@ -34,22 +36,18 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         producer_idle_ms: 6,
         idempotency_window_ms: 7,
     };
-    let attach = |expected, resumes| Command::Attach {
-        request_id: REQUEST_ID,
-        name: "bob",
-        server: "b",
-        expected: Epoch(expected),
-        resumes,
-        prefetch: 1024,
-    };
-    let detach = |delivered| Command::Detach { request_id: REQUEST_ID, registration: ID, epoch: Epoch(3), delivered };
-    let attach_sessionless = |registration, stream| Command::AttachSessionless {
-        request_id: REQUEST_ID,
-        name: "alice",
-        registration,
-        expected: Epoch(7),
-        prefetch: 9,
-        stream,
+    let attach =
+        |expected, resumes| Attach { resumes, ..Attach::inbox(REQUEST_ID, "bob", "b", 1024) }.at(Epoch(expected));
+    let detach = |delivered| Command::Detach { request_id: REQUEST_ID, consumer: ID, epoch: Epoch(3), delivered };
+    let attach_sessionless = |registration, stream: Option<_>| {
+        Attach::new(
+            REQUEST_ID,
+            "alice",
+            ConsumerSource::Inbox { registration },
+            stream.map_or(Transport::Poll, Transport::Stream),
+            9,
+        )
+        .at(Epoch(7))
     };
     let send = Command::Send { producer: ID, sequence: Sequence(300), confirmed: Sequence(299), to: "bob" };
     let send_with = |to, options| Command::SendWithOptions {
@@ -84,16 +82,14 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
     ];
     let (request_id, queue, lease_ms) = (REQUEST_ID, "jobs", Some(5000));
     let will = Some(Will { topic: name("status"), last_value: Some(LastValue::Clear), ttl_ms: 300, delay_ms: 7 });
-    let open_session = Command::OpenSession {
+    let open_session = Attach::new(
         request_id,
-        name: "bob",
-        server: "a",
-        expected: ID,
-        is_clean: true,
-        expiry_ms: Some(300),
-        prefetch: 64,
-        will,
-    };
+        "bob",
+        ConsumerSource::Session { is_clean: true, expiry_ms: Some(300), will: will.map(Box::new) },
+        Transport::Push("a"),
+        64,
+    )
+    .at(Epoch(ID.0));
     let update_session = |change| Command::UpdateSession { request_id, producer: ID, change };
     let group = Source::Group { name: name("workers"), filter: name("a.>") };
     let subscription = SessionSubscription { includes_parent: true, when_full: WhenFull::Reject, options: 300 };
@@ -113,6 +109,8 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
                 epoch: Epoch(2),
                 up_to: Offset(128),
                 ranges: vec![(Offset(130), Offset(131)), (Offset(200), Offset(u64::MAX))],
+                request_id: None,
+                name: None,
             },
             b"",
         ),
@@ -124,12 +122,20 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("", Command::CloseProducer { request_id: u128::MAX, producer: ID }, b""),
         ("first", attach(0, None), b""),
         ("resumes", attach(7, Some(ID)), b""),
-        ("clean", detach(Some(Offset(9))), b""),
+        ("clean", detach(Some(9)), b""),
         ("lost", detach(None), b""),
         ("", Command::Join { server: "c", address: "127.0.0.1:8082", disk: REQUEST_ID }, b""),
         ("", Command::SetQuotas(quotas), b""),
         ("", Command::Tick, b""),
-        ("", Command::ConsumerLost { registration: ID, epoch: Epoch(3), server: "a" }, b""),
+        (
+            "",
+            Command::ConsumerLost {
+                link: Link { consumer: ID, epoch: Epoch(3), connection: 0 },
+                server: "a",
+                closed_by_client: false,
+            },
+            b"",
+        ),
         ("", Command::AddServer { request_id: REQUEST_ID, server: "d", address: "127.0.0.1:8083" }, b""),
         ("", Command::RemoveServer { request_id: REQUEST_ID, server: "a" }, b""),
         ("any", Command::AssignServer { request_id: REQUEST_ID, name: "alice", server: "b", instead_of: None }, b""),
@@ -139,17 +145,17 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
             b"",
         ),
         ("", Command::ReassignClients { from: "a", to: vec!["b", "c"], until: Time(2000) }, b""),
-        ("any", attach_sessionless(None, None), b""),
-        ("one", attach_sessionless(Some(ID), Some("a")), b""),
+        (".pollingany", attach_sessionless(None, None), b""),
+        (".pollingone", attach_sessionless(Some(ID), Some("a")), b""),
         (
-            "",
-            Command::AckSessionless {
-                request_id: REQUEST_ID,
-                name: "alice",
+            ".by-name",
+            Command::Ack {
                 registration: ID,
                 epoch: Epoch(2),
                 up_to: Offset(128),
                 ranges: vec![(Offset(130), Offset(131))],
+                request_id: Some(REQUEST_ID),
+                name: Some("alice"),
             },
             b"",
         ),
@@ -169,7 +175,7 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("subscribe-filter", update(ClientUpdate::SubscribeFilter("orders.*.eu", WhenFull::Reject)), b""),
         ("set-inbox", update(ClientUpdate::SetInbox(settings)), b""),
         ("unsubscribe-filter", update(ClientUpdate::UnsubscribeFilter("orders.>")), b""),
-        ("", Command::StreamOpened { registration: ID, epoch: Epoch(3), server: "a" }, b""),
+        (".cursor", Attach::cursor(REQUEST_ID, "events", name("audit"), Start::Earliest).at(Epoch(3)), b""),
         ("", Command::SetInboxQuota { request_id: REQUEST_ID, quota: quotas.inbox() }, b""),
         ("", Command::ReadClock { request_id: REQUEST_ID }, b""),
         (
@@ -206,27 +212,26 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("ack-cursor", ack_and_send(Delivered::Cursor { cursor: queues::cursor(), offset: Offset(7) }), b"\x00hello"),
         ("", Command::Operate { request_id, operation: Operation::DeleteQueue { queue: name(queue) } }, b""),
         (
-            "",
-            Command::Consume {
-                request_id,
-                queue,
-                server: "a",
-                connection: 2,
+            ".queue",
+            Command::Attach(Attach {
                 resumes: Some(ID),
-                prefetch: 300,
-                lease_ms,
-                reports_starts: true,
-            },
+                connection: 2,
+                ..Attach::new(
+                    request_id,
+                    queue,
+                    ConsumerSource::Queue { lease_ms, reports_starts: true },
+                    Transport::Push("a"),
+                    300,
+                )
+            }),
             b"",
         ),
         ("", Command::Receive { request_id, queue, max_messages: 2, max_bytes: 300, lease_ms }, b""),
         ("", Command::Settle { request_id, consumer: ID, started: Tag(300), settlements }, b""),
-        ("", Command::CloseConsumer { request_id, consumer: ID, started: Tag(300) }, b""),
-        ("", Command::QueueConsumerLost { consumer: ID, connection: 2, closed_by_client: true }, b""),
         ("", Command::ActAs(access::actor()), b""),
         ("", Command::DenySends { producer: ID, sequence: Sequence(300), confirmed: Sequence(2), count: 3 }, b""),
         ("", Command::UpdateQuotas { request_id, changes: vec![ClusterQuota::Clients(300)] }, b""),
-        ("", open_session, b"\0gone"),
+        (".session", open_session, b"\0gone"),
         (
             "subscribe",
             update_session(SessionChange::Subscribe { source: group, subscription, replay: Replay::IfNew }),

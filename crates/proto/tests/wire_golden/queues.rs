@@ -51,7 +51,7 @@ pub(crate) use goldens;
 
 goldens!(operations, "operations.hex", Operation:
     CreateQueue, UpdateQueue, DeleteQueue, Purge, DeleteMessage, Redrive, SubscribeQueue, UnsubscribeQueue,
-    UpdateInboxRetry, NackInbox, SetRetention, OpenCursor, MoveCursor, CommitCursor, DeleteCursor, CancelScheduled,
+    UpdateInboxRetry, NackInbox, SetRetention, MoveCursor, CommitCursor, DeleteCursor, CancelScheduled,
     SetIdempotencyWindow, Access;
     operation_examples());
 
@@ -84,7 +84,6 @@ fn operation_examples() -> Vec<Operation> {
         nack(Nack::DeadLetter { reason: "poison".into() }),
         Operation::SetRetention { topic: topic(), retention: Some(RETENTION) },
         Operation::SetRetention { topic: topic(), retention: None },
-        Operation::OpenCursor { topic: topic(), name: name("audit"), start: Start::Earliest },
         Operation::MoveCursor { topic: topic(), name: name("audit"), to: Start::Latest },
         Operation::CommitCursor { cursor: cursor(), up_to: Offset(7), close: true },
         Operation::DeleteCursor { topic: topic(), name: name("audit") },

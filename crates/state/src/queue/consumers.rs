@@ -16,6 +16,7 @@ use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
 use crate::actor::Principal;
+use crate::attachment::Attachment;
 use crate::log::LogId;
 
 /// Maximum number of ended consumers that are remembered.
@@ -40,15 +41,13 @@ impl Lease {
     }
 }
 
-/// How a consumer is attached.
+/// When a consumer ends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Attachment {
-    /// It has a connection to this server, and is given messages while it has credit.
-    Connected(Name),
+pub(crate) enum Life {
+    /// It runs until it is detached or lost. One that polls was given messages once, and ends with its last lease.
+    Running,
     /// It has lost its connection, and ends at this time unless it resumes.
     Lost { until: Time },
-    /// It was given messages once, and ends with its last lease.
-    Sessionless,
     /// It has ended at this time.
     Ended { at: Time },
 }
@@ -59,10 +58,8 @@ pub(crate) struct QueueConsumer {
     pub queue: LogId,
     /// Who added it.
     pub principal: Principal,
-    pub request_id: RequestId,
     pub attachment: Attachment,
-    pub connection: u32,
-    pub prefetch: u32,
+    pub life: Life,
     pub lease_ms: Option<u64>,
     pub reports_starts: bool,
     pub last_tag: u64,
@@ -85,18 +82,15 @@ pub(crate) struct QueueConsumer {
 impl QueueConsumer {
     /// Number of further leases that it may be given.
     pub fn credit(&self) -> u64 {
-        match self.attachment {
-            Attachment::Connected(_) => u64::from(self.prefetch).saturating_sub(self.held),
-            _ => 0,
-        }
+        self.server().map_or(0, |_| u64::from(self.attachment.prefetch).saturating_sub(self.held))
     }
 
     pub fn server(&self) -> Option<&Name> {
-        if let Attachment::Connected(server) = &self.attachment { Some(server) } else { None }
+        self.attachment.server.as_ref()
     }
 
     pub fn has_ended(&self) -> bool {
-        matches!(self.attachment, Attachment::Ended { .. })
+        matches!(self.life, Life::Ended { .. })
     }
 
     /// Adds or replaces leases.
@@ -135,7 +129,7 @@ impl QueueConsumer {
 
     /// Forgets the oldest endings beyond the limit.
     pub fn limit_endings(&mut self) {
-        let limit = ENDINGS_MIN + if self.has_ended() { 0 } else { 2 * self.prefetch as usize };
+        let limit = ENDINGS_MIN + if self.has_ended() { 0 } else { 2 * self.attachment.prefetch as usize };
         while self.endings.len() > limit
             && let Some((tags, _)) = self.endings.first_range_value()
         {
@@ -146,9 +140,9 @@ impl QueueConsumer {
 
     /// The values under which the indexes list it.
     fn filing(&self) -> Filing {
-        let (due, ended) = match self.attachment {
-            Attachment::Lost { until } => (Some(self.check_at.map_or(until, |at| at.min(until))), None),
-            Attachment::Ended { at } => (None, Some(at)),
+        let (due, ended) = match self.life {
+            Life::Lost { until } => (Some(self.check_at.map_or(until, |at| at.min(until))), None),
+            Life::Ended { at } => (None, Some(at)),
             _ => (self.check_at, None),
         };
         Filing { due, ended, is_live: ended.is_none(), server: self.server().cloned(), has_credit: self.credit() > 0 }
@@ -291,7 +285,7 @@ impl Consumers {
     pub fn put(&mut self, Taken { id, consumer, filed: before }: Taken) {
         let (after, queue) = (consumer.filing(), (consumer.queue, id));
         if !before.is_live && before.ended.is_none() {
-            self.by_request.insert(consumer.request_id, id);
+            self.by_request.insert(consumer.attachment.request_id, id);
         }
         refile(&mut self.due, before.due.map(|at| (at, id)), after.due.map(|at| (at, id)));
         refile(&mut self.ended, before.ended.map(|at| (at, id)), after.ended.map(|at| (at, id)));
@@ -317,7 +311,7 @@ impl Consumers {
             return None;
         }
         self.ended.pop_first();
-        self.by_request.remove(&self.by_id.remove(&id)?.request_id);
+        self.by_request.remove(&self.by_id.remove(&id)?.attachment.request_id);
         Some(id)
     }
 }

@@ -7,14 +7,17 @@ use std::io;
 use std::ops::Range;
 
 use rangemap::RangeMap;
-use restante_proto::limits::{CLOSED_GRACE_MS, CONSUMERS_MAX, IN_FLIGHT_MAX, LEASE_MS_MAX, PREFETCH_MAX, PRIORITY_MAX};
+use restante_proto::consumer::{Attach, Attached};
+use restante_proto::limits::{CLOSED_GRACE_MS, CONSUMERS_MAX, IN_FLIGHT_MAX, LEASE_MS_MAX, PRIORITY_MAX};
 use restante_proto::queue::{LeaseStatus, Nack, Settlement, Tags, check_lease};
-use restante_proto::{ConsumerId, ErrorCode, Id, Name, Offset, RequestId, Tag, Time};
+use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Offset, Tag, Time};
 
-use super::consumers::{Attachment, Lease, QueueConsumer, Taken};
+use super::consumers::{Lease, Life, QueueConsumer, Taken};
 use crate::StateMachine;
 use crate::actor::Principal;
 use crate::apply::{CommandContext, EffectSink, RequestError};
+use crate::attach::disconnect;
+use crate::attachment::{Admission, Attachment};
 use crate::checkpoint::DirtyKey;
 use crate::effect::{Effect, Response};
 use crate::receipts::ReleaseReason;
@@ -27,16 +30,6 @@ const CHECKED_PER_ENTRY_MAX: u64 = 8192;
 const SETTLED_PER_ENTRY_MAX: u64 = 2 * IN_FLIGHT_MAX;
 /// Maximum number of old consumers that are forgotten whenever one ends.
 const FORGOTTEN_AT_ONCE_MAX: usize = 16;
-
-/// The parts that `Consume` and `Receive` have in common.
-#[derive(Clone, Copy)]
-pub(crate) struct NewConsumer<'a> {
-    pub request_id: RequestId,
-    pub queue: &'a str,
-    pub prefetch: u32,
-    pub lease_ms: Option<u64>,
-    pub reports_starts: bool,
-}
 
 /// How leases end.
 #[derive(Clone, Copy)]
@@ -59,56 +52,49 @@ fn tags_of(range: &Range<u64>) -> Tags {
 }
 
 impl StateMachine {
-    /// Adds a consumer that is connected to `server`, or resumes it there.
-    pub(crate) fn consume(
+    /// Adds a consumer to a queue, or resumes it.
+    pub(crate) fn attach_queue(
         &mut self,
         context: CommandContext<'_>,
-        new: NewConsumer<'_>,
-        server: Name,
-        connection: u32,
-        resumes: Option<ConsumerId>,
+        attach: &Attach<'_>,
+        new: Attachment,
+        (lease_ms, reports_starts): (Option<u64>, bool),
         emit: EffectSink<'_>,
-    ) -> Result<Response, RequestError> {
-        let existing = self.consumers.id_of(new.request_id);
-        if resumes.is_some_and(|id| Some(self.id_base.strip(id)) != existing) {
-            return Err(ErrorCode::ConsumerEnded.into());
-        }
-        if let Some((id, consumer)) = existing.and_then(|id| Some((id, self.consumers.get(id)?))) {
-            if consumer.has_ended() || consumer.attachment == Attachment::Sessionless {
-                return Err(ErrorCode::ConsumerEnded.into());
+    ) -> Result<Attached, RequestError> {
+        let known = self.consumers.id_of(new.request_id);
+        let named = known.filter(|id| attach.resumes.is_none_or(|resumed| self.id_base.strip(resumed) == *id));
+        let current = named.and_then(|id| self.consumers.get(id)).filter(|consumer| !consumer.has_ended());
+        let taken = match (new.admit(attach, Epoch(0), current.map(|consumer| &consumer.attachment))?, known) {
+            (Admission::Resumed, Some(id)) => {
+                let mut taken = self.consumers.take(id).ok_or_else(|| inconsistent("a consumer is missing"))?;
+                self.unlink(&mut taken, Life::Running, emit);
+                taken.consumer.attachment.resume(new);
+                taken
             }
-            if connection == consumer.connection && consumer.server() == Some(&server) {
-                return Ok(self.consuming(id));
-            }
-            if connection <= consumer.connection {
-                return Err(ErrorCode::AttachedElsewhere.into());
-            }
-        }
-        let mut taken = match existing.and_then(|id| self.consumers.take(id)) {
-            Some(taken) => taken,
-            None => self.new_consumer(context, new)?.1,
+            // A queue has no epoch that would tell a delayed first copy from a new consumer.
+            (Admission::New, Some(_)) => return Err(ErrorCode::ConsumerEnded.into()),
+            (_, None) => self.new_consumer(context, attach.name, new, lease_ms, reports_starts)?.1,
         };
-        self.reattach(&mut taken, Attachment::Connected(server), emit);
-        taken.consumer.connection = connection;
         let id = taken.id;
         self.put_consumer(taken);
         Ok(self.consuming(id))
     }
 
-    /// Leases up to `new.prefetch` messages with up to `max_bytes` of content to a new sessionless consumer.
+    /// Leases up to `new.prefetch` messages with up to `max_bytes` of content to a new consumer that polls.
     pub(crate) fn receive(
         &mut self,
         context: CommandContext<'_>,
-        new: NewConsumer<'_>,
-        max_bytes: u32,
+        queue: &str,
+        new: Attachment,
+        (lease_ms, max_bytes): (Option<u64>, u32),
         emit: EffectSink<'_>,
-    ) -> Result<Response, RequestError> {
+    ) -> Result<Attached, RequestError> {
         if let Some(id) = self.consumers.id_of(new.request_id) {
             return Ok(self.consuming(id));
         }
-        let (key, mut taken) = self.new_consumer(context, new)?;
+        let (key, mut taken) = self.new_consumer(context, queue, new, lease_ms, false)?;
         let mut bytes = 0;
-        for _ in 0..self.leasable(key)?.min(taken.consumer.prefetch.into()) {
+        for _ in 0..self.leasable(key)?.min(taken.consumer.attachment.prefetch.into()) {
             let (priority, offsets) = self.first_ready(key)?;
             bytes += self.content_bytes(self.message_at(key, offsets.start)?.span)?;
             if bytes > max_bytes.into() && taken.consumer.held > 0 {
@@ -120,22 +106,27 @@ impl StateMachine {
         Ok(self.consuming(context.id))
     }
 
-    /// Returns the queue's key and a sessionless consumer of it.
-    fn new_consumer(&self, context: CommandContext<'_>, new: NewConsumer<'_>) -> Result<(u32, Taken), ErrorCode> {
-        let key = self.registry.queue_key(context.namespace(), new.queue).ok_or(ErrorCode::NoSuchQueue)?;
-        new.lease_ms.map(check_lease).transpose()?;
+    /// Returns the queue's key and a new consumer of it.
+    fn new_consumer(
+        &self,
+        context: CommandContext<'_>,
+        queue: &str,
+        attachment: Attachment,
+        lease_ms: Option<u64>,
+        reports_starts: bool,
+    ) -> Result<(u32, Taken), ErrorCode> {
+        let key = self.registry.queue_key(context.namespace(), queue).ok_or(ErrorCode::NoSuchQueue)?;
+        lease_ms.map(check_lease).transpose()?;
         if self.consumers.live_count() >= CONSUMERS_MAX {
             return Err(ErrorCode::TooManyConsumers { limit: CONSUMERS_MAX });
         }
         let consumer = QueueConsumer {
             queue: self.registry.get(key).log_id(),
             principal: context.principal(),
-            request_id: new.request_id,
-            attachment: Attachment::Sessionless,
-            connection: 0,
-            prefetch: new.prefetch.clamp(1, PREFETCH_MAX),
-            lease_ms: new.lease_ms,
-            reports_starts: new.reports_starts,
+            attachment,
+            life: Life::Running,
+            lease_ms,
+            reports_starts,
             last_tag: 0,
             started: 0,
             leases: RangeMap::new(),
@@ -148,9 +139,10 @@ impl StateMachine {
         Ok((key, Taken::new(context.id, consumer)))
     }
 
-    fn consuming(&self, id: Id) -> Response {
-        let lease_ms = self.consumers.get(id).map_or(0, |consumer| self.lease_ms(consumer));
-        Response::Consuming { consumer: self.id_base.apply(id), lease_ms }
+    fn consuming(&self, id: Id) -> Attached {
+        let found = self.consumers.get(id).map(|consumer| (consumer.attachment.connection, self.lease_ms(consumer)));
+        let (connection, lease_ms) = found.unwrap_or_default();
+        Attached::queue(self.id_base.apply(id), connection, lease_ms)
     }
 
     /// The duration of a consumer's new leases, or 0 if it has ended.
@@ -159,20 +151,18 @@ impl StateMachine {
         queue.filter(|_| !consumer.has_ended()).map_or(0, |queue| consumer.lease_ms.unwrap_or(queue.settings.lease_ms))
     }
 
-    /// Changes a consumer's attachment, and tells the server that it leaves.
-    fn reattach(&self, taken: &mut Taken, attachment: Attachment, emit: EffectSink<'_>) {
-        if let Attachment::Connected(server) = std::mem::replace(&mut taken.consumer.attachment, attachment) {
-            let (consumer, connection) = (self.id_base.apply(taken.id), taken.consumer.connection);
-            emit(Effect::ConsumerDetached { consumer, connection, server });
-        }
+    /// Ends a consumer's link, and says how the consumer goes on.
+    fn unlink(&self, taken: &mut Taken, life: Life, emit: EffectSink<'_>) {
+        disconnect(&mut taken.consumer.attachment, self.id_base.apply(taken.id), Epoch(0), emit);
+        taken.consumer.life = life;
     }
 
     pub(crate) fn put_consumer(&mut self, mut taken: Taken) {
         let consumer = &mut taken.consumer;
         if consumer.held == 0 {
             consumer.check_at = None;
-            if consumer.attachment == Attachment::Sessionless {
-                consumer.attachment = Attachment::Ended { at: self.time };
+            if consumer.life == Life::Running && !consumer.attachment.is_pushed {
+                consumer.life = Life::Ended { at: self.time };
             }
         }
         consumer.limit_endings();
@@ -411,29 +401,26 @@ impl StateMachine {
         &mut self,
         principal: Principal,
         consumer: ConsumerId,
-        started: Tag,
+        started: u64,
         emit: EffectSink<'_>,
     ) -> io::Result<()> {
         let Some(mut taken) = self.consumers.take_own(self.id_base.strip(consumer), principal) else { return Ok(()) };
         if !taken.consumer.has_ended() {
-            taken.consumer.started = taken.consumer.started.max(started.0.min(taken.consumer.last_tag));
+            taken.consumer.started = taken.consumer.started.max(started.min(taken.consumer.last_tag));
             self.lapse(&mut taken, 1..u64::MAX, "the consumer closed without an ack", Ending::Unseen, emit)?;
-            self.reattach(&mut taken, Attachment::Ended { at: self.time }, emit);
+            self.unlink(&mut taken, Life::Ended { at: self.time }, emit);
         }
         self.put_consumer(taken);
         Ok(())
     }
 
-    /// Starts the grace period of a consumer, if it is connected over `connection` or that is `None`.
-    pub(crate) fn lose_consumer(&mut self, id: Id, connection: Option<u32>, is_closed: bool, emit: EffectSink<'_>) {
+    /// Starts the grace period of a consumer that is connected.
+    pub(crate) fn lose_consumer(&mut self, id: Id, is_closed: bool, emit: EffectSink<'_>) {
         let Some(consumer) = self.consumers.get(id) else { return };
         let Some(queue) = self.owner_of(consumer.queue).and_then(|key| self.registry.get(key).queue()) else { return };
-        if consumer.server().is_none() || connection.is_some_and(|connection| connection != consumer.connection) {
-            return;
-        }
         let grace_ms = queue.settings.grace_ms.min(if is_closed { CLOSED_GRACE_MS } else { u64::MAX });
         let Some(mut taken) = self.consumers.take(id) else { return };
-        self.reattach(&mut taken, Attachment::Lost { until: Time(self.time.0.saturating_add(grace_ms)) }, emit);
+        self.unlink(&mut taken, Life::Lost { until: Time(self.time.0.saturating_add(grace_ms)) }, emit);
         self.put_consumer(taken);
     }
 
@@ -447,9 +434,9 @@ impl StateMachine {
             && let Some(mut taken) = self.consumers.take(id)
         {
             work += 1 + taken.consumer.held;
-            if matches!(taken.consumer.attachment, Attachment::Lost { until } if until <= self.time) {
+            if matches!(taken.consumer.life, Life::Lost { until } if until <= self.time) {
                 self.lapse(&mut taken, 1..u64::MAX, "the consumer died or lost its connection", unstarted, emit)?;
-                taken.consumer.attachment = Attachment::Ended { at: self.time };
+                taken.consumer.life = Life::Ended { at: self.time };
             }
             let expired = taken.consumer.leases.iter().filter(|(_, lease)| lease.deadline <= self.time);
             for tags in expired.map(|(tags, _)| tags.clone()).collect::<Vec<_>>() {
@@ -470,7 +457,7 @@ impl StateMachine {
                 taken.consumer.endings.insert(tags, LeaseStatus::Expired);
             }
             taken.consumer.held = 0;
-            self.reattach(&mut taken, Attachment::Ended { at: self.time }, emit);
+            self.unlink(&mut taken, Life::Ended { at: self.time }, emit);
             self.put_consumer(taken);
         }
     }

@@ -26,7 +26,7 @@ use restante_proto::limits::PRIORITY_MAX;
 use restante_proto::queue::QueueSettings;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::leases::{Ending, NewConsumer};
+pub(crate) use self::leases::Ending;
 use self::ready::{ReadySet, ReadyTail};
 use crate::StateMachine;
 use crate::annotations::KeyHash;

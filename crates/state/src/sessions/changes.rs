@@ -47,7 +47,7 @@ impl StateMachine {
         let copied = self.change_session(context, key, &mut session, change, emit);
         self.put_session(key, session);
         if let Some((epoch, delivered)) = closing {
-            self.detach(context, self.registry.get(key).id, epoch, Some(delivered), emit)?;
+            self.detach(context, self.registry.get(key).id, epoch, Some(delivered.0), emit)?;
         }
         copied.map(|copied| Response::SessionUpdated(Box::new(copied)))
     }

@@ -4,34 +4,32 @@ use std::io;
 use std::sync::Arc;
 
 use restante_proto::client::PresenceChange;
+use restante_proto::consumer::{Attach, Attached};
 use restante_proto::internal::{ANONYMOUS, is_reply_name};
 use restante_proto::session::{SessionState, Will, is_assigned_name};
 use restante_proto::sharing::{SendOptions, Target};
-use restante_proto::{Epoch, ErrorCode, Name, ProducerId, Sequence, Time};
+use restante_proto::{Epoch, ErrorCode, ProducerId, Sequence, Time};
 
 use super::{Link, Session, StoredWill};
 use crate::StateMachine;
 use crate::actor::secure_hash;
 use crate::apply::{CommandContext, EffectSink, RequestError};
+use crate::attachment::{Admission, Attachment};
 use crate::deadline::Deadline;
 use crate::delayed::{Delayed, DelayedTo, topic_schedule};
-use crate::effect::Response;
 use crate::fanout::Outgoing;
 use crate::log::Span;
 use crate::receipts::ReleaseReason;
+use crate::requests::checked_name;
 use crate::store::inconsistent;
 
 /// Approximate limit on the messages and subscriptions that one entry removes with sessions that have expired.
 const ENDED_PER_ENTRY_MAX: u64 = 4096;
 
-/// A `Command::OpenSession`.
+/// A `ConsumerSource::Session`.
 pub(crate) struct NewSession<'a> {
-    pub name: Name,
-    pub server: Name,
-    pub expected: ProducerId,
     pub is_clean: bool,
     pub expiry_ms: Option<u64>,
-    pub prefetch: u32,
     pub will: Option<Will>,
     /// The content of the will.
     pub content: &'a [u8],
@@ -41,11 +39,15 @@ impl StateMachine {
     pub(crate) fn open_session(
         &mut self,
         context: CommandContext<'_>,
+        attach: &Attach<'_>,
+        attachment: Attachment,
         new: NewSession<'_>,
         emit: EffectSink<'_>,
-    ) -> Result<Response, RequestError> {
-        let existing = self.registry.key_of(context.namespace(), &new.name);
-        self.check_opening(context, &new, existing)?;
+    ) -> Result<Attached, RequestError> {
+        let (name, server) = (checked_name(attach.name)?, checked_name(attach.transport.server().unwrap_or_default())?);
+        let existing = self.registry.key_of(context.namespace(), &name);
+        attachment.admit(attach, Epoch(self.latest_connection(existing).0), None)?;
+        self.check_opening(context, &name, existing)?;
         if let Some(key) = existing {
             self.disconnect_session(key, emit)?;
             let has_expired = self.session(key).and_then(Session::due).is_some_and(|until| until <= self.time);
@@ -55,15 +57,13 @@ impl StateMachine {
         }
         // This request id is in no client's hands, so no other command can pass for a retry of this one.
         let request_id = secure_hash(&[b"session", &self.id_base.apply(context.id).0.to_le_bytes()]) >> 1;
-        let found = self.registry.key_of(context.namespace(), &new.name);
-        let key = found.unwrap_or_else(|| self.add_client(context, request_id, &new.name, &new.server, emit));
-        let expected = self.registry.get(key).inbox.epoch();
-        self.attach_session(context, request_id, &new.name, &new.server, expected, None, new.prefetch, emit)?;
+        let found = self.registry.key_of(context.namespace(), &name);
+        let key = found.unwrap_or_else(|| self.add_client(context, request_id, &name, &server, emit));
+        let attached = self.link_inbox(context, key, Attachment { request_id, ..attachment }, Admission::New, emit)?;
         let producer = self.add_producer(context, request_id, key);
 
         let resumed = self.take_session(key);
-        let (is_resumed, inbox) = (resumed.is_some(), &self.registry.get(key).inbox);
-        let (epoch, acked) = (inbox.epoch(), inbox.ack_floor());
+        let (is_resumed, epoch, acked) = (resumed.is_some(), attached.link.epoch, attached.acked);
         let mut session = resumed.unwrap_or_else(|| Box::new(Session::new(found.is_none(), epoch)));
         if let Some(row) = self.delayed_will(key, &session) {
             self.cancel(row[0], (row[1], row[1]), ReleaseReason::Cancelled, &mut 1, emit)?;
@@ -83,25 +83,18 @@ impl StateMachine {
             copies: session.copies.clone(),
         };
         self.put_session(key, session);
-        Ok(Response::SessionOpened(Box::new(state)))
+        Ok(Attached { session: Some(Box::new(state)), ..attached })
     }
 
-    fn check_opening(
-        &self,
-        context: CommandContext<'_>,
-        new: &NewSession<'_>,
-        existing: Option<u32>,
-    ) -> Result<(), ErrorCode> {
-        let latest = self.latest_connection(existing);
+    fn check_opening(&self, context: CommandContext<'_>, name: &str, existing: Option<u32>) -> Result<(), ErrorCode> {
         match existing {
-            _ if &*new.name == ANONYMOUS || is_reply_name(&new.name) => Err(ErrorCode::ReservedName),
-            _ if latest != new.expected => Err(ErrorCode::EpochMismatch { current: Epoch(latest.0) }),
+            _ if name == ANONYMOUS || is_reply_name(name) => Err(ErrorCode::ReservedName),
             // The broker lets any user open a new session under such a name.
-            Some(key) if is_assigned_name(&new.name) && self.session(key).is_none() => {
+            Some(key) if is_assigned_name(name) && self.session(key).is_none() => {
                 Err(ErrorCode::AlreadyRegistered { registration: self.registry.get(key).id })
             }
             Some(_) => Ok(()),
-            None => self.check_registration_limit(context.namespace(), &new.name),
+            None => self.check_registration_limit(context.namespace(), name),
         }
     }
 

@@ -3,6 +3,7 @@
 use restante_proto::access::{AccessChange, ListChange, NamespaceQuota, TokenKind};
 use restante_proto::auth::{Actor, AuthFailure, Login, Proof, Subject, TokenHash};
 use restante_proto::client::SendFailure;
+use restante_proto::consumer::{Attach, Attached, Link};
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::limits::{DESTINATION_COST_BYTES, MESSAGE_OVERHEAD_BYTES, TOKENS_PER_USER_MAX};
 use restante_proto::operation::{Operation, Outcome};
@@ -149,7 +150,7 @@ fn producer_and_inbox_epoch_do_not_exist_for_another_user() {
     fixture.send_as(&alice, producer, Target::Client("alice"), SendOptions::default());
     fixture.request_as(&alice, attach(3, "alice", 0, 10));
     fixture.run_as(&eve, ack(inbox, 1, 1, &[]), b"");
-    let detach = Command::Detach { request_id: 4, registration: inbox, epoch: Epoch(1), delivered: None };
+    let detach = Command::Detach { request_id: 4, consumer: inbox, epoch: Epoch(1), delivered: None };
     assert!(matches!(fixture.request_as(&eve, detach), Response::Rejected(_)));
     assert_eq!(fixture.pending(inbox).len(), 1);
     fixture.run_as(&alice, ack(inbox, 1, 1, &[]), b"");
@@ -169,19 +170,21 @@ fn leases_cursors_and_anonymous_keys_belong_to_their_user() {
         );
     }
     let receive = Command::Receive { request_id: 1, queue: "jobs", max_messages: 1, max_bytes: 100, lease_ms: None };
-    let Response::Consuming { consumer, .. } = fixture.request_as(&alice, receive) else { panic!("no consumer") };
+    let Response::Attached(Attached { link: Link { consumer, .. }, .. }) = fixture.request_as(&alice, receive) else {
+        panic!("no consumer")
+    };
     let settlements = vec![(Tag(1).into(), Settlement::Ack)];
     fixture.request_as(&eve, Command::Settle { request_id: 2, consumer, started: Tag(1), settlements });
-    fixture.request_as(&eve, Command::CloseConsumer { request_id: 3, consumer, started: Tag(1) });
+    fixture.request_as(&eve, Command::Detach { request_id: 3, consumer, epoch: Epoch(0), delivered: Some(1) });
     assert_eq!(fixture.state.lease_status(Principal::of(&alice), consumer, Tag(1)), LeaseStatus::Leased);
     let elsewhere = Command::Receive { request_id: 1, queue: "other", max_messages: 1, max_bytes: 1, lease_ms: None };
     assert_eq!(fixture.request_as(&alice, elsewhere), Response::Rejected(ErrorCode::NoSuchQueue));
 
     let retain = Operation::SetRetention { topic: name("events"), retention: Some(Retention::default()) };
     fixture.operate_as(&alice, retain).unwrap();
-    let open = Operation::OpenCursor { topic: name("events"), name: name("audit"), start: Start::Earliest };
-    fixture.operate_as(&alice, open.clone()).unwrap();
-    assert_eq!(fixture.operate_as(&eve, open), Err(ErrorCode::NotOwner));
+    let open = Attach::cursor(2, "events", name("audit"), Start::Earliest).at(Epoch(0));
+    assert!(matches!(fixture.request_as(&alice, open.clone()), Response::Attached(_)));
+    assert_eq!(fixture.request_as(&eve, open), Response::Rejected(ErrorCode::NotOwner));
 }
 
 #[test]

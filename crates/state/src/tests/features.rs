@@ -1,6 +1,7 @@
 //! How features combine. `docs/reference/features.md` states these rules.
 
 use restante_proto::client::PresenceChange;
+use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
 use restante_proto::internal::{internal_request_id, reply_name};
 use restante_proto::permission::Grants;
 use restante_proto::sharing::{ClientUpdate, DeliveryOutcome, InboxSettings, Overflow, SendOptions, Target, WhenFull};
@@ -64,16 +65,17 @@ impl Fixture {
     fn take_over(&mut self, name: &str) {
         let expected = self.state.registration(NamespaceId::DEFAULT, name).expect("a client").epoch;
         let request_id = expected.0.into();
-        let attach =
-            Command::AttachSessionless { request_id, name, registration: None, expected, prefetch: 9, stream: None };
-        assert!(matches!(self.request(attach), Response::Attached { .. }));
+        let attach = Attach::new(request_id, name, ConsumerSource::Inbox { registration: None }, Transport::Poll, 9)
+            .at(expected);
+        assert!(matches!(self.request(attach), Response::Attached(_)));
     }
 
     fn ack_all(&mut self, name: &str) {
         let RegistrationView { registration, epoch, .. } =
             self.state.registration(NamespaceId::DEFAULT, name).expect("a client");
         let Some(up_to) = self.pending(registration).last().map(|last| last.offset) else { return };
-        let ack = Command::AckSessionless { request_id: 1, name, registration, epoch, up_to, ranges: Vec::new() };
+        let ack =
+            Command::Ack { registration, epoch, up_to, ranges: Vec::new(), request_id: Some(1), name: Some(name) };
         assert!(matches!(self.request(ack), Response::Acked { .. }));
     }
 
@@ -264,16 +266,28 @@ fn streaming_consumer_is_online_until_its_stream_or_server_is_gone() {
     use PresenceChange::{Offline, Online};
     let mut fixture = Fixture::default();
     let registration = fixture.register("b");
-    let socket = |expected: u64| Command::AttachSessionless {
-        request_id: (10 + expected).into(),
-        name: "b",
-        registration: None,
-        expected: Epoch(expected),
-        prefetch: 9,
-        stream: Some("first"),
+    let socket = |expected: u64| {
+        Attach::new(
+            (10 + expected).into(),
+            "b",
+            ConsumerSource::Inbox { registration: None },
+            Transport::Stream("first"),
+            9,
+        )
+        .at(Epoch(expected))
     };
-    let opened = |epoch, server| Command::StreamOpened { registration, epoch: Epoch(epoch), server };
-    let lost = |epoch, server| Command::ConsumerLost { registration, epoch: Epoch(epoch), server };
+    let opened = |epoch, server| {
+        Attach {
+            resumes: Some(registration),
+            ..Attach::new(8, "b", ConsumerSource::Inbox { registration: None }, Transport::Stream(server), 0)
+        }
+        .at(Epoch(epoch))
+    };
+    let lost = |epoch, server| Command::ConsumerLost {
+        link: Link { consumer: registration, epoch: Epoch(epoch), connection: 0 },
+        server,
+        closed_by_client: false,
+    };
     let moved = |from| PresenceChange::Moved { from: Name::new(from).expect("a name") };
     for (command, expected) in [
         (opened(0, "first"), vec![]),
@@ -291,7 +305,7 @@ fn streaming_consumer_is_online_until_its_stream_or_server_is_gone() {
             vec![Offline, moved("second")],
         ),
         (opened(3, "first"), vec![Online]),
-        (Command::Detach { request_id: 1, registration, epoch: Epoch(3), delivered: None }, vec![Offline]),
+        (Command::Detach { request_id: 1, consumer: registration, epoch: Epoch(3), delivered: None }, vec![Offline]),
         (opened(3, "first"), vec![]),
     ] {
         assert_eq!(fixture.presence_of(command.clone()), expected, "{command:?}");

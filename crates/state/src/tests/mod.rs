@@ -15,6 +15,7 @@ use super::*;
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::Delivery;
 use restante_proto::command::Command;
+use restante_proto::consumer::Attach;
 use restante_proto::{Epoch, Id, Offset, Origin, ProducerId, RegistrationId, RequestId, Sequence};
 
 const ORIGIN: Origin = Origin { replica_id: 1, boot: 1 };
@@ -137,12 +138,12 @@ fn send(producer: ProducerId, sequence: u64, confirmed: u64, to: &str) -> Comman
 }
 
 fn attach(request_id: RequestId, name: &str, expected: u64, prefetch: u32) -> Command<'_> {
-    Command::Attach { request_id, name, server: "first", expected: Epoch(expected), resumes: None, prefetch }
+    Attach::inbox(request_id, name, "first", prefetch).at(Epoch(expected))
 }
 
 fn ack(registration: RegistrationId, epoch: u64, up_to: u64, ranges: &[(u64, u64)]) -> Command<'static> {
     let ranges = ranges.iter().map(|(a, b)| (Offset(*a), Offset(*b))).collect();
-    Command::Ack { registration, epoch: Epoch(epoch), up_to: Offset(up_to), ranges }
+    Command::Ack { registration, epoch: Epoch(epoch), up_to: Offset(up_to), ranges, request_id: None, name: None }
 }
 
 /// Converts an effect to one that borrows nothing.
@@ -159,7 +160,6 @@ fn owned(effect: &Effect<'_>) -> Effect<'static> {
         Effect::Appended { registration, offset, count } => Effect::Appended { registration, offset, count },
         Effect::Acked { registration, epoch, up_to } => Effect::Acked { registration, epoch, up_to },
         Effect::Fenced { registration, epoch, by } => Effect::Fenced { registration, epoch, by },
-        Effect::ConsumerLost { registration, epoch, server } => Effect::ConsumerLost { registration, epoch, server },
         Effect::ProducerClosed { principal, producer } => Effect::ProducerClosed { principal, producer },
         Effect::Withdrawn { registration, offset, dropped } => Effect::Withdrawn { registration, offset, dropped },
         Effect::DeliveryReceipt { principal, producer, receipt_index, sequence, outcome } => {
@@ -167,9 +167,7 @@ fn owned(effect: &Effect<'_>) -> Effect<'static> {
         }
         Effect::Leased { consumer, tags, queue, offset } => Effect::Leased { consumer, tags, queue, offset },
         Effect::LeasesExpired { consumer, tags } => Effect::LeasesExpired { consumer, tags },
-        Effect::ConsumerDetached { consumer, connection, server } => {
-            Effect::ConsumerDetached { consumer, connection, server }
-        }
+        Effect::ConsumerDetached { link, server } => Effect::ConsumerDetached { link, server },
         Effect::Changed { id } => Effect::Changed { id },
         Effect::Presence(namespace, event) => Effect::Presence(namespace, event),
         Effect::AccessChanged => Effect::AccessChanged,

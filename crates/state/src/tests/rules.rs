@@ -1,6 +1,7 @@
 use super::*;
 use crate::Principal;
 use restante_proto::client::SendFailure;
+use restante_proto::consumer::{Attach, Attached, Link};
 use restante_proto::permission::Grants;
 use restante_proto::sharing::{ClientUpdate, SendOptions, Target, WhenFull};
 use restante_proto::{ErrorCode, Name, NamespaceId, SendOutcome, SendRejection};
@@ -276,14 +277,13 @@ fn open_producer_is_idempotent_and_close_is_final() {
 #[test]
 fn attach_checks_the_epoch_and_fences_the_previous_consumer() {
     let (mut fixture, _, b) = two_clients();
-    let attached = |epoch| Response::Attached { registration: b, epoch: Epoch(epoch), acked: Offset(0) };
+    let attached = |epoch| Response::Attached(Attached::exclusive(b, Epoch(epoch), 0, Offset(0)));
     assert_eq!(
         fixture.request(attach(1, "b", 1, 9)),
         Response::Rejected(ErrorCode::EpochMismatch { current: Epoch(0) })
     );
     assert_eq!(fixture.request(attach(1, "b", 0, 9)), attached(1));
-    let elsewhere =
-        Command::Attach { request_id: 1, name: "b", server: "other", expected: Epoch(0), resumes: None, prefetch: 9 };
+    let elsewhere = Attach::inbox(1, "b", "other", 9).at(Epoch(0));
     assert_eq!(fixture.request(elsewhere), attached(1), "the same request through another server");
     assert_eq!(
         fixture.state.registration(NamespaceId::DEFAULT, "b").map(|r| r.server.to_string()),
@@ -305,54 +305,69 @@ fn attach_checks_the_epoch_and_fences_the_previous_consumer() {
 #[test]
 fn server_is_notified_when_it_loses_a_consumer() {
     let (mut fixture, _, b) = two_clients();
-    let through =
-        |server| Command::Attach { request_id: 1, name: "b", server, expected: Epoch(0), resumes: None, prefetch: 9 };
-    let left = |server: &str| Effect::ConsumerLost {
-        registration: b,
-        epoch: Epoch(1),
+    let through = |server| Attach::inbox(1, "b", server, 9).at(Epoch(0));
+    let left = |server: &str| Effect::ConsumerDetached {
+        link: Link { consumer: b, epoch: Epoch(1), connection: 0 },
         server: Name::new(server).expect("a name"),
     };
-    let vanished = |server| Command::ConsumerLost { registration: b, epoch: Epoch(1), server };
+    let vanished = |server| Command::ConsumerLost {
+        link: Link { consumer: b, epoch: Epoch(1), connection: 0 },
+        server,
+        closed_by_client: false,
+    };
     let lost = |fixture: &mut Fixture, command| {
         let effects = fixture.run(&[(command, b"")]);
-        effects.into_iter().filter(|effect| matches!(effect, Effect::ConsumerLost { .. })).collect::<Vec<_>>()
+        effects.into_iter().filter(|effect| matches!(effect, Effect::ConsumerDetached { .. })).collect::<Vec<_>>()
     };
     assert_eq!(lost(&mut fixture, through("one")), []);
-    assert_eq!(lost(&mut fixture, through("one")), [], "the consumer has not moved");
+    assert_eq!(lost(&mut fixture, through("one")), [left("one")], "each copy replaces the link");
     assert_eq!(lost(&mut fixture, through("other")), [left("one")], "the attach was retried through another server");
     assert_eq!(lost(&mut fixture, vanished("one")), [], "the consumer is no longer on that server");
     assert_eq!(lost(&mut fixture, vanished("other")), [left("other")]);
     assert_eq!(lost(&mut fixture, vanished("other")), [], "the loss was already reported");
     // A different consumer ends the epoch, which is reported as `Fenced` instead.
-    let second =
-        Command::Attach { request_id: 2, name: "b", server: "one", expected: Epoch(1), resumes: None, prefetch: 9 };
+    let second = Attach::inbox(2, "b", "one", 9).at(Epoch(1));
     assert_eq!(lost(&mut fixture, second), []);
 }
 
 #[test]
 fn a_consumer_resumes_in_its_own_registration_only() {
     let (mut fixture, producer, b) = two_clients();
-    let resume = |request_id, expected, of| Command::Attach {
-        request_id,
-        name: "b",
-        server: "first",
-        expected: Epoch(expected),
-        resumes: Some(of),
-        prefetch: 9,
+    let resume = |request_id, expected, of| {
+        Attach { resumes: Some(of), ..Attach::inbox(request_id, "b", "first", 9) }.at(Epoch(expected))
     };
     fixture.request(attach(1, "b", 0, 9));
-    let attached = |registration, epoch| Response::Attached { registration, epoch, acked: Offset(0) };
-    assert_eq!(fixture.request(resume(2, 1, b)), attached(b, Epoch(2)));
+    let attached = |registration, epoch| Response::Attached(Attached::exclusive(registration, epoch, 0, Offset(0)));
+    assert_eq!(fixture.request(resume(1, 1, b)), attached(b, Epoch(1)));
     fixture.request(Command::Deregister { request_id: 3, name: "b", registration: None });
-    assert_eq!(fixture.request(resume(4, 2, b)), Response::Rejected(ErrorCode::NotRegistered));
+    assert_eq!(fixture.request(resume(6, 2, b)), Response::Rejected(ErrorCode::NotRegistered));
     let next = fixture.register("b");
-    assert_eq!(fixture.request(resume(4, 2, b)), Response::Rejected(ErrorCode::RegistrationEnded));
+    assert_eq!(fixture.request(resume(6, 2, b)), Response::Rejected(ErrorCode::RegistrationEnded));
     // Resuming fails even if the new registration happens to be at the same epoch.
     fixture.request(attach(5, "b", 0, 9));
     fixture.request(attach(6, "b", 1, 9));
     fixture.send(producer, 1, "b", b"x");
-    assert_eq!(fixture.request(resume(4, 2, b)), Response::Rejected(ErrorCode::RegistrationEnded));
-    assert_eq!(fixture.request(resume(7, 2, next)), attached(next, Epoch(3)));
+    assert_eq!(fixture.request(resume(6, 2, b)), Response::Rejected(ErrorCode::RegistrationEnded));
+    assert_eq!(fixture.request(resume(6, 2, next)), attached(next, Epoch(2)));
+}
+
+#[test]
+fn resuming_marks_no_redeliveries_and_outdates_the_earlier_connection() {
+    let (mut fixture, producer, b) = two_clients();
+    (1..=3).for_each(|sequence| drop(fixture.send(producer, sequence, "b", b"x")));
+    let resume = |connection| Attach { resumes: Some(b), connection, ..Attach::inbox(1, "b", "first", 2) }.at(Epoch(1));
+    let link = Link { consumer: b, epoch: Epoch(1), connection: 0 };
+    let lost = Command::ConsumerLost { link, server: "first", closed_by_client: true };
+    fixture.request(attach(1, "b", 0, 2));
+    fixture.run(&[(lost.clone(), b""), (resume(2), b"")]);
+    assert_eq!(fixture.backlog(b), [(1, false), (2, false), (3, false)]);
+    assert_eq!(fixture.request(resume(1)), Response::Rejected(ErrorCode::AttachedElsewhere));
+    assert_eq!(fixture.run(&[(lost, b"")]), []);
+    fixture.request(Command::Detach { request_id: 2, consumer: b, epoch: Epoch(1), delivered: None });
+    assert_eq!(fixture.request(resume(3)), Response::Rejected(ErrorCode::ConsumerEnded));
+    fixture.request(attach(3, "b", 1, 1));
+    assert_eq!(fixture.request(resume(4)), Response::Rejected(ErrorCode::EpochMismatch { current: Epoch(2) }));
+    assert_eq!(fixture.backlog(b), [(1, true), (2, true), (3, false)]);
 }
 
 #[test]
@@ -376,12 +391,8 @@ fn only_the_current_epoch_acks() {
 fn detach_sets_the_redelivery_mark() {
     let (mut fixture, producer, b) = two_clients();
     (1..=3).for_each(|sequence| drop(fixture.send(producer, sequence, "b", b"x")));
-    let detach = |epoch, delivered: Option<u64>| Command::Detach {
-        request_id: 6,
-        registration: b,
-        epoch: Epoch(epoch),
-        delivered: delivered.map(Offset),
-    };
+    let detach =
+        |epoch, delivered: Option<u64>| Command::Detach { request_id: 6, consumer: b, epoch: Epoch(epoch), delivered };
     assert_eq!(fixture.request(detach(0, None)), Response::Rejected(ErrorCode::EpochMismatch { current: Epoch(0) }));
     fixture.request(attach(1, "b", 0, 2));
     assert!(fixture.state.list_clients(&Grants::unrestricted(NamespaceId::DEFAULT), None, 9).0[1].online);
@@ -394,7 +405,7 @@ fn detach_sets_the_redelivery_mark() {
     fixture.request(attach(3, "b", 2, 2));
     assert_eq!(fixture.backlog(b), [(1, true), (2, true), (3, false)]);
     assert_eq!(fixture.request(detach(2, None)), Response::Rejected(ErrorCode::EpochMismatch { current: Epoch(3) }));
-    let gone = Command::Detach { request_id: 6, registration: Id(7), epoch: Epoch(1), delivered: None };
+    let gone = Command::Detach { request_id: 6, consumer: Id(7), epoch: Epoch(1), delivered: None };
     assert_eq!(fixture.request(gone), Response::Rejected(ErrorCode::RegistrationEnded));
 }
 

@@ -1,23 +1,18 @@
 //! Sessionless consumers and server assignment.
 
 use super::*;
+use restante_proto::consumer::{Attach, Attached, ConsumerSource, Link, Transport};
 use restante_proto::permission::Grants;
 use restante_proto::{ErrorCode, Name, NamespaceId};
 
 fn attach_sessionless(request_id: RequestId, expected: u64, prefetch: u32) -> Command<'static> {
-    Command::AttachSessionless {
-        request_id,
-        name: "b",
-        registration: None,
-        expected: Epoch(expected),
-        prefetch,
-        stream: None,
-    }
+    Attach::new(request_id, "b", ConsumerSource::Inbox { registration: None }, Transport::Poll, prefetch)
+        .at(Epoch(expected))
 }
 
 fn ack_sessionless(registration: RegistrationId, epoch: u64, up_to: u64) -> Command<'static> {
     let (epoch, up_to) = (Epoch(epoch), Offset(up_to));
-    Command::AckSessionless { request_id: 99, name: "b", registration, epoch, up_to, ranges: vec![] }
+    Command::Ack { registration, epoch, up_to, ranges: vec![], request_id: Some(99), name: Some("b") }
 }
 
 fn acked(registration: RegistrationId, epoch: u64, up_to: u64) -> Response {
@@ -37,7 +32,7 @@ fn with_backlog() -> (Fixture, RegistrationId) {
 #[test]
 fn sessionless_consumer_is_exclusive() {
     let (mut fixture, b) = with_backlog();
-    let attached = |epoch| Response::Attached { registration: b, epoch: Epoch(epoch), acked: Offset(0) };
+    let attached = |epoch| Response::Attached(Attached::exclusive(b, Epoch(epoch), 0, Offset(0)));
     assert_eq!(fixture.request(attach(1, "b", 0, 1)), attached(1));
     let effects = fixture.run(&[(attach_sessionless(2, 1, 2), b"")]);
     assert_eq!(effects[0], Effect::Fenced { registration: b, epoch: Epoch(1), by: Some(Epoch(2)) });
@@ -62,18 +57,22 @@ fn sessionless_consumer_is_exclusive() {
     assert_eq!(fixture.request(attach(4, "b", 2, 9)), attached(3));
     assert_eq!(fixture.backlog(b), [(1, true), (2, true), (3, false), (4, false)]);
     // An attach that names another registration is rejected.
-    let other = Command::AttachSessionless {
-        request_id: 5,
-        name: "b",
-        registration: Some(Id(1)),
-        expected: Epoch(3),
-        prefetch: 1,
-        stream: None,
-    };
+    let other =
+        Attach::new(5, "b", ConsumerSource::Inbox { registration: Some(Id(1)) }, Transport::Poll, 1).at(Epoch(3));
     assert_eq!(fixture.request(other), Response::Rejected(ErrorCode::RegistrationEnded));
     // No server can report a sessionless consumer as lost.
     fixture.request(attach_sessionless(6, 3, 1));
-    assert_eq!(fixture.run(&[(Command::ConsumerLost { registration: b, epoch: Epoch(4), server: "first" }, b"")]), []);
+    assert_eq!(
+        fixture.run(&[(
+            Command::ConsumerLost {
+                link: Link { consumer: b, epoch: Epoch(4), connection: 0 },
+                server: "first",
+                closed_by_client: false
+            },
+            b""
+        )]),
+        []
+    );
     assert!(fixture.state.consumer(b).is_some_and(|consumer| consumer.attached));
 }
 
@@ -87,7 +86,14 @@ fn sessionless_ack_requires_the_current_epoch() {
     fixture.request(attach(1, "b", 0, 9));
     assert_eq!(fixture.request(ack_sessionless(b, 0, 4)), rejected(ErrorCode::EpochMismatch { current: Epoch(1) }));
     assert_eq!(fixture.request(ack_sessionless(b, 1, 4)), rejected(ErrorCode::AttachedBySession));
-    fixture.run(&[(Command::ConsumerLost { registration: b, epoch: Epoch(1), server: "first" }, b"")]);
+    fixture.run(&[(
+        Command::ConsumerLost {
+            link: Link { consumer: b, epoch: Epoch(1), connection: 0 },
+            server: "first",
+            closed_by_client: false,
+        },
+        b"",
+    )]);
     assert_eq!(
         fixture.request(ack_sessionless(b, 1, 4)),
         rejected(ErrorCode::AttachedBySession),
@@ -96,7 +102,7 @@ fn sessionless_ack_requires_the_current_epoch() {
     fixture.request(attach_sessionless(2, 1, 9));
     assert_eq!(fixture.request(ack_sessionless(b, 2, 2)), acked(b, 2, 2));
     assert_eq!(fixture.request(ack_sessionless(b, 2, 1)), acked(b, 2, 2), "a stale ack changes nothing");
-    fixture.request(Command::Detach { request_id: 3, registration: b, epoch: Epoch(2), delivered: Some(Offset(2)) });
+    fixture.request(Command::Detach { request_id: 3, consumer: b, epoch: Epoch(2), delivered: Some(2) });
     assert_eq!(fixture.request(ack_sessionless(b, 2, 3)), acked(b, 2, 3));
     // An ack for an ended registration is rejected even if the name is registered again.
     fixture.request(Command::Deregister { request_id: 4, name: "b", registration: None });
@@ -128,8 +134,11 @@ fn assign_server_is_compare_and_set() {
     fixture.request(attach(1, "b", 0, 9));
     fixture.request(set("two", None));
     assert_eq!(server(&fixture), "first");
-    assert_eq!(fixture.state.consumers_at("first", Id(0), 9).0, [(b, Epoch(1))]);
-    assert!(fixture.state.consumers_at("two", Id(0), 9).0.is_empty());
+    assert_eq!(
+        fixture.state.consumers_at("first", &mut Default::default(), 9),
+        [Link { consumer: b, epoch: Epoch(1), connection: 0 }]
+    );
+    assert!(fixture.state.consumers_at("two", &mut Default::default(), 9).is_empty());
     fixture.run(&[(Command::ReassignClients { from: "first", to: vec!["two"], until: Time(9) }, b"")]);
     assert_eq!(
         (server(&fixture).as_str(), fixture.state.consumer(b).map(|consumer| consumer.attached)),
@@ -154,8 +163,10 @@ fn reassignment_spreads_clients_and_honours_its_deadline() {
     let alone = Command::ReassignClients { from: "first", to: vec!["first"], until: Time(100) };
     assert_eq!(fixture.run(&[(alone, b"")]), []);
     assert_eq!(servers(&fixture), ["first"; 4]);
-    let left =
-        Effect::ConsumerLost { registration: ids[1], epoch: Epoch(1), server: Name::new("first").expect("a name") };
+    let left = Effect::ConsumerDetached {
+        link: Link { consumer: ids[1], epoch: Epoch(1), connection: 0 },
+        server: Name::new("first").expect("a name"),
+    };
     assert_eq!(fixture.run(&[(moves(100), b"")]), [left], "the consumer on the failed server is lost");
     let moved = servers(&fixture);
     assert!(moved.contains(&"one".to_owned()) && moved.contains(&"two".to_owned()), "{moved:?}");
@@ -163,8 +174,7 @@ fn reassignment_spreads_clients_and_honours_its_deadline() {
     assert_eq!(fixture.run(&[(moves(100), b"")]), [], "no clients are left to reassign");
     assert_eq!(servers(&fixture), moved);
     // The consumer reconnects and is assigned to its new server.
-    let again =
-        Command::Attach { request_id: 1, name: "b", server: "two", expected: Epoch(0), resumes: None, prefetch: 9 };
-    assert!(matches!(fixture.request(again), Response::Attached { epoch: Epoch(1), .. }));
+    let again = Attach::inbox(1, "b", "two", 9).at(Epoch(0));
+    assert!(matches!(fixture.request(again), Response::Attached(Attached { link: Link { epoch: Epoch(1), .. }, .. })));
     assert_eq!(servers(&fixture)[1], "two");
 }

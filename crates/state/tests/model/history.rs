@@ -75,33 +75,31 @@ fn operation(mix: Mix) -> impl Strategy<Value = Operation> {
             Operation::Ack { client, epoch, up_to: up_to - 1, ranges }
         },
     );
-    let resumes = prop::option::of(prop::option::weighted(0.2, 0usize..4));
-    let attach = (0u128..4, name(), name(), near(), resumes, 0u32..4).prop_map(
-        |(request_id, name, server, epoch, resumes, prefetch)| Operation::Attach {
-            request_id,
-            name,
-            server,
-            epoch,
-            resumes,
-            prefetch,
-        },
-    );
+    let attach = || {
+        let other = || prop::option::weighted(0.2, 0usize..4);
+        (0u128..3, name(), name(), near(), prop::option::weighted(0.3, other()), other(), 0usize..4, 0u32..3, 0u32..4)
+            .prop_map(|(request_id, name, server, epoch, resumes, registration, transport, connection, prefetch)| {
+                Operation::Attach {
+                    request_id,
+                    name,
+                    server,
+                    epoch,
+                    resumes,
+                    registration,
+                    transport,
+                    connection,
+                    prefetch,
+                }
+            })
+    };
     let detach = (0usize..4, near(), prop::option::of(-1i64..5))
         .prop_map(|(client, epoch, delivered)| Operation::Detach { client, epoch, delivered });
-    let consumer_lost = (0usize..4, near(), name()).prop_map(|(client, epoch, server)| Operation::ConsumerLost {
-        client,
-        epoch,
-        server,
-    });
+    let consumer_lost = (0usize..4, near(), near(), name())
+        .prop_map(|(client, connection, epoch, server)| Operation::ConsumerLost { client, connection, epoch, server });
     let sessionless = prop_oneof![
-        2 => (0u128..4, name(), prop::option::weighted(0.3, 0usize..4), near(), 0u32..4, prop::option::of(name()))
-            .prop_map(|(request_id, name, registration, epoch, prefetch, stream)| {
-                Operation::AttachSessionless { request_id, name, registration, epoch, prefetch, stream }
-            }),
-        2 => (0usize..4, near(), name())
-            .prop_map(|(client, epoch, server)| Operation::StreamOpened { client, epoch, server }),
+        4 => attach(),
         3 => (0usize..4, prop::option::weighted(0.1, name()), near(), 0i64..4, prop::collection::vec((0i64..3, 0i64..3), 0..2))
-            .prop_map(|(client, name, epoch, up_to, ranges)| Operation::AckSessionless {
+            .prop_map(|(client, name, epoch, up_to, ranges)| Operation::AckByName {
                 client,
                 name,
                 epoch,
@@ -183,7 +181,7 @@ fn operation(mix: Mix) -> impl Strategy<Value = Operation> {
     prop_oneof![
         mix.sends => prop_oneof![send, run],
         mix.acks => ack,
-        mix.consumers * 2 => attach,
+        mix.consumers * 2 => attach(),
         mix.consumers => detach,
         mix.consumers => consumer_lost,
         mix.consumers => sessionless,

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, ConsumerSource, Link};
 use restante_proto::internal::is_reply_name;
 use restante_proto::limits;
 use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings, SendOptions, Target, WhenFull};
@@ -43,12 +44,12 @@ pub struct Client {
     pub last_seen: u64,
     pub epoch: u64,
     pub consumer: Option<(RequestId, u32)>,
-    /// Whether the consumer is connected or sessionless.
-    pub present: bool,
-    /// The server of the consumer's session; `None` for a sessionless consumer.
-    pub session_server: Option<String>,
-    /// The server of a sessionless consumer's stream.
-    pub stream: Option<String>,
+    /// Whether the consumer's messages are pushed to it.
+    pub is_pushed: bool,
+    /// The server of the consumer's connection.
+    pub connected_to: Option<String>,
+    /// The number of the consumer's latest connection.
+    pub connection: u32,
     /// Every message that ever arrived. Index 0 is offset 1.
     pub messages: Vec<Message>,
     /// Offsets that are flagged as redelivered. `possibly_seen` is added if another process attaches.
@@ -126,20 +127,29 @@ impl Client {
 
     /// The server of the consumer's session or stream, if the client is online.
     pub fn session(&self) -> Option<&str> {
-        self.session_server.as_deref().filter(|_| self.present).or(self.stream.as_deref())
+        self.connected_to.as_deref()
+    }
+
+    /// Whether messages can reach a consumer.
+    pub fn is_present(&self) -> bool {
+        self.consumer.is_some() && (!self.is_pushed || self.connected_to.is_some())
+    }
+
+    pub fn link(&self) -> Link {
+        Link { consumer: self.id, epoch: Epoch(self.epoch), connection: self.connection }
+    }
+
+    pub fn disconnect(&mut self, effects: &mut Effects) {
+        let server = self.connected_to.take().map(|server| Name::new(&server).expect("it was checked"));
+        effects.extend(server.map(|server| Effect::ConsumerDetached { link: self.link(), server }));
     }
 
     /// Disconnects the consumer if its session is on `server`.
     pub fn lose(&mut self, server: &str, time: u64, effects: &mut Effects) {
         if self.session() == Some(server) {
             self.last_seen = time;
-            if self.stream.take().is_some() {
-                return;
-            }
             self.record_possibly_seen();
-            self.present = false;
-            let server = Name::new(server).expect("it was checked");
-            effects.push(Effect::ConsumerLost { registration: self.id, epoch: Epoch(self.epoch), server });
+            self.disconnect(effects);
         }
     }
 
@@ -172,7 +182,7 @@ impl Client {
     }
 
     pub fn record_possibly_seen(&mut self) {
-        if let Some((_, prefetch)) = self.consumer.filter(|_| self.present) {
+        if let Some((_, prefetch)) = self.consumer.filter(|_| self.is_present()) {
             let seen: Vec<u64> = self.backlog().iter().take(prefetch as usize).map(|(offset, _)| *offset).collect();
             self.possibly_seen.extend(seen);
         }
@@ -234,13 +244,15 @@ impl Model {
         !matches!(
             command,
             Command::Operate { .. }
-                | Command::Consume { .. }
+                | Command::Attach(Attach {
+                    source: ConsumerSource::Queue { .. }
+                        | ConsumerSource::Cursor { .. }
+                        | ConsumerSource::Session { .. },
+                    ..
+                })
                 | Command::Receive { .. }
                 | Command::Settle { .. }
-                | Command::CloseConsumer { .. }
-                | Command::QueueConsumerLost { .. }
                 | Command::SendWithOptions { to: Target::AckAndSend(_), .. }
-                | Command::OpenSession { .. }
                 | Command::UpdateSession { .. }
         ) && !matches!(command, Command::SendWithOptions { options, .. } if options.uses_sessions())
     }
@@ -366,28 +378,15 @@ impl Model {
                     producer.confirmed = producer.confirmed.max(confirmed.0.min(producer.sends.len() as u64));
                 }
             }
-            Command::AckSessionless { up_to, ranges, .. } if is_malformed(*up_to, ranges) => {
+            Command::Ack { up_to, ranges, .. } if is_malformed(*up_to, ranges) => {
                 self.malformed += 1;
                 effects.push(Effect::Skipped { origin, reason: "" });
             }
-            Command::Ack { registration, epoch, up_to, ranges } => {
-                self.ack(origin, *registration, *epoch, *up_to, ranges, effects);
-            }
-            Command::ConsumerLost { registration, epoch, server } => {
+            Command::Ack { request_id: None, .. } => drop(self.request((origin, id), command, effects)),
+            Command::ConsumerLost { link, server, .. } => {
                 let time = self.time;
-                if let Some(client) = self.client(*registration).filter(|client| client.epoch == epoch.0) {
+                if let Some(client) = self.client(link.consumer).filter(|client| client.link() == *link) {
                     client.lose(server, time, effects);
-                }
-            }
-            Command::StreamOpened { registration, epoch, server } => {
-                let time = self.time;
-                if let Some(client) = self.client(*registration).filter(|client| client.epoch == epoch.0)
-                    && client.consumer.is_some()
-                    && client.session_server.is_none()
-                    && Name::server(server).is_ok()
-                {
-                    client.server = (*server).to_owned();
-                    (client.stream, client.last_seen) = (Some(client.server.clone()), time);
                 }
             }
             Command::ReassignClients { from, to, until } => {
@@ -524,29 +523,6 @@ impl Model {
             return Err(Err(SendFailure::TooManyInFlight { max_in_flight: quotas.producer_max_in_flight }));
         }
         Ok((at, from))
-    }
-
-    fn ack(
-        &mut self,
-        origin: Origin,
-        registration: RegistrationId,
-        epoch: Epoch,
-        up_to: Offset,
-        ranges: &[(Offset, Offset)],
-        effects: &mut Effects,
-    ) {
-        if is_malformed(up_to, ranges) {
-            self.malformed += 1;
-            return effects.push(Effect::Skipped { origin, reason: "" });
-        }
-        let (time, bytes_max) = (self.time, self.quotas.inbox_bytes);
-        let Some(client) = self.client(registration) else { return };
-        if client.epoch != epoch.0 || epoch.0 == 0 {
-            return;
-        }
-        client.last_seen = time;
-        let acked = client.ack((time, bytes_max), up_to, ranges, effects);
-        self.settle(&acked, true, effects);
     }
 
     pub fn close(&mut self, producer: ProducerId, effects: &mut Effects) {

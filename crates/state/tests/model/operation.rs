@@ -2,6 +2,7 @@
 //! References to existing objects are resolved against the model when the operation runs.
 
 use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
 use restante_proto::internal::{ANONYMOUS, internal_request_id};
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target, WhenFull};
@@ -150,6 +151,9 @@ pub enum Operation {
         server: usize,
         epoch: i64,
         resumes: Option<Option<usize>>,
+        registration: Option<usize>,
+        transport: usize,
+        connection: u32,
         prefetch: u32,
     },
     Detach {
@@ -159,6 +163,7 @@ pub enum Operation {
     },
     ConsumerLost {
         client: usize,
+        connection: i64,
         epoch: i64,
         server: usize,
     },
@@ -172,20 +177,7 @@ pub enum Operation {
         to: Vec<usize>,
         later: i64,
     },
-    AttachSessionless {
-        request_id: u128,
-        name: usize,
-        registration: Option<usize>,
-        epoch: i64,
-        prefetch: u32,
-        stream: Option<usize>,
-    },
-    StreamOpened {
-        client: usize,
-        epoch: i64,
-        server: usize,
-    },
-    AckSessionless {
+    AckByName {
         client: usize,
         name: Option<usize>,
         epoch: i64,
@@ -236,7 +228,17 @@ pub fn opening(quotas: Quotas) -> Step {
     operations.extend([0, 1].map(|name| Operation::Open { request_id: 0, name }));
     operations.push(Operation::CreateTopic { request_id: 0, topic: 1 });
     operations.extend([0, 1].map(|name| Operation::UpdateClient { request_id: 9, name, ahead: 0, change: 0, what: 1 }));
-    operations.push(Operation::Attach { request_id: 0, name: 1, server: 3, epoch: 0, resumes: None, prefetch: 2 });
+    operations.push(Operation::Attach {
+        request_id: 0,
+        name: 1,
+        server: 3,
+        epoch: 0,
+        resumes: None,
+        registration: None,
+        transport: 0,
+        connection: 0,
+        prefetch: 2,
+    });
     let batch = Batch { replica_id: 1, boot_ahead: 0, sequence_ahead: 0, operations };
     Step::Entry { elapsed_ms: 0, utc_step_ms: 0, batches: vec![batch] }
 }
@@ -358,7 +360,14 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
             let registration = pick(&seen_ids.registrations, client);
             let up_to = plus(ack_floor_of(registration), up_to);
             let ranges = ranges_above(up_to, ranges);
-            Command::Ack { registration, epoch: epoch_of(registration, epoch), up_to: Offset(up_to), ranges }
+            Command::Ack {
+                registration,
+                epoch: epoch_of(registration, epoch),
+                up_to: Offset(up_to),
+                ranges,
+                request_id: (up_to % 2 == 1).then_some(7),
+                name: None,
+            }
         }
         Operation::Register { request_id, name, server } => {
             Command::Register { request_id, name: NAMES[name], server: NAMES[server] }
@@ -374,22 +383,37 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
         Operation::Close { producer } => {
             Command::CloseProducer { request_id: 4, producer: pick(&seen_ids.producers, producer) }
         }
-        Operation::Attach { request_id, name, server, epoch, resumes, prefetch } => {
+        Operation::Attach {
+            request_id,
+            name,
+            server,
+            epoch,
+            resumes,
+            registration,
+            transport,
+            connection,
+            prefetch,
+        } => {
             let (name, server) = (NAMES[name], NAMES[server]);
             let expected = Epoch(plus(model.named(name).map_or(0, |client| client.epoch), epoch));
             // Resume either the name's current registration or a different one.
             let holder = model.named(name).map_or(Id(0), |client| client.id);
             let resumes = resumes.map(|other| other.map_or(holder, |choice| pick(&seen_ids.registrations, choice)));
-            Command::Attach { request_id, name, server, expected, resumes, prefetch }
+            let source =
+                ConsumerSource::Inbox { registration: registration.map(|it| pick(&seen_ids.registrations, it)) };
+            let transport = [Transport::Push(server), Transport::Poll, Transport::Stream(server)][transport % 3];
+            Command::Attach(Attach { request_id, name, source, transport, prefetch, expected, resumes, connection })
         }
         Operation::Detach { client, epoch, delivered } => {
             let registration = pick(&seen_ids.registrations, client);
-            let delivered = delivered.map(|ahead| Offset(plus(ack_floor_of(registration), ahead)));
-            Command::Detach { request_id: 5, registration, epoch: epoch_of(registration, epoch), delivered }
+            let delivered = delivered.map(|ahead| plus(ack_floor_of(registration), ahead));
+            Command::Detach { request_id: 5, consumer: registration, epoch: epoch_of(registration, epoch), delivered }
         }
-        Operation::ConsumerLost { client, epoch, server } => {
-            let registration = pick(&seen_ids.registrations, client);
-            Command::ConsumerLost { registration, epoch: epoch_of(registration, epoch), server: NAMES[server] }
+        Operation::ConsumerLost { client, connection, epoch, server } => {
+            let consumer = pick(&seen_ids.registrations, client);
+            let connection = plus(known(consumer).map_or(0, |client| client.connection.into()), connection) as u32;
+            let link = Link { consumer, epoch: epoch_of(consumer, epoch), connection };
+            Command::ConsumerLost { link, server: NAMES[server], closed_by_client: false }
         }
         Operation::AssignServer { name, server, instead_of } => {
             let instead_of = instead_of.map(|server| NAMES[server]);
@@ -399,31 +423,14 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
             let to = to.iter().map(|server| NAMES[*server]).collect();
             Command::ReassignClients { from: NAMES[from], to, until: Time(plus(model.time, later)) }
         }
-        Operation::AttachSessionless { request_id, name, registration, epoch, prefetch, stream } => {
-            let name = NAMES[name];
-            let expected = Epoch(plus(model.named(name).map_or(0, |client| client.epoch), epoch));
-            let registration = registration.map(|choice| pick(&seen_ids.registrations, choice));
-            Command::AttachSessionless {
-                request_id,
-                name,
-                registration,
-                expected,
-                prefetch,
-                stream: stream.map(|server| NAMES[server]),
-            }
-        }
-        Operation::StreamOpened { client, epoch, server } => {
-            let registration = pick(&seen_ids.registrations, client);
-            Command::StreamOpened { registration, epoch: epoch_of(registration, epoch), server: NAMES[server] }
-        }
-        Operation::AckSessionless { client, name, epoch, up_to, ref ranges } => {
+        Operation::AckByName { client, name, epoch, up_to, ref ranges } => {
             let registration = pick(&seen_ids.registrations, client);
             let holder = known(registration).and_then(|c| NAMES.into_iter().find(|name| *name == c.name));
             let name = name.map(|name| NAMES[name]).or(holder).unwrap_or(NAMES[0]);
             let up_to = plus(ack_floor_of(registration), up_to);
             let ranges = ranges_above(up_to, ranges);
             let epoch = epoch_of(registration, epoch);
-            Command::AckSessionless { request_id: 7, name, registration, epoch, up_to: Offset(up_to), ranges }
+            Command::Ack { registration, epoch, up_to: Offset(up_to), ranges, request_id: Some(7), name: Some(name) }
         }
         Operation::Join { server, address, disk } => {
             Command::Join { server: NAMES[server], address: ["", "x:1", "x:2"][address], disk }

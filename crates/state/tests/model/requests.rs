@@ -3,57 +3,51 @@
 use std::collections::BTreeMap;
 
 use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, Attached, ConsumerSource, Transport};
 use restante_proto::internal::{ANONYMOUS, is_internal_request_id, is_reply_name};
 use restante_proto::limits::{self, RETAINED_MESSAGES_MAX};
 use restante_proto::sharing::{ClientUpdate, InboxSettings};
-use restante_proto::{Epoch, ErrorCode, Id, Name, NameKind, Offset, Origin, RegistrationId, RequestId};
+use restante_proto::{Epoch, ErrorCode, Id, Name, NameKind, Offset, Origin};
 use restante_state::{Effect, Response};
 
 use super::fanout::DelayedDestination;
 use super::model::{Client, Effects, Model, Producer, Topic};
 
 impl Model {
-    fn attach(
-        &mut self,
-        (request_id, prefetch, at): (RequestId, u32, Option<&str>),
-        name: &str,
-        registration: Option<RegistrationId>,
-        expected: Epoch,
-        resumes: bool,
-        effects: &mut Effects,
-    ) -> Result<Response, ErrorCode> {
-        let time = self.time;
-        let held = self.named(name).ok_or(ErrorCode::NotRegistered)?.id;
-        if registration.is_some_and(|asked| asked != held) {
+    fn attach(&mut self, attach: &Attach<'_>, effects: &mut Effects) -> Result<Response, ErrorCode> {
+        let Attach { request_id, name, transport, expected, resumes, connection, prefetch, .. } = *attach;
+        let ConsumerSource::Inbox { registration } = attach.source else { unreachable!("the source is not covered") };
+        let (time, is_pushed) = (self.time, matches!(transport, Transport::Push(_)));
+        let held = if is_pushed { self.named(name) } else { self.visible_named(name) };
+        let held = held.ok_or(ErrorCode::NotRegistered)?.id;
+        if resumes.or(registration).is_some_and(|asked| asked != held) {
             return Err(ErrorCode::RegistrationEnded);
         }
         let client = self.client(held).expect("it is registered");
         let current = Epoch(client.epoch);
-        if client.consumer.is_some_and(|(known, _)| known == request_id) {
-            client.present = true;
-            let before = std::mem::replace(&mut client.session_server, at.map(str::to_owned));
-            if let Some(before) = before.filter(|before| Some(&**before) != at) {
-                let server = Name::new(&before).expect("it was checked");
-                effects.push(Effect::ConsumerLost { registration: held, epoch: current, server });
+        let by_epoch = !is_pushed && resumes.is_some() && expected == current;
+        if client.is_pushed == is_pushed && client.consumer.is_some_and(|(known, _)| known == request_id || by_epoch) {
+            if connection < client.connection {
+                return Err(ErrorCode::AttachedElsewhere);
             }
+            client.disconnect(effects);
+        } else if expected != current {
+            return Err(ErrorCode::EpochMismatch { current });
+        } else if resumes.is_some() {
+            return Err(ErrorCode::ConsumerEnded);
         } else {
-            if expected != current {
-                return Err(ErrorCode::EpochMismatch { current });
-            }
             client.record_possibly_seen();
-            if !resumes {
-                client.redelivered.append(&mut client.possibly_seen);
-            }
+            client.redelivered.append(&mut client.possibly_seen);
             client.epoch += 1;
-            client.consumer = Some((request_id, prefetch.clamp(1, limits::PREFETCH_MAX)));
-            (client.present, client.session_server) = (true, at.map(str::to_owned));
+            (client.consumer, client.is_pushed) =
+                (Some((request_id, prefetch.clamp(1, limits::PREFETCH_MAX))), is_pushed);
             if current.0 > 0 {
                 effects.push(Effect::Fenced { registration: held, epoch: current, by: Some(Epoch(client.epoch)) });
             }
         }
-        (client.last_seen, client.stream) = (time, None);
-        let acked = Offset(client.ack_floor());
-        Ok(Response::Attached { registration: held, epoch: Epoch(client.epoch), acked })
+        (client.connected_to, client.connection) = (transport.server().map(str::to_owned), connection);
+        (client.server, client.last_seen) = (client.server().to_owned(), time);
+        Ok(Response::Attached(Attached::exclusive(held, Epoch(client.epoch), connection, Offset(client.ack_floor()))))
     }
 
     pub fn request(
@@ -146,29 +140,20 @@ impl Model {
                 self.close(producer, effects);
                 Ok(Response::ProducerClosed)
             }
-            Command::Attach { request_id, name, server, expected, resumes, prefetch } => {
-                server_is_good(server)?;
-                let consumer = (request_id, prefetch, Some(server));
-                let answer = self.attach(consumer, name, resumes, expected, resumes.is_some(), effects)?;
-                self.clients.iter_mut().find(|c| c.name == name).expect("it is registered").server = server.to_owned();
-                Ok(answer)
+            Command::Attach(ref attach) => {
+                attach.transport.server().map(server_is_good).transpose()?;
+                self.attach(attach, effects)
             }
-            Command::AttachSessionless { request_id, name, registration, expected, prefetch, stream } => {
-                stream.map(server_is_good).transpose()?;
-                let held = self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id;
-                let answer = self.attach((request_id, prefetch, None), name, registration, expected, false, effects)?;
-                if let (Some(server), Some(client)) = (stream, self.client(held)) {
-                    (client.server, client.stream) = (server.to_owned(), Some(server.to_owned()));
-                }
-                Ok(answer)
-            }
-            Command::AckSessionless { name, registration, epoch, up_to, ref ranges, .. } => {
-                let client = self.client(registration).filter(|client| client.name == name);
+            Command::Ack { name, registration, epoch, up_to, ref ranges, .. } => {
+                let client = self.client(registration).filter(|client| name.is_none_or(|name| client.name == name));
                 let client = client.ok_or(ErrorCode::RegistrationEnded)?;
                 if client.epoch != epoch.0 {
                     return Err(ErrorCode::EpochMismatch { current: Epoch(client.epoch) });
                 }
-                if client.consumer.is_some() && client.session_server.is_some() {
+                if name.is_none() && epoch.0 == 0 {
+                    return Err(ErrorCode::NotOwner);
+                }
+                if name.is_some() && client.consumer.is_some() && client.is_pushed {
                     return Err(ErrorCode::AttachedBySession);
                 }
                 client.last_seen = time;
@@ -272,21 +257,24 @@ impl Model {
                 }
                 Ok(Response::ServerAssigned { registration })
             }
-            Command::Detach { registration, epoch, delivered, .. } => {
+            // No queue consumer exists.
+            Command::Detach { consumer, epoch: Epoch(0), .. } if self.clients.iter().all(|it| it.id != consumer) => {
+                Ok(Response::Detached)
+            }
+            Command::Detach { consumer: registration, epoch, delivered, .. } => {
                 let client = self.client(registration).ok_or(ErrorCode::RegistrationEnded)?;
                 if client.epoch != epoch.0 || epoch.0 == 0 {
                     return Err(ErrorCode::EpochMismatch { current: Epoch(client.epoch) });
                 }
                 match delivered {
                     Some(delivered) => {
-                        client.redelivered.extend((1..=client.messages.len() as u64).filter(|p| *p <= delivered.0));
+                        client.redelivered.extend((1..=client.messages.len() as u64).filter(|p| *p <= delivered));
                         client.possibly_seen.clear();
                     }
                     None => client.record_possibly_seen(),
                 }
                 client.consumer = None;
-                (client.session_server, client.stream) = (None, None);
-                client.present = false;
+                client.disconnect(effects);
                 client.last_seen = time;
                 Ok(Response::Detached)
             }

@@ -285,7 +285,7 @@ impl Run {
             let held = state.registration(NamespaceId::DEFAULT, name);
             assert_eq!(held.as_ref().map(|r| r.registration), model.visible_named(name).map(|client| client.id));
             if let (Some(held), Some(client)) = (held, model.named(name)) {
-                assert_eq!((held.epoch.0, held.attached), (client.epoch, client.present));
+                assert_eq!((held.epoch.0, held.attached), (client.epoch, client.is_present()));
             }
             let Ok(name) = Name::new(name) else { continue };
             let after = clients.iter().filter(|client| *client.name > *name).count();
@@ -339,11 +339,11 @@ impl Run {
             let consumer = state.consumer(*id).expect("the client is registered");
             assert_eq!((consumer.epoch.0, consumer.acked.0), (client.epoch, client.ack_floor()));
             assert_eq!((consumer.end.0, &*consumer.server), (client.messages.len() as u64, client.server()));
-            assert_eq!(consumer.attached, client.present);
-            let reading = match (&client.consumer, &client.session_server) {
+            assert_eq!(consumer.attached, client.is_present());
+            let reading = match (&client.consumer, client.is_pushed) {
                 (None, _) => ConsumerKind::None,
-                (Some(_), None) => ConsumerKind::Sessionless,
-                (Some(_), Some(_)) => ConsumerKind::Session,
+                (Some(_), false) => ConsumerKind::Sessionless,
+                (Some(_), true) => ConsumerKind::Session,
             };
             assert_eq!(consumer.kind, reading);
             assert_eq!(consumer.prefetch, client.consumer.map_or(0, |(_, prefetch)| prefetch));
@@ -479,16 +479,13 @@ fn owned(effect: &Effect<'_>) -> Effect<'static> {
         Effect::Appended { registration, offset, count } => Effect::Appended { registration, offset, count },
         Effect::Acked { registration, epoch, up_to } => Effect::Acked { registration, epoch, up_to },
         Effect::Fenced { registration, epoch, by } => Effect::Fenced { registration, epoch, by },
-        Effect::ConsumerLost { registration, epoch, server } => Effect::ConsumerLost { registration, epoch, server },
+        Effect::ConsumerDetached { link, server } => Effect::ConsumerDetached { link, server },
         Effect::ProducerClosed { principal, producer } => Effect::ProducerClosed { principal, producer },
         Effect::Withdrawn { registration, offset, dropped } => Effect::Withdrawn { registration, offset, dropped },
         Effect::DeliveryReceipt { principal, producer, receipt_index: sequence, sequence: number, outcome } => {
             Effect::DeliveryReceipt { principal, producer, receipt_index: sequence, sequence: number, outcome }
         }
-        Effect::Leased { .. }
-        | Effect::LeasesExpired { .. }
-        | Effect::ConsumerDetached { .. }
-        | Effect::Changed { .. } => {
+        Effect::Leased { .. } | Effect::LeasesExpired { .. } | Effect::Changed { .. } => {
             panic!("the history has no queue or retained topic: {effect:?}")
         }
         Effect::Presence(namespace, event) => Effect::Presence(namespace, event),

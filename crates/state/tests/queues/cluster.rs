@@ -240,9 +240,7 @@ fn owned(effect: Effect<'_>) -> Option<Effect<'static>> {
         }
         Effect::Leased { consumer, tags, queue, offset } => Effect::Leased { consumer, tags, queue, offset },
         Effect::LeasesExpired { consumer, tags } => Effect::LeasesExpired { consumer, tags },
-        Effect::ConsumerDetached { consumer, connection, server } => {
-            Effect::ConsumerDetached { consumer, connection, server }
-        }
+        Effect::ConsumerDetached { link, server } => Effect::ConsumerDetached { link, server },
         Effect::Changed { id } => Effect::Changed { id },
         Effect::Skipped { reason, .. } => panic!("a command was skipped: {reason}"),
         _ => return None,

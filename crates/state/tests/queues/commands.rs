@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, Attached, ConsumerSource, Link};
 use restante_proto::limits::REQUEST_WINDOW_MS;
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::queue::{
@@ -48,7 +49,7 @@ impl Model {
             Command::SendWithOptions { sequence, ref to, options, .. } => {
                 vec![self.send(id, sequence.0, to, options, content)]
             }
-            Command::QueueConsumerLost { consumer, connection, closed_by_client } => {
+            Command::ConsumerLost { link: Link { consumer, connection, .. }, closed_by_client, .. } => {
                 let index = self.consumer_index(consumer);
                 if self.consumers[index].connection == connection {
                     self.lose_consumer(index, closed_by_client);
@@ -201,26 +202,50 @@ impl Model {
                 }
                 Response::Done
             }
-            Command::AttachSessionless { name, .. } => {
+            Command::Attach(Attach {
+                request_id,
+                name: topic,
+                source: ConsumerSource::Cursor { ref cursor, start },
+                expected,
+                ..
+            }) => {
+                let address = self.existing(Address::Topic(name(topic)))?;
+                let known = self.logs[&address].cursors.get(cursor);
+                let current = Epoch(known.map_or(0, |it| self.base.apply(it.epoch).0));
+                if known.is_none_or(|it| it.opened_by != Some(request_id)) {
+                    if expected != current {
+                        return Err(ErrorCode::EpochMismatch { current });
+                    }
+                    self.place_cursor(id, name(topic), cursor.clone(), start, Some(request_id))?;
+                }
+                let (log, cursor) = (self.base.apply(self.logs[&address].id), &self.logs[&address].cursors[cursor]);
+                let epoch = Epoch(self.base.apply(cursor.epoch).0);
+                Response::Attached(Attached::exclusive(log, epoch, 0, Offset(cursor.position)))
+            }
+            Command::Attach(Attach { name, source: ConsumerSource::Inbox { .. }, .. }) => {
                 let inbox = self.existing(inbox_of(name))?;
                 self.abandon(&inbox, u64::MAX);
                 let (base, log) = (self.base, self.log(&inbox));
                 (log.epoch, log.is_attached) = (log.epoch + 1, true);
-                Response::Attached {
-                    registration: base.apply(log.id),
-                    epoch: Epoch(log.epoch),
-                    acked: Offset(log.floor()),
-                }
+                Response::Attached(Attached::exclusive(base.apply(log.id), Epoch(log.epoch), 0, Offset(log.floor())))
             }
-            Command::Detach { registration, epoch, delivered, .. } => {
+            Command::Detach { consumer, epoch: Epoch(0), delivered: Some(started), .. }
+                if self.inbox(consumer).is_none() =>
+            {
+                if self.consumers.iter().any(|it| self.base.apply(it.id) == consumer) {
+                    self.close_consumer(self.consumer_index(consumer), started);
+                }
+                Response::Detached
+            }
+            Command::Detach { consumer: registration, epoch, delivered, .. } => {
                 let inbox = self.inbox_at(registration, epoch)?;
                 if epoch.0 == 0 {
                     return Err(ErrorCode::EpochMismatch { current: epoch });
                 }
-                self.abandon(&inbox, delivered.expect("the consumer reports its progress").0);
+                self.abandon(&inbox, delivered.expect("the consumer reports its progress"));
                 Response::Detached
             }
-            Command::AckSessionless { registration, epoch, up_to, .. } => {
+            Command::Ack { registration, epoch, up_to, .. } => {
                 let inbox = self.inbox_at(registration, epoch)?;
                 for offset in Vec::from_iter(self.logs[&inbox].unleased().filter(|offset| *offset <= up_to.0)) {
                     self.remove(&inbox, offset, End::Acked);
@@ -236,7 +261,14 @@ impl Model {
                 self.logs.values_mut().for_each(|log| _ = log.subscriptions.remove(topic));
                 Response::Done
             }
-            Command::Consume { request_id, queue, connection, prefetch, lease_ms, reports_starts, .. } => {
+            Command::Attach(Attach {
+                request_id,
+                name: queue,
+                source: ConsumerSource::Queue { lease_ms, reports_starts },
+                connection,
+                prefetch,
+                ..
+            }) => {
                 let index = match self.consumers.iter().position(|consumer| consumer.request_id == request_id) {
                     Some(index) => self.resume(index, connection)?,
                     None => {
@@ -277,10 +309,6 @@ impl Model {
                     lease_ms: self.lease_ms(index),
                     statuses: self.settle(index, started.0, settlements),
                 }
-            }
-            Command::CloseConsumer { consumer, started, .. } => {
-                self.close_consumer(self.consumer_index(consumer), started.0);
-                Response::Done
             }
             Command::Operate { request_id, operation: ref operation @ Operation::CommitCursor { .. } } => {
                 assert!(!self.requests.contains_key(&request_id));
@@ -324,15 +352,18 @@ impl Model {
         let consumer = &mut self.consumers[index];
         match consumer.attachment {
             Attachment::Ended { .. } | Attachment::Sessionless => return Err(ErrorCode::ConsumerEnded),
-            Attachment::Connected if connection == consumer.connection => {}
-            _ if connection <= consumer.connection => return Err(ErrorCode::AttachedElsewhere),
+            _ if connection < consumer.connection => return Err(ErrorCode::AttachedElsewhere),
             _ => (consumer.attachment, consumer.connection) = (Attachment::Connected, connection),
         }
         Ok(index)
     }
 
     fn consuming(&self, index: usize) -> Response {
-        Response::Consuming { consumer: self.base.apply(self.consumers[index].id), lease_ms: self.lease_ms(index) }
+        Response::Attached(Attached::queue(
+            self.base.apply(self.consumers[index].id),
+            self.consumers[index].connection,
+            self.lease_ms(index),
+        ))
     }
 
     fn check_retry_setting(&self, setting: &RetrySetting, own: Option<&Name>) -> Result<(), ErrorCode> {
@@ -456,8 +487,7 @@ impl Model {
                     ..QueueSettings::default()
                 };
             }
-            Operation::OpenCursor { topic, name, start } => return self.place_cursor(id, topic, name, start, true),
-            Operation::MoveCursor { topic, name, to } => return self.place_cursor(id, topic, name, to, false),
+            Operation::MoveCursor { topic, name, to } => return self.place_cursor(id, topic, name, to, None),
             Operation::CommitCursor { cursor, up_to, close } => self.commit(&cursor, up_to, close)?,
             Operation::DeleteCursor { topic, name } => {
                 self.log(&self.existing(Address::Topic(topic))?)
@@ -483,11 +513,11 @@ impl Model {
         topic: Name,
         name: Name,
         start: Start,
-        opens: bool,
+        opened_by: Option<u128>,
     ) -> Result<Outcome, ErrorCode> {
         let (base, log) = (self.base, self.log(&self.existing(Address::Topic(topic))?));
         let position = match start {
-            _ if opens && log.cursors.contains_key(&name) => log.cursors[&name].position,
+            _ if opened_by.is_some() && log.cursors.contains_key(&name) => log.cursors[&name].position,
             Start::Earliest => log.floor(),
             Start::Latest => log.end,
             Start::Offset(offset) => offset.0.saturating_sub(1),
@@ -500,7 +530,7 @@ impl Model {
         if position > log.end {
             return Err(ErrorCode::OffsetOutOfRange { end: Offset(log.end) });
         }
-        log.cursors.insert(name, super::model::Cursor { position, epoch: id, is_open: opens });
+        log.cursors.insert(name, super::model::Cursor { position, epoch: id, opened_by });
         let bookmark = Bookmark { log: base.apply(log.id), after: Offset(position) };
         Ok(Outcome::Cursor { epoch: Epoch(base.apply(id).0), bookmark })
     }
@@ -510,7 +540,7 @@ impl Model {
         let log = &self.logs[&self.existing(Address::Topic(open.topic.clone()))?];
         match log.cursors.get(&open.name).ok_or(ErrorCode::NoSuchCursor)? {
             cursor if self.base.apply(cursor.epoch).0 == open.epoch.0 => Ok((cursor.position, log.end)),
-            cursor if cursor.is_open => Err(ErrorCode::CursorTaken),
+            cursor if cursor.opened_by.is_some() => Err(ErrorCode::CursorTaken),
             _ => Err(ErrorCode::CursorMoved),
         }
     }
@@ -521,7 +551,7 @@ impl Model {
             return Err(ErrorCode::OffsetOutOfRange { end: Offset(end) });
         }
         let cursor = self.log(&Address::Topic(open.topic.clone())).cursors.get_mut(&open.name).expect("it was checked");
-        (cursor.position, cursor.is_open) = (position.max(up_to.0), cursor.is_open && !close);
+        (cursor.position, cursor.opened_by) = (position.max(up_to.0), cursor.opened_by.filter(|_| !close));
         Ok(())
     }
 
@@ -533,7 +563,7 @@ impl Model {
         }
         for log in self.logs.values_mut() {
             log.is_attached = false;
-            log.cursors.values_mut().for_each(|cursor| cursor.is_open = false);
+            log.cursors.values_mut().for_each(|cursor| cursor.opened_by = None);
         }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use restante_proto::command::{Command, MESSAGE_KEY, encode_content};
+use restante_proto::consumer::{Attach, Attached, ConsumerSource, Link, Transport};
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::limits::RUN_MESSAGES_MAX;
 use restante_proto::operation::{Operation, Outcome};
@@ -158,7 +159,7 @@ impl Fixture {
     pub fn consume(&mut self, prefetch: u32) -> ConsumerId {
         let request_id = self.request_id();
         match self.request(consume(request_id, 1, None, prefetch)) {
-            Response::Consuming { consumer, .. } => consumer,
+            Response::Attached(Attached { link: Link { consumer, .. }, .. }) => consumer,
             other => panic!("{other:?}"),
         }
     }
@@ -234,5 +235,15 @@ impl Fixture {
 
 pub fn consume(request_id: RequestId, connection: u32, resumes: Option<ConsumerId>, prefetch: u32) -> Command<'static> {
     let (queue, server) = ("jobs", "server");
-    Command::Consume { request_id, queue, server, connection, resumes, prefetch, lease_ms: None, reports_starts: true }
+    Command::Attach(Attach {
+        resumes,
+        connection,
+        ..Attach::new(
+            request_id,
+            queue,
+            ConsumerSource::Queue { lease_ms: None, reports_starts: true },
+            Transport::Push(server),
+            prefetch,
+        )
+    })
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use restante_proto::command::{Command, MESSAGE_KEY, encode_content};
+use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 use restante_proto::operation::Operation;
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Settlement, Tags};
@@ -252,7 +253,7 @@ impl Clients {
                 };
                 self.operate(Operation::SetRetention { topic: dice.topic(), retention: Some(retention) })
             }
-            Kind::Cursor => self.operate(cursor_operation(dice, model)),
+            Kind::Cursor => cursor_command(dice, model, |operation| self.operate(operation)),
             Kind::Repeat => self.operations.iter().rev().nth(dice.below(8) as usize)?.clone(),
         };
         Some((command, Bytes::new()))
@@ -314,15 +315,18 @@ impl Clients {
     fn consumer(&mut self, dice: &mut Dice, model: &Model) -> Option<Command<'static>> {
         let (choice, queue, prefetch) = (dice.below(12), dice.pick(&QUEUES), dice.pick(&[1, 1, 2, 3, 8]));
         let (request_id, server, lease_ms) = (self.request_id(), SERVER, dice.sometimes(3, |dice| 3 * dice.millis()));
-        let consume = |request_id, connection, resumes, reports_starts| Command::Consume {
-            request_id,
-            queue,
-            server,
-            connection,
-            resumes,
-            prefetch,
-            lease_ms,
-            reports_starts,
+        let consume = |request_id, connection, resumes, reports_starts| {
+            Command::Attach(Attach {
+                resumes,
+                connection,
+                ..Attach::new(
+                    request_id,
+                    queue,
+                    ConsumerSource::Queue { lease_ms, reports_starts },
+                    Transport::Push(server),
+                    prefetch,
+                )
+            })
         };
         let receive =
             |request_id, max_bytes| Command::Receive { request_id, queue, max_messages: prefetch, max_bytes, lease_ms };
@@ -341,10 +345,14 @@ impl Clients {
             6 | 7 => {
                 consume(known.request_id, connection + dice.pick(&[1, 1, 0]), dice.sometimes(2, |_| consumer), true)
             }
-            8 | 9 => Command::CloseConsumer { request_id, consumer, started: Tag(dice.below(tag + 2)) },
+            8 | 9 => Command::Detach { request_id, consumer, epoch: Epoch(0), delivered: Some(dice.below(tag + 2)) },
             _ => {
                 let connection = connection.saturating_sub(dice.one_in(4).into());
-                Command::QueueConsumerLost { consumer, connection, closed_by_client: dice.one_in(2) }
+                Command::ConsumerLost {
+                    link: Link { consumer, epoch: Epoch(0), connection },
+                    server,
+                    closed_by_client: dice.one_in(2),
+                }
             }
         })
     }
@@ -371,22 +379,16 @@ impl Clients {
             2 | 3 => {
                 self.operate(Operation::UpdateInboxRetry { client: name(client), settings: vec![dice.retry_setting()] })
             }
-            4 | 5 => Command::AttachSessionless {
-                request_id,
-                name: client,
-                registration: None,
-                expected: Epoch(log.epoch),
-                prefetch: 2,
-                stream: None,
-            },
-            6 => Command::Detach { request_id, registration, epoch, delivered: Some(Offset(offset.0 - 1)) },
-            7 => Command::AckSessionless {
-                request_id,
-                name: client,
+            4 | 5 => Attach::new(request_id, client, ConsumerSource::Inbox { registration: None }, Transport::Poll, 2)
+                .at(Epoch(log.epoch)),
+            6 => Command::Detach { request_id, consumer: registration, epoch, delivered: Some(offset.0 - 1) },
+            7 => Command::Ack {
                 registration,
                 epoch,
                 up_to: offset,
                 ranges: Vec::new(),
+                request_id: Some(request_id),
+                name: Some(client),
             },
             _ => self.operate(Operation::NackInbox {
                 client: name(client),
@@ -473,7 +475,11 @@ fn removal(dice: &mut Dice, model: &Model) -> Operation {
     }
 }
 
-fn cursor_operation(dice: &mut Dice, model: &Model) -> Operation {
+fn cursor_command(
+    dice: &mut Dice,
+    model: &Model,
+    operate: impl FnOnce(Operation) -> Command<'static>,
+) -> Command<'static> {
     let (cursor, offset) = open_cursor(dice, model);
     let log = model.logs.get(&Address::Topic(cursor.topic.clone())).map_or(Id(0), |log| model.base.apply(log.id));
     let start = match dice.below(5) {
@@ -483,10 +489,14 @@ fn cursor_operation(dice: &mut Dice, model: &Model) -> Operation {
         3 => Start::Time(Timestamp(model.time.saturating_sub(dice.below(200)))),
         _ => Start::Bookmark(Bookmark { log: Id(log.0 + u64::from(dice.one_in(4))), after: offset }),
     };
-    match dice.below(8) {
-        0..=2 => Operation::OpenCursor { topic: cursor.topic, name: cursor.name, start },
+    operate(match dice.below(8) {
+        0..=2 => {
+            let topic = TOPICS.into_iter().find(|topic| **topic == *cursor.topic).expect("it was drawn from these");
+            let expected = dice.pick(&[cursor.epoch, cursor.epoch, Epoch(0)]);
+            return Attach::cursor(dice.below(3).into(), topic, cursor.name, start).at(expected);
+        }
         3 | 4 => Operation::MoveCursor { topic: cursor.topic, name: cursor.name, to: start },
         5 => Operation::DeleteCursor { topic: cursor.topic, name: cursor.name },
         _ => Operation::CommitCursor { cursor, up_to: offset, close: dice.one_in(4) },
-    }
+    })
 }

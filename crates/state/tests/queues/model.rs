@@ -39,7 +39,8 @@ pub struct Message {
 pub struct Cursor {
     pub position: u64,
     pub epoch: Id,
-    pub is_open: bool,
+    /// The request id of its consumer.
+    pub opened_by: Option<u128>,
 }
 
 /// An inbox, a queue or a retained topic.

@@ -1,6 +1,7 @@
 //! The rules of queues and retained topics, by example.
 
 use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, Attached, Link};
 use restante_proto::limits::{CLOSED_GRACE_MS, GRACE_MS_DEFAULT, LEASE_MS_DEFAULT};
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::queue::LeaseStatus::{Acked, DeadLettered, Expired, Leased, Retrying};
@@ -68,7 +69,11 @@ fn dead_worker_costs_an_attempt_only_for_what_it_started() {
     fixture.send_runs(JOBS, &[""; 2]);
     let [dead, next] = [2; 2].map(|prefetch| fixture.consume(prefetch));
     fixture.settle(dead, 1..=1, Extend { lease_ms: None });
-    fixture.run(Command::QueueConsumerLost { consumer: dead, connection: 1, closed_by_client: true });
+    fixture.run(Command::ConsumerLost {
+        link: Link { consumer: dead, epoch: Epoch(0), connection: 1 },
+        server: "server",
+        closed_by_client: true,
+    });
     fixture.advance(CLOSED_GRACE_MS - 1);
     assert_eq!(fixture.attempts(next), []);
     fixture.advance(1);
@@ -84,9 +89,13 @@ fn leases_survive_the_death_of_their_server_for_the_grace_period() {
     fixture.run(failure.clone());
     fixture.advance(GRACE_MS_DEFAULT - 1);
     let resumed = fixture.request(consume(request_id, 2, Some(consumer), 1));
-    assert_eq!(resumed, Response::Consuming { consumer, lease_ms: LEASE_MS_DEFAULT });
+    assert_eq!(resumed, Response::Attached(Attached::queue(consumer, 2, LEASE_MS_DEFAULT)));
     assert_eq!(fixture.request(consume(request_id, 1, None, 1)), Response::Rejected(ErrorCode::AttachedElsewhere));
-    fixture.run(Command::QueueConsumerLost { consumer, connection: 1, closed_by_client: true });
+    fixture.run(Command::ConsumerLost {
+        link: Link { consumer, epoch: Epoch(0), connection: 1 },
+        server: "server",
+        closed_by_client: true,
+    });
     fixture.advance(GRACE_MS_DEFAULT);
     assert_eq!(fixture.attempts(consumer), [(1, 1)], "the loss of an earlier connection is ignored");
     fixture.run(failure);
@@ -189,14 +198,7 @@ fn poison_message_leaves_an_inbox_whose_consumers_keep_dying() {
     fixture.send_runs(Target::Client("a"), &[""; 2]);
     for (epoch, attempts) in (0..).zip([&[1, 1][..], &[2, 1], &[1]]) {
         let (request_id, expected) = (fixture.request_id(), Epoch(epoch));
-        fixture.request(Command::Attach {
-            request_id,
-            name: "a",
-            server: "server",
-            expected,
-            resumes: None,
-            prefetch: 9,
-        });
+        fixture.request(Attach::inbox(request_id, "a", "server", 9).at(expected));
         assert_eq!(Vec::from_iter(fixture.inbox("a").iter().map(|(delivery, _)| delivery.attempt())), attempts);
     }
     assert_eq!(fixture.peek("a.inbox.dlq").len(), 1);
@@ -247,8 +249,9 @@ fn restore_returns_leases_and_rejects_old_ids() {
     fixture.send_runs(EVENTS, &[""; 2]);
     let (request_id, old) = (fixture.request_id() + 1, fixture.consume(9));
     fixture.settle(old, 1..=2, Extend { lease_ms: None });
-    let open = Operation::OpenCursor { topic: name("events"), name: name("c"), start: Start::Offset(Offset(2)) };
-    let Ok(Outcome::Cursor { epoch, bookmark }) = fixture.operate(open.clone()) else { panic!("no cursor") };
+    let open = |expected| Attach::cursor(1, "events", name("c"), Start::Offset(Offset(2))).at(expected);
+    let Response::Attached(opened) = fixture.request(open(Epoch(0))) else { panic!("no cursor") };
+    let (epoch, bookmark) = (opened.link.epoch, opened.bookmark());
     let queue = fixture.state.id_of(NamespaceId::DEFAULT, &Address::Queue(name("jobs")));
 
     fixture.restore(IdBase(1 << 44));
@@ -268,6 +271,9 @@ fn restore_returns_leases_and_rejects_old_ids() {
         fixture.operate(Operation::CommitCursor { cursor, up_to: Offset(2), close: false }),
         Err(ErrorCode::CursorMoved)
     );
-    let Ok(Outcome::Cursor { bookmark, .. }) = fixture.operate(open) else { panic!("no cursor") };
-    assert_eq!(fixture.read(Start::Bookmark(bookmark)).unwrap().0, [2]);
+    let Response::Rejected(ErrorCode::EpochMismatch { current }) = fixture.request(open(epoch)) else {
+        panic!("the old epoch was accepted")
+    };
+    let Response::Attached(opened) = fixture.request(open(current)) else { panic!("no cursor") };
+    assert_eq!(fixture.read(Start::Bookmark(opened.bookmark())).unwrap().0, [2]);
 }

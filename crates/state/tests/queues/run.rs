@@ -275,7 +275,7 @@ impl Run {
         let seen = cursors.items.iter().map(|it| (&it.name, it.bookmark.after.0, it.stats.consumers == 1));
         assert_eq!(
             Vec::from_iter(seen),
-            Vec::from_iter(log.cursors.iter().map(|(name, it)| (name, it.position, it.is_open)))
+            Vec::from_iter(log.cursors.iter().map(|(name, it)| (name, it.position, it.opened_by.is_some())))
         );
         for cursor in &cursors.items {
             assert!(

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use restante_proto::command::{Command, encode_content};
+use restante_proto::consumer::{Attach, Attached, ConsumerSource, Link, Transport};
 use restante_proto::operation::Operation;
 use restante_proto::query::{Answer, Query};
 use restante_proto::queue::{Nack, QueueSetting, Settlement};
@@ -16,7 +17,7 @@ use restante_proto::sharing::{
     Address, ClientUpdate, InboxSettings, LastValue, Overflow, SendOptions, Target, WhenFull,
 };
 use restante_proto::{
-    ConsumerId, ErrorCode, FeatureLevel, Id, IdBase, NamespaceId, Offset, RequestId, Sequence, Tag, Time,
+    ConsumerId, Epoch, ErrorCode, FeatureLevel, Id, IdBase, NamespaceId, Offset, RequestId, Sequence, Tag, Time,
 };
 use restante_state::{Effect, Response};
 
@@ -139,15 +140,24 @@ impl Run {
         let (client, is_clean, expiry_ms) = (dice.pick(&CLIENTS), dice.one_in(4), expiry_ms(dice));
         let (ttl_ms, delay_ms) = (dice.pick(&[0, 0, 20]), dice.pick(&[0, 0, 20, 500, u64::MAX]));
         let will = Will { topic: name(dice.pick(&TOPICS)), last_value: last_value(dice), ttl_ms, delay_ms };
-        let (will, mut expected) = ((!dice.one_in(3)).then_some(will), Id(0));
+        let (will, mut expected) = ((!dice.one_in(3)).then_some(will), Epoch(0));
         loop {
             self.last_request += 1;
             let (request_id, name, server, prefetch) = (self.last_request, client, SERVER, 8);
             let (content, will) = (will.as_ref().map(|_| content(&format!("{request_id} {WILL}"))), will.clone());
-            let open = Command::OpenSession { request_id, name, server, expected, is_clean, expiry_ms, prefetch, will };
+            let open = Attach::new(
+                request_id,
+                name,
+                ConsumerSource::Session { is_clean, expiry_ms, will: will.map(Box::new) },
+                Transport::Push(server),
+                prefetch,
+            )
+            .at(expected);
             match self.apply(open, content.unwrap_or_default()) {
-                Some(Response::Rejected(ErrorCode::EpochMismatch { current })) => expected = Id(current.0),
-                Some(Response::SessionOpened(state)) => return drop(self.connections.insert(client, *state)),
+                Some(Response::Rejected(ErrorCode::EpochMismatch { current })) => expected = current,
+                Some(Response::Attached(Attached { session: Some(state), .. })) => {
+                    return drop(self.connections.insert(client, *state));
+                }
                 other => panic!("{other:?}"),
             }
         }
@@ -212,9 +222,15 @@ impl Run {
             Nack::Retry { delay_ms: Some(20), error: None },
         ]);
         self.request(|request_id| match (dice.below(14), lease) {
-            (0 | 1, _) => Command::Ack { registration, epoch, up_to: offset, ranges: Vec::new() },
-            (2, _) => Command::ConsumerLost { registration, epoch, server },
-            (3, _) => Command::Attach { request_id, name, server, expected: epoch, resumes: None, prefetch: 8 },
+            (0 | 1, _) => {
+                Command::Ack { registration, epoch, up_to: offset, ranges: Vec::new(), request_id: None, name: None }
+            }
+            (2, _) => Command::ConsumerLost {
+                link: Link { consumer: registration, epoch, connection: 0 },
+                server,
+                closed_by_client: false,
+            },
+            (3, _) => Attach::inbox(request_id, name, server, 8).at(epoch),
             (4, _) => Command::CloseProducer { request_id, producer },
             (5, _) => {
                 let client = super::commands::name(name);
@@ -223,7 +239,9 @@ impl Run {
                     operation: Operation::NackInbox { client, registration, epoch, offset, nack },
                 }
             }
-            (6, Some((consumer, started))) => Command::CloseConsumer { request_id, consumer, started },
+            (6, Some((consumer, started))) => {
+                Command::Detach { request_id, consumer, epoch: Epoch(0), delivered: Some(started.0) }
+            }
             (7, Some((consumer, started))) => Command::Settle {
                 request_id,
                 consumer,
@@ -232,7 +250,17 @@ impl Run {
             },
             _ => {
                 let (connection, resumes, prefetch, reports_starts) = (1, None, 2, true);
-                Command::Consume { request_id, queue, server, connection, resumes, prefetch, lease_ms, reports_starts }
+                Command::Attach(Attach {
+                    resumes,
+                    connection,
+                    ..Attach::new(
+                        request_id,
+                        queue,
+                        ConsumerSource::Queue { lease_ms, reports_starts },
+                        Transport::Push(server),
+                        prefetch,
+                    )
+                })
             }
         });
     }

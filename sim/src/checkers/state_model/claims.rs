@@ -59,13 +59,13 @@ impl Claim {
     /// Returns the claim that `command` makes, if any.
     pub fn from_command(command: &Command<'_>) -> Option<Self> {
         match command {
-            Command::Ack { registration, up_to, ranges, .. } => {
+            Command::Ack { registration, up_to, ranges, name: None, .. } => {
                 let last = ranges.last().map_or(up_to.0, |(_, to)| to.0);
                 Some(Self { registration: *registration, last, guarantee: Guarantee::Durable })
             }
             // Overstating `delivered` would flag unseen messages as redelivered for the next consumer.
-            Command::Detach { registration, delivered: Some(delivered), .. } => {
-                Some(Self { registration: *registration, last: delivered.0, guarantee: Guarantee::Deduplicated })
+            Command::Detach { consumer: registration, delivered: Some(delivered), .. } => {
+                Some(Self { registration: *registration, last: *delivered, guarantee: Guarantee::Deduplicated })
             }
             _ => None,
         }

@@ -377,7 +377,7 @@ fn guarantee_of_one(kind: &str, missing: bool) -> Guarantee {
     match (kind, missing) {
         ("Batch", _) | ("Appended", false) => Guarantee::Deduplicated,
         ("Appended", true) => Guarantee::Durable,
-        ("Acked" | "Fenced" | "ConsumerLost", _) => Guarantee::Exclusive,
+        ("Acked" | "Fenced" | "ConsumerDetached", _) => Guarantee::Exclusive,
         ("ProducerClosed", _) => Guarantee::Available,
         _ => Guarantee::Honest,
     }
@@ -387,6 +387,7 @@ fn guarantee_of_one(kind: &str, missing: bool) -> Guarantee {
 mod tests {
     use bytes::BytesMut;
     use restante_proto::batch::{BatchHeader, encode_entry};
+    use restante_proto::consumer::Attach;
     use restante_proto::sharing::{ClientUpdate, Target, WhenFull};
     use restante_proto::{Epoch, Offset, Origin, Sequence, Time};
     use restante_state::StateMachine;
@@ -421,17 +422,7 @@ mod tests {
             register(1, "alice"),
             register(2, "bob"),
             (Command::OpenProducer { request_id: 3, name: "alice" }, b""),
-            (
-                Command::Attach {
-                    request_id: 4,
-                    name: "bob",
-                    server: "a",
-                    expected: restante_proto::Epoch(0),
-                    resumes: None,
-                    prefetch: 9,
-                },
-                b"",
-            ),
+            (Attach::inbox(4, "bob", "a", 9).at(restante_proto::Epoch(0)), b""),
             (
                 Command::Send {
                     producer,
@@ -447,6 +438,8 @@ mod tests {
                     epoch: restante_proto::Epoch(1),
                     up_to: restante_proto::Offset(1),
                     ranges: Vec::new(),
+                    request_id: None,
+                    name: None,
                 },
                 b"",
             ),
@@ -638,8 +631,9 @@ mod tests {
     #[test]
     fn consumer_claims_must_match_its_journal() {
         let (registration, epoch) = (Id::at(2, 0), Epoch(1));
-        let acks = || Command::Ack { registration, epoch, up_to: Offset(1), ranges: Vec::new() };
-        let leaves = || Command::Detach { request_id: 9, registration, epoch, delivered: Some(Offset(1)) };
+        let acks =
+            || Command::Ack { registration, epoch, up_to: Offset(1), ranges: Vec::new(), request_id: None, name: None };
+        let leaves = || Command::Detach { request_id: 9, consumer: registration, epoch, delivered: Some(1) };
         for (command, guarantee) in [(acks(), Guarantee::Durable), (leaves(), Guarantee::Deduplicated)] {
             let verify = |writes: Option<Observation>| {
                 let mut checker = after_a_message("alice", command.clone())?;

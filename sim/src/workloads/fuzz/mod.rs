@@ -15,6 +15,7 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
 use restante_proto::client::Reply;
 use restante_proto::command::{Command, MESSAGE_KEY, encode_content};
+use restante_proto::consumer::{Attach, Attached, Link};
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::limits::PRIORITY_MAX;
 use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target, WhenFull};
@@ -217,7 +218,10 @@ impl Observed {
                     *last = first.0 + outcomes.iter().map(|run| u64::from(run.count)).sum::<u64>() - 1;
                 }
             }
-            Reply::Attached { registration, epoch, acked, .. } => self.advance(*registration, epoch.0, acked.0),
+            Reply::Attached {
+                attached: Attached { link: Link { consumer: registration, epoch, .. }, acked, .. },
+                ..
+            } => self.advance(*registration, epoch.0, acked.0),
             Reply::Deliver { registration, epoch, deliveries } => {
                 let last = deliveries.last().map_or(0, |run| run.last_offset().0);
                 self.advance(*registration, epoch.0, last);
@@ -355,17 +359,17 @@ fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &
         11 | 12 => {
             let resumes = Some(registration).filter(|_| random.random_bool(0.4));
             let prefetch = random.random_range(1..20);
-            Command::Attach { request_id, name, server, expected: epoch, resumes, prefetch }
+            Attach { resumes, ..Attach::inbox(request_id, name, server, prefetch) }.at(epoch)
         }
         13 => {
-            let delivered = Some(offset(random)).filter(|_| random.random_bool(0.5));
-            Command::Detach { request_id, registration, epoch, delivered }
+            let delivered = Some(offset(random).0).filter(|_| random.random_bool(0.5));
+            Command::Detach { request_id, consumer: registration, epoch, delivered }
         }
         14 | 15 => {
             let (up_to, from) = (offset(random), offset(random));
             let from = Offset(from.0.max(up_to.0) + 2);
             let ranges = if random.random_bool(0.5) { vec![(from, Offset(from.0 + 1))] } else { Vec::new() };
-            Command::Ack { registration, epoch, up_to, ranges }
+            Command::Ack { registration, epoch, up_to, ranges, request_id: None, name: None }
         }
         16 => Command::CollectReceipts { producer, up_to: random.random_range(0..4) },
         17 if random.random_bool(0.3) => Command::DeleteTopic { request_id, topic: pick(random, &TOPICS) },
@@ -373,7 +377,7 @@ fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &
         22..=25 if observed.may_consume => {
             return observed.queues.put_consumer_command(random, request_id, server, frames);
         }
-        22..=31 => Command::Operate { request_id, operation: observed.queues.operation(random, request_id, known) },
+        22..=31 => observed.queues.operation(random, request_id, known),
         32 | 33 => return observed.queues.put_query(random, request_id, frames),
         _ => {
             let change = match random.random_range(0..6) {

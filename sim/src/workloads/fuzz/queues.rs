@@ -9,12 +9,13 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use restante_proto::client::{REQUEST_KIND, Reply, Request};
 use restante_proto::command::Command;
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::consumer::{Attach, ConsumerSource, Transport};
+use restante_proto::operation::Operation;
 use restante_proto::query::{Answer, Query};
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Settlement, Tags};
 use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
 use restante_proto::sharing::{AckAndSend, Address, Delivered, Overflow, ResultHeader, SendOptions, Target};
-use restante_proto::{ConsumerId, Epoch, Id, Name, Offset, RequestId, Tag, Timestamp, frame};
+use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Name, Offset, RequestId, Tag, Timestamp, frame};
 use restante_runtime as runtime;
 
 use super::{FILTERS, KnownClient, NAMES, TOPICS, pick, push_recent, random_options, when_full};
@@ -31,7 +32,7 @@ const OFFSET_MAX: u64 = 6;
 pub(super) struct Queues {
     /// Each consumer with the request that added it and its last tag.
     consumers: Vec<(ConsumerId, RequestId, u64)>,
-    /// Counts the `Consume` commands.
+    /// Counts the `Attach` commands.
     connection: u32,
     /// The cursors that were requested, with epoch 0 until the request is answered.
     cursors: Vec<(RequestId, OpenCursor)>,
@@ -42,17 +43,24 @@ pub(super) struct Queues {
 impl Queues {
     pub fn take(&mut self, reply: &Reply) {
         match reply {
-            Reply::Consuming { request_id, consumer, .. } => {
-                push_recent(&mut self.consumers, (*consumer, *request_id, 0))
+            Reply::Attached { request_id, attached } if attached.link.is_queue() => {
+                push_recent(&mut self.consumers, (attached.link.consumer, *request_id, 0))
             }
             Reply::Leased { consumer, deliveries, .. } => {
                 let last = deliveries.last().map_or(0, |(tag, run)| tag.0 + run.count() as u64 - 1);
                 self.consumers.iter_mut().filter(|known| known.0 == *consumer).for_each(|known| known.2 = last);
             }
-            Reply::Operated { request_id, outcome: Outcome::Cursor { epoch, bookmark } } => {
-                let cursors = self.cursors.iter_mut().filter(|(asked, _)| asked == request_id);
-                cursors.for_each(|(_, cursor)| cursor.epoch = *epoch);
-                push_recent(&mut self.bookmarks, *bookmark);
+            Reply::Attached { request_id, attached } => {
+                for (_, cursor) in self.cursors.iter_mut().filter(|(asked, _)| asked == request_id) {
+                    cursor.epoch = attached.link.epoch;
+                    push_recent(&mut self.bookmarks, attached.bookmark());
+                }
+            }
+            Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::EpochMismatch { current } } => {
+                self.cursors
+                    .iter_mut()
+                    .filter(|(asked, _)| asked == request_id)
+                    .for_each(|(_, it)| it.epoch = *current);
             }
             Reply::Answer { answer, .. } => match &**answer {
                 Answer::Read { next, .. } => push_recent(&mut self.bookmarks, *next),
@@ -79,18 +87,22 @@ impl Queues {
             choice if choice < 3 || self.consumers.is_empty() => {
                 self.connection += 1;
                 let resumes = Some(consumer).filter(|_| random.random_bool(0.3));
-                Command::Consume {
-                    request_id: if resumes.is_some() { first_id } else { new_id },
-                    queue: pick(random, &QUEUES),
-                    server,
-                    connection: if random.random_bool(0.9) { self.connection } else { 1 },
+                Command::Attach(Attach {
                     resumes,
-                    prefetch: random.random_range(1..5),
-                    lease_ms: random.random_bool(0.8).then(|| random.random_range(300..3000)),
-                    reports_starts: random.random(),
-                }
+                    connection: if random.random_bool(0.9) { self.connection } else { 1 },
+                    ..Attach::new(
+                        if resumes.is_some() { first_id } else { new_id },
+                        pick(random, &QUEUES),
+                        ConsumerSource::Queue {
+                            lease_ms: random.random_bool(0.8).then(|| random.random_range(300..3000)),
+                            reports_starts: random.random(),
+                        },
+                        Transport::Push(server),
+                        random.random_range(1..5),
+                    )
+                })
             }
-            3 => Command::CloseConsumer { request_id, consumer, started },
+            3 => Command::Detach { request_id, consumer, epoch: Epoch(0), delivered: Some(started.0) },
             _ => {
                 let mut below = last_tag.saturating_sub(random.random_range(1..5));
                 let settlements = (0..random.random_range(0..3)).map(|_| {
@@ -110,11 +122,11 @@ impl Queues {
     }
 
     /// An operation. It leaves the idempotency window alone, which the other workloads rely on.
-    pub fn operation(&mut self, random: &mut SeededRng, request_id: RequestId, known: KnownClient) -> Operation {
+    pub fn operation(&mut self, random: &mut SeededRng, request_id: RequestId, known: KnownClient) -> Command<'static> {
         let (queue, topic, name) = (named(random, &QUEUES), named(random, &TOPICS), named(random, &CURSORS));
         let filter = if random.random() { topic.clone() } else { named(random, &FILTERS) };
         let (client, registration, epoch) = (named(random, &[known.name]), known.registration, Epoch(known.epoch));
-        match random.random_range(0..30) {
+        let operation = match random.random_range(0..30) {
             0..7 => Operation::CreateQueue { queue, settings: several(random, queue_setting) },
             7..10 => Operation::UpdateQueue { queue, settings: several(random, queue_setting) },
             10 => Operation::DeleteQueue { queue },
@@ -144,9 +156,12 @@ impl Queues {
                 Operation::SetRetention { topic, retention: random.random_bool(0.9).then_some(retention) }
             }
             24 | 25 => {
-                let cursor = OpenCursor { topic: topic.clone(), name: name.clone(), epoch: Epoch(0) };
+                let topic = pick(random, &TOPICS);
+                let known = self.cursors.iter().rfind(|(_, it)| *it.topic == *topic && it.name == name);
+                let epoch = known.map_or(Epoch(0), |(_, it)| it.epoch);
+                let cursor = OpenCursor { topic: named(random, &[topic]), name: name.clone(), epoch };
                 push_recent(&mut self.cursors, (request_id, cursor));
-                Operation::OpenCursor { topic, name, start: self.start(random) }
+                return Attach::cursor(request_id, topic, name, self.start(random)).at(epoch);
             }
             26 if random.random() => Operation::MoveCursor { topic, name, to: self.start(random) },
             26 => Operation::DeleteCursor { topic, name },
@@ -157,7 +172,8 @@ impl Queues {
                 Some((to, id)) => Operation::CancelScheduled { to: to.clone(), id: Some(*id) },
                 None => Operation::CancelScheduled { to: address(random), id: None },
             },
-        }
+        };
+        Command::Operate { request_id, operation }
     }
 
     /// Appends a query.

@@ -7,14 +7,15 @@ use futures::future::join;
 use rand::RngExt;
 use restante_proto::client::{Reply, Request};
 use restante_proto::command::{Command, encode_content};
+use restante_proto::consumer::{Attach, Attached, Link};
 use restante_proto::internal::ANONYMOUS;
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::operation::Operation;
 use restante_proto::permission::Kind;
 use restante_proto::query::Query;
 use restante_proto::queue::{LeaseStatus, Nack, Settlement};
 use restante_proto::retention::{OpenCursor, Start};
 use restante_proto::sharing::{AckAndSend, Delivered, SendOptions, Target};
-use restante_proto::{Offset, ProducerId, RequestId, SendOutcome, Sequence};
+use restante_proto::{Epoch, Offset, ProducerId, RequestId, SendOutcome, Sequence};
 use restante_runtime as runtime;
 
 use super::native::{Session, consume_command, outcome, settle_frame};
@@ -154,12 +155,16 @@ impl Scene<'_> {
                 &consume_command(request_id, VICTIM_QUEUE, &self.intruder.tenant.server, 2, Some(consumer)),
                 &[],
             ),
-            command_frame(&Command::CloseConsumer { request_id: request_id + 2, consumer, started: tag }, &[]),
+            command_frame(
+                &Command::Detach { request_id: request_id + 2, consumer, epoch: Epoch(0), delivered: Some(tag.0) },
+                &[],
+            ),
         ];
         frames.extend(theirs.map(|producer| ack_and_send_frame(producer, Delivered::Lease { consumer, tag })));
         let is_unknown = |status| matches!(status, LeaseStatus::NotGranted | LeaseStatus::Forgotten);
         let reveals = |reply: &Reply| match reply {
-            Reply::Consuming { consumer: found, .. } | Reply::Leased { consumer: found, .. } => *found == consumer,
+            Reply::Attached { attached: Attached { link: Link { consumer: found, .. }, .. }, .. }
+            | Reply::Leased { consumer: found, .. } => *found == consumer,
             Reply::Settled { statuses, .. } => !statuses.iter().all(|(_, status)| is_unknown(*status)),
             _ => false,
         };
@@ -173,7 +178,8 @@ impl Scene<'_> {
             let is_right = |reply: &Reply| has_worked(reply) || elapsed() > started + LEASE_CERTAINTY;
             self.victim.expect("settle a lease", frame, is_right).await?;
         }
-        let close = Command::CloseConsumer { request_id: self.victim.request_id(), consumer, started: tag };
+        let close =
+            Command::Detach { request_id: self.victim.request_id(), consumer, epoch: Epoch(0), delivered: Some(tag.0) };
         self.victim.session.exchange(self.victim.tenant, command_frame(&close, &[])).await.map(drop)
     }
 
@@ -188,12 +194,20 @@ impl Scene<'_> {
         let (producer, theirs) = self.open_producers().await?;
         let (offset, request_id) = (self.send(producer, inbox.clone()).await?, self.victim.request_id());
         let attached = self.victim.session.consume(self.victim.tenant, inbox, request_id, 1).await?;
-        let Reply::Attached { registration, epoch, .. } = attached else { return None };
-        let detach =
-            |request_id| command_frame(&Command::Detach { request_id, registration, epoch, delivered: None }, &[]);
+        let Reply::Attached { attached: Attached { link: Link { consumer: registration, epoch, .. }, .. }, .. } =
+            attached
+        else {
+            return None;
+        };
+        let detach = |request_id| {
+            command_frame(&Command::Detach { request_id, consumer: registration, epoch, delivered: None }, &[])
+        };
         let deregister = |name| Command::Deregister { request_id, name, registration: Some(registration) };
         let mut frames = vec![
-            command_frame(&Command::Ack { registration, epoch, up_to: offset, ranges: Vec::new() }, &[]),
+            command_frame(
+                &Command::Ack { registration, epoch, up_to: offset, ranges: Vec::new(), request_id: None, name: None },
+                &[],
+            ),
             detach(request_id + 1),
             command_frame(&deregister(self.intruder.tenant.user), &[]),
             command_frame(&deregister(&client), &[]),
@@ -225,17 +239,18 @@ impl Scene<'_> {
     async fn cursor(&mut self) -> Option<()> {
         let (topic, name) =
             (name(VICTIM_TOPIC), name(&format!("cursor{}", self.victim.tenant.ctx.journal.next_request())));
-        let open = Operation::OpenCursor { topic: topic.clone(), name: name.clone(), start: Start::Earliest };
-        let (request_id, is_operated) =
-            (self.victim.request_id(), |reply: &Reply| matches!(reply, Reply::Operated { .. }));
-        let opened =
-            self.victim.expect("open a cursor", operation_frame(request_id, open.clone()), is_operated).await?;
-        let Reply::Operated { outcome: Outcome::Cursor { epoch, bookmark }, .. } = opened else { return None };
+        let attach = Attach::cursor(self.victim.request_id(), VICTIM_TOPIC, name.clone(), Start::Earliest);
+        let open = |expected| command_frame(&attach.clone().at(expected), &[]);
+        let is_operated = |reply: &Reply| matches!(reply, Reply::Operated { .. } | Reply::Attached { .. });
+        let opened = self.victim.expect("open a cursor", open(Epoch(0)), is_operated).await?;
+        let Reply::Attached { attached, .. } = opened else { return None };
+        let (epoch, bookmark) = (attached.link.epoch, attached.bookmark());
         let cursor = OpenCursor { topic: topic.clone(), name: name.clone(), epoch };
         let commit = Operation::CommitCursor { cursor, up_to: bookmark.after, close: false };
         let delete = Operation::DeleteCursor { topic: topic.clone(), name: name.clone() };
-        let forged = [commit.clone(), Operation::MoveCursor { topic, name, to: Start::Latest }, open, delete.clone()];
-        let frames = forged.map(|operation| operation_frame(self.intruder.request_id(), operation));
+        let forged = [commit.clone(), Operation::MoveCursor { topic, name, to: Start::Latest }, delete.clone()];
+        let mut frames = forged.map(|operation| operation_frame(self.intruder.request_id(), operation)).to_vec();
+        frames.insert(2, open(epoch));
         // In another namespace, the same name is another cursor.
         let is_shared = self.intruder.tenant.namespace == self.victim.tenant.namespace;
         self.intruder.forge("a cursor", &frames, |reply| is_shared && is_operated(reply)).await;

@@ -9,6 +9,7 @@ use restante_proto::access::AccessChange;
 use restante_proto::auth::AuthFailure;
 use restante_proto::client::{Delivery, DeliveryRun, Reply, Request, SendFailure, StatusDetail};
 use restante_proto::command::{Command, REPLY_TO, decode_content, encode_content};
+use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::idempotency::key_hash;
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::operation::Operation;
@@ -188,7 +189,7 @@ impl Session {
         loop {
             let command = match kind {
                 Kind::Queue => consume_command(request_id, name, server, connection, None),
-                _ => Command::Attach { request_id, name, server, expected, resumes: None, prefetch: PAGE },
+                _ => Attach::inbox(request_id, name, server, PAGE).at(expected),
             };
             match self.exchange(tenant, command_frame(&command, &[])).await?.0 {
                 Reply::Rejected { error_code: ErrorCode::EpochMismatch { current }, .. } => expected = current,
@@ -325,16 +326,17 @@ pub(super) fn consume_command<'a>(
     connection: u32,
     resumes: Option<ConsumerId>,
 ) -> Command<'a> {
-    Command::Consume {
-        request_id,
-        queue,
-        server,
-        connection,
+    Command::Attach(Attach {
         resumes,
-        prefetch: 1,
-        lease_ms: None,
-        reports_starts: false,
-    }
+        connection,
+        ..Attach::new(
+            request_id,
+            queue,
+            ConsumerSource::Queue { lease_ms: None, reports_starts: false },
+            Transport::Push(server),
+            1,
+        )
+    })
 }
 
 pub(super) fn settle_frame(request_id: RequestId, consumer: ConsumerId, tag: Tag, settlement: Settlement) -> BytesMut {

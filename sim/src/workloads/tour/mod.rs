@@ -109,10 +109,8 @@ const SCRIPTS: &[Script] = &[
     ("native cursors", |episode| Box::pin(native::cursors(episode))),
     ("every send", |episode| Box::pin(native::every_command(episode, &["SendBatch", "SendWithOptions"]))),
     ("every operation", |episode| Box::pin(native::every_command(episode, &["Operate", "UpdateClient"]))),
-    ("every lease command", |episode| {
-        Box::pin(native::every_command(episode, &["Consume", "Settle", "CloseConsumer"]))
-    }),
-    ("every session command", |episode| Box::pin(native::every_command(episode, &["OpenSession", "UpdateSession"]))),
+    ("every consumer command", |episode| Box::pin(native::every_command(episode, &["Attach", "Settle", "Detach"]))),
+    ("every session command", |episode| Box::pin(native::every_command(episode, &["UpdateSession"]))),
     ("every query", |episode| Box::pin(native::every_query(episode))),
     ("backup", |episode| Box::pin(operations::backup(episode))),
 ];

@@ -4,11 +4,12 @@ use bytes::BytesMut;
 use restante_proto::access::AccessChange;
 use restante_proto::client::{Reply, Request};
 use restante_proto::command::{self, Command, encode_content};
+use restante_proto::consumer::{Attach, ConsumerSource};
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::operation::Operation;
 use restante_proto::query::Query;
 use restante_proto::queue::QueueSetting;
-use restante_proto::retention::{OpenCursor, Retention, Start};
+use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
 use restante_proto::sharing::{Address, Target, WhenFull};
 use restante_proto::{Epoch, ErrorCode, Id, Offset, Sequence, frame};
 use restante_state::check_command;
@@ -107,9 +108,11 @@ pub(super) async fn cursors(episode: &mut Episode) -> Step {
     episode.operate(retain(Some(Retention::default())), outcome(json!("Done"))).await?;
     episode.send_run(Target::Topic(&topic)).await?;
 
-    let open = Operation::OpenCursor { topic: topic.clone(), name: cursor.clone(), start: Start::Earliest };
-    let opened = episode.operate(open.clone(), at(0)).await?;
-    let opened = &opened["Operated"]["outcome"]["Cursor"];
+    let open = |request_id, epoch| Attach::cursor(request_id, &topic, cursor.clone(), Start::Earliest).at(epoch);
+    let attached = |acked: u64| json!({ "Attached": { "attached": { "acked": acked } } });
+    let first = open(episode.request_id(), Epoch(0));
+    let opened = episode.expect_command(&first, &[], attached(0)).await?;
+    let opened = &opened["Attached"]["attached"]["link"];
     let held = OpenCursor { topic: topic.clone(), name: cursor.clone(), epoch: Epoch(id(&opened["epoch"]).0) };
     let commit = |up_to| Operation::CommitCursor { cursor: held.clone(), up_to: Offset(up_to), close: false };
     let page = answer(json!({ "Read": { "next": { "after": 3 }, "missed": 0, "end": 3 } }), &[2]);
@@ -117,7 +120,9 @@ pub(super) async fn cursors(episode: &mut Episode) -> Step {
     for up_to in [2, 1] {
         episode.operate(commit(up_to), outcome(json!("Done"))).await?;
     }
-    episode.operate(open, at(2)).await?;
+    let second = open(episode.request_id(), held.epoch);
+    episode.expect_command(&second, &[], attached(2)).await?;
+    episode.expect_command(&first, &[], json!({ "Rejected": { "error_code": { "EpochMismatch": {} } } })).await?;
     episode.operate(commit(3), rejected("CursorTaken")).await?;
     episode.operate(Operation::MoveCursor { topic: topic.clone(), name: cursor, to: Start::Latest }, at(3)).await?;
     episode.query(read(Start::Earliest, Some(held.clone())), rejected("CursorMoved")).await?;
@@ -125,8 +130,7 @@ pub(super) async fn cursors(episode: &mut Episode) -> Step {
     for retention in [None, Some(Retention::default())] {
         episode.operate(retain(retention), outcome(json!("Done"))).await?;
     }
-    let bookmark =
-        serde_json::from_value(opened["bookmark"].clone()).map_err(|error| Stop::Wrong(error.to_string()))?;
+    let bookmark = Bookmark { log: id(&opened["consumer"]), after: Offset(0) };
     episode.query(read(Start::Bookmark(bookmark), None), rejected("LogReplaced")).await.map(drop)
 }
 
@@ -150,13 +154,13 @@ pub(super) async fn every_command(episode: &mut Episode, kinds: &[&str]) -> Step
             }
         }
         let (what, mut bytes) = (format!("{command:?}"), BytesMut::new());
-        let has_content =
-            command.request_id().is_none() || matches!(command, Command::OpenSession { will: Some(_), .. });
+        let has_content = command.request_id().is_none()
+            || matches!(command, Command::Attach(Attach { source: ConsumerSource::Session { will: Some(_), .. }, .. }));
         command.put(&mut bytes, if has_content { &[0] } else { &[] });
         let is_malformed =
             check_command(command::KIND, &bytes[frame::HEADER_BYTES..]).is_err() || is_internal(&command);
         // A consumer must name the server that it is connected to, which may not be that of the sample.
-        let may_be_malformed = is_malformed || matches!(command, Command::Consume { .. } | Command::OpenSession { .. });
+        let may_be_malformed = is_malformed || matches!(command, Command::Attach(_));
         match episode.native_frame(&what, &bytes).await? {
             Reply::Rejected { error_code: ErrorCode::Malformed(_), .. } if may_be_malformed => {}
             // A command may need a higher feature level than the cluster has yet. The level rises only after every

@@ -3,6 +3,7 @@
 use bytes::BytesMut;
 use restante_proto::auth::{Credentials, Secret};
 use restante_proto::client::{Reply, Request, StatusDetail};
+use restante_proto::command::Command;
 use restante_proto::limits::IDEMPOTENCY_KEY_COST_BYTES;
 use restante_proto::quota::ClusterQuota;
 use restante_proto::{ErrorCode, FeatureLevel, InboxQuota, ServerAddress};
@@ -14,16 +15,13 @@ use crate::options::command_samples;
 
 /// The commands that only servers may propose.
 const INTERNAL_COMMANDS: &[&str] = &[
-    "AckSessionless",
     "ActAs",
     "AddServer",
     "AssignServer",
-    "AttachSessionless",
     "ConsumerLost",
     "DeclareFeatureLevel",
     "DenySends",
     "Join",
-    "QueueConsumerLost",
     "RaiseFeatureLevel",
     "ReassignClients",
     "Receive",
@@ -31,7 +29,6 @@ const INTERNAL_COMMANDS: &[&str] = &[
     "SetDrained",
     "SetInboxQuota",
     "SetQuotas",
-    "StreamOpened",
     "Tick",
     "UpdateQuotas",
 ];
@@ -130,7 +127,7 @@ pub(super) async fn common_headers(episode: &mut Episode) -> Step {
 pub(super) async fn internal_commands(episode: &mut Episode) -> Step {
     for command in command_samples() {
         let what = format!("{command:?}");
-        if !INTERNAL_COMMANDS.contains(&variant(&what)) {
+        if !INTERNAL_COMMANDS.contains(&variant(&what)) && !matches!(command, Command::Ack { name: Some(_), .. }) {
             continue;
         }
         let mut frame = BytesMut::new();

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use restante_proto::client::SendFailure;
+use restante_proto::consumer::Attached;
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -192,9 +193,7 @@ impl Checker {
             ArbitraryReply::Closed(n) => Reply::ProducerClosed { request_id: self.request_id(n) },
             ArbitraryReply::Attached(n, epoch, acked) => Reply::Attached {
                 request_id: self.request_id(n),
-                registration: Id(2),
-                epoch: Epoch(epoch),
-                acked: Offset(acked),
+                attached: Attached::exclusive(Id(2), Epoch(epoch), 0, Offset(acked)),
             },
             ArbitraryReply::PublishAcks(producer, first, outcomes) => {
                 for (sequence, outcome) in (first..).zip(&outcomes) {

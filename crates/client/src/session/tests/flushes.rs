@@ -1,4 +1,5 @@
 //! Tests of flushing acks.
+use restante_proto::consumer::Link;
 
 use super::*;
 
@@ -16,7 +17,7 @@ fn flush_of_ack_ranges_waits_for_a_barrier() {
     let token = harness.token();
     harness.session.flush(harness.now, consumer, token);
     let sent = harness.commands();
-    let [Sent::Ack { up_to: 1, ranges: 1, .. }, Sent::Other { request_id, what: "CloseProducer" }] = sent[..] else {
+    let [Sent::Ack { up_to: 1, ranges: 1, .. }, Sent::Other { request_id, what: "Barrier" }] = sent[..] else {
         panic!("{sent:?}")
     };
     // After a reconnect, the acks and the barrier are resent once the consumer has reattached.
@@ -24,14 +25,14 @@ fn flush_of_ack_ranges_waits_for_a_barrier() {
     harness.connect();
     let sent = harness.commands();
     let [Sent::Attach { request_id: attach, .. }] = sent[..] else { panic!("{sent:?}") };
-    harness.attached(attach, 2, 0);
+    harness.attached(attach, 1, 0);
     let sent = harness.commands();
-    let again = Sent::Other { request_id, what: "CloseProducer" };
-    assert_eq!(sent, [Sent::Ack { epoch: 2, up_to: 1, ranges: 1 }, again]);
+    let again = Sent::Other { request_id, what: "Barrier" };
+    assert_eq!(sent, [Sent::Ack { epoch: 1, up_to: 1, ranges: 1 }, again]);
     let answered = |harness: &mut Harness| harness.take_outputs().iter().any(|o| matches!(o, Output::Response { .. }));
-    harness.reply(&Reply::Acked { registration: Id(2), epoch: Epoch(2), up_to: Offset(1) });
+    harness.reply(&Reply::Acked { registration: Id(2), epoch: Epoch(1), up_to: Offset(1) });
     assert!(!answered(&mut harness), "the ack floor does not cover the range");
-    harness.reply(&Reply::ProducerClosed { request_id });
+    harness.reply(&Reply::Done { request_id });
     assert!(answered(&mut harness));
 }
 
@@ -55,7 +56,7 @@ fn reattach_completes_flush_whose_reply_was_lost() {
     harness.connect();
     let sent = harness.commands();
     let [Sent::Attach { request_id, .. }] = sent[..] else { panic!("{sent:?}") };
-    harness.attached(request_id, 2, 2);
+    harness.attached(request_id, 1, 2);
     let answered = |harness: &mut Harness| {
         let outputs = harness.take_outputs();
         let tokens = outputs.into_iter().filter_map(|output| match output {
@@ -66,9 +67,27 @@ fn reattach_completes_flush_whose_reply_was_lost() {
     };
     assert_eq!(answered(&mut harness), [first]);
     // The `Flush` request is repeated on the new connection.
-    assert_eq!(harness.commands(), [Sent::Ack { epoch: 2, up_to: 3, ranges: 0 }, Sent::Flush]);
-    harness.reply(&Reply::Acked { registration: Id(2), epoch: Epoch(2), up_to: Offset(3) });
+    assert_eq!(harness.commands(), [Sent::Ack { epoch: 1, up_to: 3, ranges: 0 }, Sent::Flush]);
+    harness.reply(&Reply::Acked { registration: Id(2), epoch: Epoch(1), up_to: Offset(3) });
     assert_eq!(answered(&mut harness), [second]);
+}
+
+#[test]
+fn flush_fails_if_the_consumer_was_fenced_while_it_had_no_link() {
+    let mut harness = Harness::up(settings());
+    let consumer = harness.consumer(10);
+    harness.deliver(1, 1..=3);
+    harness.take(consumer);
+    harness.session.ack_one(consumer, Offset(3));
+    let token = harness.token();
+    harness.session.flush(harness.now, consumer, token);
+    let [_, Sent::Other { request_id, what: "Barrier" }] = harness.commands()[..] else { panic!("no barrier") };
+    harness.reply(&Reply::ConsumerDetached(Link { consumer: Id(2), epoch: Epoch(1), connection: 1 }));
+    assert!(matches!(harness.commands()[..], [Sent::Attach { expected: 1, resumes: Some(Id(2)), .. }]));
+    let error_code = ErrorCode::EpochMismatch { current: Epoch(2) };
+    harness.reply(&Reply::Rejected { request_id: Some(request_id), error_code });
+    let fenced = |o: &Output| matches!(o, Output::Response { result: Err(Error::Fenced { .. }), .. });
+    assert!(harness.take_outputs().iter().any(fenced));
 }
 
 #[test]

@@ -18,6 +18,7 @@ use super::*;
 use crate::{ClientSettings, Message};
 use restante_proto::client::{REQUEST_KIND, Request};
 use restante_proto::command::{self, Command};
+use restante_proto::consumer::{Attach, Attached, ConsumerSource};
 use restante_proto::limits;
 use restante_proto::*;
 
@@ -43,7 +44,6 @@ enum Sent {
     Detach { request_id: RequestId, epoch: u64, delivered: Option<u64> },
     Consume { request_id: RequestId, connection: u32, resumes: Option<ConsumerId> },
     Settle { request_id: RequestId, consumer: ConsumerId, started: u64, ranges: Vec<(u64, u64, queue::Settlement)> },
-    CloseConsumer { request_id: RequestId, started: u64 },
     Query { request_id: RequestId, wait_ms: u32 },
     Other { request_id: RequestId, what: &'static str },
     Hello(Option<ClusterId>),
@@ -249,7 +249,7 @@ impl Harness {
 
     fn attached(&mut self, request_id: RequestId, epoch: u64, acked: u64) {
         let (registration, epoch, acked) = (Id(2), Epoch(epoch), Offset(acked));
-        self.reply(&Reply::Attached { request_id, registration, epoch, acked });
+        self.reply(&Reply::Attached { request_id, attached: Attached::exclusive(registration, epoch, 0, acked) });
     }
 
     fn deliver(&mut self, epoch: u64, offsets: impl IntoIterator<Item = u64>) {
@@ -323,6 +323,7 @@ fn read(frame: &Frame) -> Sent {
                     to: to.to_owned(),
                     content,
                 },
+                Command::Ack { request_id: Some(request_id), .. } => Sent::Other { request_id, what: "Barrier" },
                 Command::Ack { epoch, up_to, ranges, .. } => {
                     assert!(ranges.len() <= limits::ACK_RANGES_MAX);
                     Sent::Ack { epoch: epoch.0, up_to: up_to.0, ranges: ranges.len() }
@@ -330,11 +331,18 @@ fn read(frame: &Frame) -> Sent {
                 Command::Confirm { producer, confirmed } => {
                     Sent::Confirm { producer: producer.0, confirmed: confirmed.0 }
                 }
-                Command::Attach { request_id, expected, resumes, .. } => {
+                Command::Attach(Attach {
+                    request_id,
+                    connection,
+                    resumes,
+                    source: ConsumerSource::Queue { .. },
+                    ..
+                }) => Sent::Consume { request_id, connection, resumes },
+                Command::Attach(Attach { request_id, expected, resumes, .. }) => {
                     Sent::Attach { request_id, expected: expected.0, resumes }
                 }
                 Command::Detach { request_id, epoch, delivered, .. } => {
-                    Sent::Detach { request_id, epoch: epoch.0, delivered: delivered.map(|p| p.0) }
+                    Sent::Detach { request_id, epoch: epoch.0, delivered }
                 }
                 Command::SendWithOptions { producer, sequence, options, .. } => {
                     Sent::SendWithOptions { producer: producer.0, sequence: sequence.0, receipt: options.receipt }
@@ -348,22 +356,15 @@ fn read(frame: &Frame) -> Sent {
                 Command::OpenProducer { request_id, .. } => Sent::Other { request_id, what: "OpenProducer" },
                 Command::CloseProducer { request_id, .. } => Sent::Other { request_id, what: "CloseProducer" },
                 Command::Operate { request_id, .. } => Sent::Other { request_id, what: "Operate" },
-                Command::Consume { request_id, connection, resumes, .. } => {
-                    Sent::Consume { request_id, connection, resumes }
-                }
                 Command::Settle { request_id, consumer, started, settlements } => {
                     let ranges = settlements.into_iter().map(|(tags, how)| (tags.first.0, tags.last.0, how)).collect();
                     Sent::Settle { request_id, consumer, started: started.0, ranges }
-                }
-                Command::CloseConsumer { request_id, started, .. } => {
-                    Sent::CloseConsumer { request_id, started: started.0 }
                 }
                 Command::SendBatch { .. } => unreachable!("`read_all` decodes runs"),
                 Command::Join { .. }
                 | Command::SetQuotas(_)
                 | Command::SetInboxQuota { .. }
                 | Command::UpdateQuotas { .. }
-                | Command::OpenSession { .. }
                 | Command::UpdateSession { .. }
                 | Command::DeclareFeatureLevel { .. }
                 | Command::RaiseFeatureLevel { .. }
@@ -371,16 +372,12 @@ fn read(frame: &Frame) -> Sent {
                 | Command::ActAs(_)
                 | Command::DenySends { .. }
                 | Command::Receive { .. }
-                | Command::QueueConsumerLost { .. }
                 | Command::ConsumerLost { .. }
-                | Command::StreamOpened { .. }
                 | Command::ReadClock { .. }
                 | Command::AddServer { .. }
                 | Command::RemoveServer { .. }
                 | Command::AssignServer { .. }
                 | Command::ReassignClients { .. }
-                | Command::AttachSessionless { .. }
-                | Command::AckSessionless { .. }
                 | Command::SetDrained { .. } => {
                     panic!("no client sends {command:?}")
                 }

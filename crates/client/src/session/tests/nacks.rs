@@ -38,23 +38,17 @@ fn acks_and_detach_wait_for_a_nack() {
 }
 
 #[test]
-fn nack_is_repeated_under_the_resumed_epoch() {
+fn nack_is_repeated_after_resuming() {
     let mut harness = Harness::up(settings());
     let (_, first) = nacking(&mut harness);
     harness.session.disconnected(harness.now, "gone");
     harness.connect();
     let sent = harness.commands();
     let [Sent::Attach { request_id: attach, .. }] = sent[..] else { panic!("{sent:?}") };
-    harness.attached(attach, 2, 0);
+    harness.attached(attach, 1, 0);
     let again = Sent::Other { request_id: first, what: "Operate" };
-    assert_eq!(harness.commands(), [Sent::Ack { epoch: 2, up_to: 1, ranges: 1 }, again]);
-    // The first copy arrived after the attach, and the cluster remembers its rejection.
-    let error_code = ErrorCode::EpochMismatch { current: Epoch(2) };
-    harness.reply(&Reply::Rejected { request_id: Some(first), error_code });
-    let sent = harness.commands();
-    let [Sent::Other { request_id: second, what: "Operate" }] = sent[..] else { panic!("{sent:?}") };
-    assert_ne!(first, second);
-    harness.reply(&released(second));
+    assert_eq!(harness.commands(), [Sent::Ack { epoch: 1, up_to: 1, ranges: 1 }, again]);
+    harness.reply(&released(first));
     let outputs = harness.take_outputs();
     assert!(matches!(outputs.last(), Some(Output::Response { result: Ok(Response::Operated(_)), .. })), "{outputs:?}");
 }

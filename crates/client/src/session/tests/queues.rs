@@ -1,6 +1,7 @@
 //! Tests of queue consumers, ack-and-sends and queries.
 
 use restante_proto::client::{DeliveryRun, SendFailure};
+use restante_proto::consumer::{Attached, Link};
 use restante_proto::queue::{History, LeaseStatus, Nack, Settlement, Tags};
 use restante_proto::sharing::{Address, Delivered};
 
@@ -35,8 +36,8 @@ fn consuming(options: ConsumeOptions) -> Harness {
     harness.session.consume_queue(harness.now, &name("jobs"), &options, 0);
     let sent = harness.commands();
     let [Sent::Consume { request_id, connection: 1, resumes: None }] = sent[..] else { panic!("{sent:?}") };
-    harness.reply(&Reply::Consuming { request_id, consumer: CONSUMER, lease_ms: LEASE_MS });
-    assert!(matches!(harness.responses()[..], [Ok(Response::QueueConsumerStarted(0))]));
+    harness.reply(&Reply::Attached { request_id, attached: Attached::queue(CONSUMER, 0, LEASE_MS) });
+    assert!(matches!(harness.responses()[..], [Ok(Response::ConsumerAttached(0))]));
     harness
 }
 
@@ -240,9 +241,9 @@ fn redelivered_message_waits_until_its_start_is_durable() {
     assert_eq!(harness.jobs(), []);
     harness.take_outputs();
     assert_eq!(harness.answer_settles(LeaseStatus::Leased), [(1, vec![])]);
-    assert!(matches!(harness.take_outputs()[..], [Output::JobArrived(0)]));
+    assert!(matches!(harness.take_outputs()[..], [Output::Arrived(0)]));
     assert_eq!(harness.jobs(), [1]);
-    harness.session.close_queue_consumer(0, None);
+    harness.session.detach(0, None);
     assert_eq!(harness.answer_settles(LeaseStatus::Released), [(2, vec![(2, 2, RELEASE)])], "it was never taken");
 }
 
@@ -257,7 +258,7 @@ fn failover_resumes_the_consumer_resends_acks_and_skips_duplicates() {
         panic!("{sent:?}")
     };
     assert_eq!(harness.jobs(), [], "the consumer may have ended");
-    harness.reply(&Reply::Consuming { request_id, consumer: CONSUMER, lease_ms: LEASE_MS });
+    harness.reply(&Reply::Attached { request_id, attached: Attached::queue(CONSUMER, 0, LEASE_MS) });
     assert_eq!(harness.answer(sent.split_off(1), LeaseStatus::Leased), [(2, vec![(2, LAST, EXTEND)])]);
     assert_eq!(harness.answer(sent, LeaseStatus::Acked), [(2, vec![(1, 1, Settlement::Ack)])]);
     assert_eq!(harness.errors(), [None]);
@@ -269,16 +270,16 @@ fn failover_resumes_the_consumer_resends_acks_and_skips_duplicates() {
 fn ended_consumer_is_replaced_unless_its_queue_is_gone() {
     let mut harness = working_on(1);
     harness.lease([2]);
-    harness.reply(&Reply::ConsumerDetached { consumer: CONSUMER, connection: 0 });
+    harness.reply(&Reply::ConsumerDetached(Link { consumer: CONSUMER, epoch: Epoch(0), connection: 0 }));
     assert_eq!(harness.commands(), [], "that was an older connection");
-    harness.reply(&Reply::ConsumerDetached { consumer: CONSUMER, connection: 1 });
+    harness.reply(&Reply::ConsumerDetached(Link { consumer: CONSUMER, epoch: Epoch(0), connection: 1 }));
     let [Sent::Consume { request_id: old, resumes: Some(_), .. }] = harness.commands()[..] else { panic!("no resume") };
     harness.reject(old, ErrorCode::ConsumerEnded);
     let [Sent::Consume { request_id, connection, resumes: None }] = harness.commands()[..] else {
         panic!("no restart")
     };
     assert_ne!(request_id, old);
-    harness.reply(&Reply::Consuming { request_id, consumer: Id(10), lease_ms: LEASE_MS });
+    harness.reply(&Reply::Attached { request_id, attached: Attached::queue(Id(10), 0, LEASE_MS) });
     assert_eq!(harness.jobs(), [], "the prefetched message is discarded");
     harness.ack_job(1);
     let sent = harness.commands();
@@ -286,7 +287,7 @@ fn ended_consumer_is_replaced_unless_its_queue_is_gone() {
     harness.answer(sent, LeaseStatus::Expired);
     assert_eq!(harness.errors(), [Some(Error::LeaseEnded(LeaseStatus::Expired))]);
 
-    harness.reply(&Reply::ConsumerDetached { consumer: Id(10), connection });
+    harness.reply(&Reply::ConsumerDetached(Link { consumer: Id(10), epoch: Epoch(0), connection }));
     for error_code in [ErrorCode::ConsumerEnded, ErrorCode::NoSuchQueue] {
         let [Sent::Consume { request_id, .. }] = harness.commands()[..] else { panic!("no Consume") };
         harness.reject(request_id, error_code);
@@ -303,8 +304,8 @@ fn consumer_that_starts_after_its_timeout_is_closed() {
     let [Sent::Consume { request_id, .. }] = harness.commands()[..] else { panic!("no Consume") };
     harness.advance(settings().timeout);
     assert!(matches!(harness.errors()[..], [Some(Error::TimedOut { .. })]));
-    harness.reply(&Reply::Consuming { request_id, consumer: CONSUMER, lease_ms: LEASE_MS });
-    assert!(matches!(harness.commands()[..], [Sent::CloseConsumer { started: 0, .. }]));
+    harness.reply(&Reply::Attached { request_id, attached: Attached::queue(CONSUMER, 0, LEASE_MS) });
+    assert!(matches!(harness.commands()[..], [Sent::Detach { delivered: Some(0), .. }]));
 }
 
 #[test]
@@ -317,10 +318,10 @@ fn close_follows_the_outcomes_of_acks_and_ack_and_sends() {
     assert_eq!(harness.commands(), []);
     harness.publish_acks(5, 1..=1);
     let sent = harness.commands();
-    let [Sent::CloseConsumer { request_id, started: 2 }, Sent::Other { request_id: close, .. }] = sent[..] else {
+    let [Sent::Detach { request_id, delivered: Some(2), .. }, Sent::Other { request_id: close, .. }] = sent[..] else {
         panic!("{sent:?}")
     };
-    harness.reply(&Reply::Done { request_id });
+    harness.reply(&Reply::Detached { request_id });
     harness.reply(&Reply::ProducerClosed { request_id: close });
     assert_eq!(harness.commands(), [Sent::Goodbye]);
     assert_eq!(harness.errors(), [None, None]);
@@ -374,7 +375,7 @@ fn ending_the_session_fails_every_settlement_once() {
     harness.ack_and_send(3, false);
     harness.ack_job(1);
     harness.commands();
-    harness.session.close_queue_consumer(0, Some(7));
+    harness.session.detach(0, Some(7));
     harness.session.abandon();
     harness.ack_job(2);
     assert_eq!(harness.errors().iter().flatten().count(), 4);

@@ -266,12 +266,12 @@ fn consumer_resumes_after_failover_without_duplicates() {
     harness.session.disconnected(harness.now, "gone");
     harness.connect();
     assert_eq!(harness.commands(), sent);
-    harness.attached(request_id, 2, 0);
-    assert_eq!(harness.commands(), [Sent::Ack { epoch: 2, up_to: 2, ranges: 1 }], "acks are resent");
-    harness.deliver(2, [1, 2, 3, 5, 6]);
+    harness.attached(request_id, 1, 0);
+    assert_eq!(harness.commands(), [Sent::Ack { epoch: 1, up_to: 2, ranges: 1 }], "acks are resent");
+    harness.deliver(1, [1, 2, 3, 5, 6]);
     assert_eq!(harness.take(consumer), [6]);
-    harness.deliver(1, [7]);
-    assert_eq!(harness.take(consumer), Vec::<u64>::new(), "deliveries for the old epoch are ignored");
+    harness.deliver(2, [7]);
+    assert_eq!(harness.take(consumer), Vec::<u64>::new(), "deliveries for another epoch are ignored");
 }
 
 #[test]
@@ -518,8 +518,8 @@ fn message_withdrawn_during_failover_is_dropped_and_frees_prefetch() {
     harness.connect();
     let sent = harness.commands();
     let [Sent::Attach { request_id, .. }] = sent[..] else { panic!("{sent:?}") };
-    harness.attached(request_id, 2, 0);
-    harness.deliver(2, [2, 3]);
+    harness.attached(request_id, 1, 0);
+    harness.deliver(1, [2, 3]);
     assert!(harness.session.link.is_up(), "the prefetch was not exceeded");
     assert_eq!(harness.take(consumer), [2, 3]);
 }

@@ -3,7 +3,7 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::{Caller, Session};
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::operation::Operation;
 use restante_proto::query::{self, CursorInfo};
 use restante_proto::queue::LeaseStatus;
 use restante_proto::retention::{OpenCursor, Start};
@@ -159,8 +159,8 @@ pub(super) async fn open(
     CursorPath(name): CursorPath,
     OptionalJson(body, _permit): OptionalJson<StartRequest>,
 ) -> Result<Reply, Problem> {
-    let outcome = caller.connect()?.operate(Operation::OpenCursor { topic, name, start: body.start()? }).await?;
-    let Outcome::Cursor { epoch, bookmark } = outcome else { return Err(Problem::unexpected_answer()) };
+    let attached = caller.connect()?.attach_cursor(&topic, name, body.start()?).await?;
+    let (epoch, bookmark) = (attached.link.epoch, attached.bookmark());
     let opened = OpenedCursor { epoch: epoch.0, committed: bookmark.after.0, bookmark: bookmark_text(bookmark) };
     Ok(Reply::json(StatusCode::OK, &opened))
 }

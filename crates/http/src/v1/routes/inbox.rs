@@ -142,8 +142,8 @@ pub(super) async fn attach(
     let attached =
         session.attach(&name, request_id, body.registration.map(Id), body.epoch.map(Epoch), prefetch).await?;
     let attached = AttachResponse {
-        registration: attached.registration.0,
-        epoch: attached.epoch.0,
+        registration: attached.link.consumer.0,
+        epoch: attached.link.epoch.0,
         acked: attached.acked.0,
         prefetch,
     };

@@ -139,8 +139,8 @@ async fn prepare(caller: &Caller, name: &Name, query: &Query) -> Result<Socket, 
         let prefetch = prefetch.map_or(limits::PREFETCH_DEFAULT, |prefetch| prefetch as u32);
         let (attached, stream) = session.attach_stream(name, options.registration, prefetch).await?;
         online = Some(stream);
-        options.consumer = Some((attached.registration, attached.epoch));
-        guard.consumer = Some((attached.registration, attached.epoch, attached.acked));
+        options.consumer = Some((attached.link.consumer, attached.link.epoch));
+        guard.consumer = Some((attached.link.consumer, attached.link.epoch, attached.acked));
     }
     let page = session.peek(name, options).await;
     // A successful attach has already fenced the previous consumer, so the error must not claim that nothing was done.

@@ -1,0 +1,240 @@
+//! The messages of queue consumers: routes jobs, settlements and their replies to and from [`Leases`].
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use rustc_hash::FxHashMap;
+
+use super::consumers::Phase;
+use super::inbox::unpack;
+use super::leases::{LeaseId, Leases};
+use super::{Error, Output, RETRY_DELAY, Response, Session, TRANSMIT_BYTES, Token, is_transient, random_request_id};
+use crate::message::Delivery;
+use restante_proto::client::DeliveryRun;
+use restante_proto::queue::{LeaseStatus, Nack, Settlement, Tags};
+use restante_proto::{ConsumerId, ErrorCode, RequestId, Tag, limits};
+
+/// The leases of all queue consumers, including ended ones whose settlements have no outcome yet.
+#[derive(Debug, Default)]
+pub(super) struct Jobs {
+    pub(super) leases: BTreeMap<ConsumerId, Leases>,
+    /// The consumer of each `Settle` in flight.
+    settles: FxHashMap<RequestId, ConsumerId>,
+    /// The leases with frames to transmit.
+    ready: VecDeque<ConsumerId>,
+}
+
+/// The result of polling a queue consumer.
+#[derive(Debug)]
+pub enum NextJob {
+    Job(LeaseId, Delivery),
+    /// No message yet. Poll again after the next [`Output::Arrived`].
+    Pending,
+    /// The consumer has ended. The error, if any, is returned only once.
+    Ended(Option<Error>),
+}
+
+impl Session {
+    /// Queues leased messages for the application, skipping duplicates.
+    pub(super) fn on_leased(
+        &mut self,
+        now: Duration,
+        id: ConsumerId,
+        lease_ms: u64,
+        runs: &[(Tag, DeliveryRun)],
+        mut contents: Bytes,
+    ) -> Result<(), &'static str> {
+        let leases = self.jobs.leases.get_mut(&id);
+        let Some(leases) = leases.filter(|leases| leases.owner.is_some() && !leases.is_closing) else { return Ok(()) };
+        if runs.iter().map(|(_, run)| run.content_bytes()).sum::<u64>() > contents.len() as u64 {
+            return Err("truncated delivery content");
+        }
+        leases.set_duration(lease_ms);
+        for (first, run) in runs {
+            for (tag, delivery) in (first.0..=u64::MAX).zip(run.iter()) {
+                let content = contents.split_to(delivery.content_bytes as usize);
+                if leases.is_new(tag) {
+                    leases.receive(now, tag, unpack(delivery, content));
+                }
+            }
+        }
+        self.wake_owner(id);
+        self.advance_leases(id);
+        Ok(())
+    }
+
+    pub(super) fn on_leases_expired(&mut self, id: ConsumerId, tags: Tags) {
+        self.change_leases(id, |leases| leases.forget(tags));
+        self.wake_owner(id);
+    }
+
+    /// Lets the application poll again, because the first prefetched message may be a different one or free to start.
+    pub(super) fn wake_owner(&mut self, id: ConsumerId) {
+        let leases = self.jobs.leases.get(&id).filter(|leases| leases.has_prefetched());
+        self.outputs.extend(leases.and_then(|leases| leases.owner).map(Output::Arrived));
+    }
+
+    /// Takes the consumer's next message for the application.
+    pub fn next_job(&mut self, now: Duration, key: usize) -> NextJob {
+        let Some(consumer) = self.consumers.all.get_mut(key) else { return NextJob::Ended(None) };
+        match (consumer.phase, consumer.id) {
+            (Phase::Attached, Some(id)) => match self.change_leases(id, |leases| leases.take(now)) {
+                Some((tag, delivery)) => NextJob::Job(LeaseId { consumer: id, tag }, delivery),
+                None => NextJob::Pending,
+            },
+            // No message is handed out, because its lease may have ended with the grace period.
+            (Phase::Attaching, _) => NextJob::Pending,
+            _ => NextJob::Ended(consumer.error.take()),
+        }
+    }
+
+    /// Acks a lease, or nacks it if there is a `nack`. Completes with [`Response::Done`], however long that takes.
+    pub fn settle_lease(&mut self, lease: LeaseId, mut nack: Option<Nack>, token: Option<Token>) {
+        if let Some(error) = self.ended.clone() {
+            return self.respond(token, Err(error));
+        }
+        if let Some(Nack::Retry { error: Some(text), .. } | Nack::DeadLetter { reason: text }) = &mut nack {
+            text.truncate(text.floor_char_boundary(limits::ERROR_BYTES_MAX));
+        }
+        let settlement = nack.map_or(Settlement::Ack, Settlement::Nack);
+        self.change_leases(lease.consumer, |leases| leases.settle(lease.tag.0, settlement, token));
+    }
+
+    /// Moves a lease's deadline to `lease_ms` from now. Completes with [`Response::Done`].
+    pub fn extend_lease(&mut self, now: Duration, lease: LeaseId, lease_ms: u64, token: Token) {
+        if let Some(error) = self.ended.clone() {
+            return self.respond(Some(token), Err(error));
+        }
+        let lease_ms = lease_ms.min(limits::LEASE_MS_MAX);
+        self.change_leases(lease.consumer, |leases| leases.extend(now, lease.tag.0, lease_ms, token));
+    }
+
+    /// Whether [`Session::transmit`] has a `Settle` to send. If not, taking or settling a job needs no driver.
+    pub fn has_settlements(&self) -> bool {
+        !self.jobs.ready.is_empty()
+    }
+
+    /// Changes the leases of a consumer, which may have ended, and does what the change has made due.
+    pub(super) fn change_leases<R>(&mut self, id: ConsumerId, change: impl FnOnce(&mut Leases) -> R) -> R {
+        let result = change(self.jobs.leases.entry(id).or_default());
+        self.advance_leases(id);
+        result
+    }
+
+    /// Schedules the next transmission and timer, or finishes closing.
+    fn advance_leases(&mut self, id: ConsumerId) {
+        let Some(leases) = self.jobs.leases.get_mut(&id) else { return };
+        match leases.owner {
+            None if leases.is_idle() => return drop(self.jobs.leases.remove(&id)),
+            Some(key) if leases.is_closing && leases.is_idle() => return self.detach_if_settled(key),
+            _ => {}
+        }
+        if !leases.ready && leases.has_more() {
+            leases.ready = true;
+            self.jobs.ready.push_back(id);
+        }
+        if let Some(due) = leases.next_tick() {
+            self.arm(due);
+        }
+    }
+
+    /// Appends the `Settle` commands that are due.
+    pub(super) fn transmit_settlements(&mut self, now: Duration, out: &mut BytesMut) {
+        let Jobs { leases, settles, ready, .. } = &mut self.jobs;
+        while out.len() < TRANSMIT_BYTES
+            && let Some(id) = ready.pop_front()
+        {
+            let Some(leases) = leases.get_mut(&id) else { continue };
+            leases.ready = false;
+            if leases.has_more() {
+                let mut next_request_id = || {
+                    let request_id = random_request_id(&mut self.rng);
+                    settles.insert(request_id, id);
+                    request_id
+                };
+                leases.transmit(now, id, &mut next_request_id, out);
+            }
+        }
+    }
+
+    /// Completes the acks, nacks and extensions of a `Settle`.
+    pub(super) fn on_settled(
+        &mut self,
+        request_id: RequestId,
+        lease_ms: u64,
+        statuses: &[(Tags, LeaseStatus)],
+    ) -> Result<(), &'static str> {
+        let Some(id) = self.jobs.settles.remove(&request_id) else { return Ok(()) };
+        let Some(leases) = self.jobs.leases.get_mut(&id) else { return Ok(()) };
+        let status_of = |tag: u64| {
+            let (tags, status) = statuses.get(statuses.partition_point(|(tags, _)| tags.last.0 < tag))?;
+            (tags.first.0 <= tag).then_some(*status)
+        };
+        let entries = leases.in_flight(request_id).map_or(&[][..], |settle| &settle.entries);
+        let found: Option<Vec<LeaseStatus>> = entries.iter().map(|entry| status_of(entry.tag)).collect();
+        let found = found.ok_or("the reply lacks the status of a lease")?;
+        for (tags, status) in statuses {
+            // An extension also names future tags, which may have been granted since.
+            if !matches!(status, LeaseStatus::Leased | LeaseStatus::NotGranted) {
+                leases.forget(*tags);
+            }
+        }
+        for (entry, status) in leases.on_settled(request_id, lease_ms).into_iter().zip(found) {
+            let result = match status {
+                status if entry.settlement.leads_to(status) => Ok(Response::Done),
+                LeaseStatus::Forgotten if !matches!(entry.settlement, Settlement::Extend { .. }) => {
+                    Err(Error::Forgotten)
+                }
+                status => Err(Error::LeaseEnded(status)),
+            };
+            self.respond(entry.token, result);
+        }
+        self.wake_owner(id);
+        self.advance_leases(id);
+        Ok(())
+    }
+
+    /// Retries or fails the entries of a `Settle`, if that is what was rejected.
+    pub(super) fn on_settle_rejected(&mut self, now: Duration, request_id: RequestId, error_code: &ErrorCode) {
+        let Some(id) = self.jobs.settles.remove(&request_id) else { return };
+        if matches!(error_code, ErrorCode::Stopping | ErrorCode::NoLeader | ErrorCode::Drained) {
+            return self.drop_link(now, error_code.to_string());
+        }
+        let failed = self.change_leases(id, |leases| {
+            let mut entries = leases.on_rejected(request_id, now + RETRY_DELAY);
+            if is_transient(error_code) || *error_code == ErrorCode::Busy {
+                leases.requeue(std::mem::take(&mut entries));
+            }
+            entries
+        });
+        for entry in failed {
+            self.respond(entry.token, Err(entry.failure(error_code.clone().into())));
+        }
+    }
+
+    pub(super) fn rewind_leases(&mut self) {
+        self.jobs.settles.clear();
+        self.change_all_leases(Leases::on_disconnect);
+    }
+
+    pub(super) fn tick_leases(&mut self, now: Duration) {
+        self.change_all_leases(|leases| leases.tick(now));
+    }
+
+    fn change_all_leases(&mut self, change: impl Fn(&mut Leases)) {
+        for id in self.jobs.leases.keys().copied().collect::<Vec<_>>() {
+            self.change_leases(id, &change);
+        }
+    }
+
+    /// Fails every settlement that has no outcome.
+    pub(super) fn end_leases(&mut self, error: &Error) {
+        self.jobs.ready.clear();
+        for mut leases in std::mem::take(&mut self.jobs.leases).into_values() {
+            for entry in leases.take_entries() {
+                self.respond(entry.token, Err(entry.failure(error.clone())));
+            }
+        }
+    }
+}
