@@ -136,7 +136,7 @@ async fn pipelined_sends_survive_dropped_connections_and_a_killed_server() {
     let replica = cluster.replica.lock();
     assert!(replica.machine.duplicates() > 0, "some sends were retried");
     assert_eq!((view.acked.0, replica.detached_at.map(|offset| offset.0)), (20_000, Some(20_000)));
-    assert!(view.epoch.0 >= 3, "the consumer reattached after each failover");
+    assert_eq!(view.epoch.0, 1, "the consumer resumed after each failover");
     assert!(replica.acks < 10_000, "acks are coalesced: {}", replica.acks);
 }
 

@@ -318,7 +318,7 @@ fn close_follows_the_outcomes_of_acks_and_ack_and_sends() {
     assert_eq!(harness.commands(), []);
     harness.publish_acks(5, 1..=1);
     let sent = harness.commands();
-    let [Sent::Detach { request_id, delivered: Some(2), .. }, Sent::Other { request_id: close, .. }] = sent[..] else {
+    let [Sent::Other { request_id: close, .. }, Sent::Detach { request_id, delivered: Some(2), .. }] = sent[..] else {
         panic!("{sent:?}")
     };
     harness.reply(&Reply::Detached { request_id });
