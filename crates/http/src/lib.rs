@@ -24,4 +24,4 @@ mod transport;
 mod v1;
 
 pub use self::connection::serve;
-pub use self::v1::{Cluster as ClusterJson, openapi_document};
+pub use self::v1::{Cluster as ClusterJson, OPENAPI_DOCUMENT};

@@ -43,7 +43,7 @@ pub(super) fn all() -> BTreeSet<String> {
 
 impl Api {
     fn derive() -> Self {
-        let document = restante_http::openapi_document().and_then(|text| serde_json::from_str::<Value>(&text));
+        let document = serde_json::from_str::<Value>(restante_http::OPENAPI_DOCUMENT);
         let document = document.expect("the OpenAPI document is valid JSON");
         let mut api = Self::default();
         for (path, item) in members(&document["paths"]) {

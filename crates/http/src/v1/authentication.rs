@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn no_documented_operation_is_public() {
-        let document: serde_json::Value = serde_json::from_str(&crate::openapi_document().unwrap()).unwrap();
+        let document: serde_json::Value = serde_json::from_str(crate::OPENAPI_DOCUMENT).unwrap();
         for route in document["paths"].as_object().unwrap().keys().map(String::as_str).chain(["/metrics", ""]) {
             assert!(!is_public(route), "{route}");
         }

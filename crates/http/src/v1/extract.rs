@@ -1,17 +1,91 @@
 //! Extractors of `/v1`. Unlike axum's own, they fail with a [`Problem`] and charge bodies to the buffer budget.
 
-use axum::extract::{FromRequest, FromRequestParts, RawPathParams, Request};
+use axum::Extension;
+use axum::extract::rejection::RawPathParamsRejection;
+use axum::extract::{FromRequestParts as _, RawPathParams, Request};
 use axum::http::request::Parts;
 use restante_proto::auth::TokenId;
 use restante_proto::{Id, Name, NameKind, Offset, ProducerId, Sequence, limits};
 use serde::de::DeserializeOwned;
 
+use super::headers::Trace;
 use super::model::Lease;
 use super::problem::Problem;
-use super::query::INTEGER_MAX;
+use super::query::{INTEGER_MAX, Query};
+use super::strict::parse_object;
 use crate::transport::budget::{self, BufferPermit};
 use crate::transport::context::Context;
 use crate::transport::guard;
+
+/// The decoded parameters of a request's path.
+pub(super) type PathParameters = Result<RawPathParams, RawPathParamsRejection>;
+
+/// The body that a handler takes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BodyKind {
+    Unread,
+    Raw,
+    Json,
+}
+
+/// A request that has arrived as far as its handler needs it, so that extractors do not wait.
+pub(super) struct Input {
+    head: Parts,
+    parameters: PathParameters,
+    body: Vec<u8>,
+    permit: BufferPermit,
+}
+
+impl Input {
+    pub async fn read(request: Request, kind: BodyKind) -> Result<Self, Problem> {
+        let (mut head, body) = request.into_parts();
+        let parameters = RawPathParams::from_request_parts(&mut head, &()).await;
+        if kind == BodyKind::Json {
+            guard::check_content_type(&head)?;
+        }
+        let (body, permit) = match kind {
+            BodyKind::Unread => (Vec::new(), None),
+            BodyKind::Raw | BodyKind::Json => budget::read_body(&Context::of(&head).broker, body).await?,
+        };
+        Ok(Self { head, parameters, body, permit })
+    }
+}
+
+/// An argument of a handler.
+pub(super) trait Extract: Sized {
+    const BODY: BodyKind = BodyKind::Unread;
+
+    fn extract(input: &mut Input) -> Result<Self, Problem>;
+}
+
+impl<T: Clone + Send + Sync + 'static> Extract for Extension<T> {
+    fn extract(input: &mut Input) -> Result<Self, Problem> {
+        Ok(Self(input.head.extensions.get().cloned().expect("the middleware adds the context and the caller")))
+    }
+}
+
+impl Extract for Parts {
+    fn extract(input: &mut Input) -> Result<Self, Problem> {
+        Ok(input.head.clone())
+    }
+}
+
+impl Extract for Query {
+    fn extract(input: &mut Input) -> Result<Self, Problem> {
+        Ok(Self::from_uri(&input.head.uri))
+    }
+}
+
+impl Extract for Trace {
+    fn extract(input: &mut Input) -> Result<Self, Problem> {
+        Ok(Self::of(&input.head.headers))
+    }
+}
+
+fn path_parameter<'a>(parameters: &'a PathParameters, name: &str) -> Result<&'a str, Problem> {
+    let found = parameters.as_ref().map_err(invalid_name)?.iter().find(|(known, _)| *known == name);
+    found.map(|(_, text)| text).ok_or_else(Problem::no_such_path)
+}
 
 /// Defines an extractor that parses the path parameter `$parameter` with `$parse`.
 macro_rules! path_extractor {
@@ -19,14 +93,16 @@ macro_rules! path_extractor {
         #[doc = concat!("The path parameter `", $parameter, "`.")]
         pub(super) struct $extractor(pub $value);
 
-        impl<S: Send + Sync> FromRequestParts<S> for $extractor {
-            type Rejection = Problem;
-
-            async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
-                let parameters = RawPathParams::from_request_parts(parts, state).await.map_err(invalid_name)?;
-                let (_, text) =
-                    parameters.iter().find(|(name, _)| *name == $parameter).ok_or_else(Problem::no_such_path)?;
+        impl $extractor {
+            pub fn parse(parameters: &PathParameters) -> Result<Self, Problem> {
+                let text = path_parameter(parameters, $parameter)?;
                 $parse(text).map(Self).map_err(|problem: Problem| problem.at($parameter))
+            }
+        }
+
+        impl Extract for $extractor {
+            fn extract(input: &mut Input) -> Result<Self, Problem> {
+                Self::parse(&input.parameters)
             }
         }
     };
@@ -86,87 +162,51 @@ fn parse_sequence(text: &str) -> Result<Sequence, Problem> {
 /// A request body of any content type, and its share of the buffer budget.
 pub(super) struct RawBody(pub Vec<u8>, pub BufferPermit);
 
-impl<S: Send + Sync> FromRequest<S> for RawBody {
-    type Rejection = Problem;
+impl Extract for RawBody {
+    const BODY: BodyKind = BodyKind::Raw;
 
-    async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
-        let (head, body) = request.into_parts();
-        let (bytes, permit) = budget::read_body(&Context::of(&head).broker, body).await?;
-        Ok(Self(bytes, permit))
+    fn extract(input: &mut Input) -> Result<Self, Problem> {
+        Ok(Self(std::mem::take(&mut input.body), input.permit.take()))
     }
 }
 
 /// A parsed JSON body and its share of the buffer budget.
 pub(super) struct Json<T>(pub T, pub BufferPermit);
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Json<T> {
-    type Rejection = Problem;
+impl<T: DeserializeOwned> Extract for Json<T> {
+    const BODY: BodyKind = BodyKind::Json;
 
-    async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
-        let (head, body) = request.into_parts();
-        guard::check_content_type(&head)?;
-        let (bytes, permit) = budget::read_body(&Context::of(&head).broker, body).await?;
-        Ok(Self(parse_json(&bytes)?, permit))
+    fn extract(input: &mut Input) -> Result<Self, Problem> {
+        Ok(Self(parse_json(&input.body)?, input.permit.take()))
     }
 }
 
 /// Like [`Json`], for a type whose fields are all optional: an empty body counts as `{}`.
 pub(super) struct OptionalJson<T>(pub T, pub BufferPermit);
 
-impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for OptionalJson<T> {
-    type Rejection = Problem;
+impl<T: DeserializeOwned> Extract for OptionalJson<T> {
+    const BODY: BodyKind = BodyKind::Json;
 
-    async fn from_request(request: Request, _: &S) -> Result<Self, Problem> {
-        let (head, body) = request.into_parts();
-        guard::check_content_type(&head)?;
-        let (bytes, permit) = budget::read_body(&Context::of(&head).broker, body).await?;
-        Ok(Self(parse_json(if bytes.trim_ascii().is_empty() { b"{}" } else { &bytes })?, permit))
+    fn extract(input: &mut Input) -> Result<Self, Problem> {
+        let body: &[u8] = if input.body.trim_ascii().is_empty() { b"{}" } else { &input.body };
+        Ok(Self(parse_json(body)?, input.permit.take()))
     }
 }
 
 /// Parses a JSON request body.
 pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
+    check_value_count(body)?;
+    parse_object(body)
+}
+
+fn check_value_count(body: &[u8]) -> Result<(), Problem> {
     if !has_few_values(body, limits::JSON_VALUES_MAX) {
         return Err(Problem::invalid(format!(
             "the request body has more than {} JSON values; send a large payload as the body itself",
             limits::JSON_VALUES_MAX
         )));
     }
-    parse_object(body)
-}
-
-/// Parses a JSON object, and names the field at fault. The caller limits the number of values that `T` keeps.
-pub(super) fn parse_object<T: DeserializeOwned>(json: &[u8]) -> Result<T, Problem> {
-    // serde would also accept an array, taking its elements as the fields in order.
-    if json.iter().find(|byte| !byte.is_ascii_whitespace()) != Some(&b'{') {
-        return Err(Problem::invalid("the request body must be a JSON object"));
-    }
-    // Tracking the path costs time, so only a failure is parsed again with it.
-    serde_json::from_slice(json).map_err(|error| {
-        let tracked = serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(json));
-        match tracked.err().filter(|_| error.is_data()) {
-            Some(tracked) => field_problem(tracked.path(), &error),
-            None => Problem::invalid(format!("the request body is not valid JSON: {error}")),
-        }
-    })
-}
-
-fn field_problem(path: &serde_path_to_error::Path, error: &serde_json::Error) -> Problem {
-    let text = error.to_string();
-    let reason = text.rsplit_once(" at line ").map_or(text.as_str(), |(reason, _)| reason);
-    // For these errors, serde has the field's name only in its text.
-    let prefixes = ["missing field `", "unknown field `", "duplicate field `"];
-    let named = prefixes.iter().find_map(|prefix| reason.strip_prefix(prefix)?.split('`').next());
-    let field = match (path.iter().next_back(), named) {
-        (None, named) => named.unwrap_or_default().to_owned(),
-        (Some(last), Some(name)) if last.to_string() != name => format!("{path}.{name}"),
-        (Some(_), _) => path.to_string(),
-    };
-    if field.is_empty() {
-        Problem::invalid(reason)
-    } else {
-        Problem::invalid(format!("`{field}`: {reason}")).at(&field)
-    }
+    Ok(())
 }
 
 /// Returns whether `json` has at most about `max` values. A three-byte value can take a hundred times that once parsed.
@@ -208,6 +248,12 @@ mod tests {
             (r#"{"messages": [{}, {"ttl_ms": "1"}]}"#, Some("messages[1].ttl_ms")),
             (r#"{"messages": [{"text": "a"}]}"#, Some("messages[0].text")),
             (r#"{"messages": [{"headers": {"a": 1}}]}"#, Some("messages[0].headers.a")),
+            (r#"{"messages": [{"k\u0065y": 1}]}"#, Some("messages[0].key")),
+            (r#"{"messages": [{"key": "a", "key": "b"}]}"#, Some("messages[0].key")),
+            (r#"{"messages": [{"to": {"queue": 1}}]}"#, Some("messages[0].to")),
+            (r#"{"messages": [{}, []]}"#, Some("messages[1]")),
+            (r#"{"messages": []} 1"#, None),
+            (r#"[null, []]"#, None),
             (r#"{"messages": ["#, None),
         ] {
             let problem = parse_json::<crate::v1::model::Batch>(json.as_bytes()).unwrap_err();

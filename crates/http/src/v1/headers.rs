@@ -1,19 +1,16 @@
 //! The request headers that concern a message: its idempotency key, trace context and CloudEvents attributes.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
-use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderMap};
-use axum::http::request::Parts;
 use restante_proto::command::TRACE_HEADERS;
 use restante_proto::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 use serde::Deserialize;
 
-use super::extract::parse_object;
 use super::model::media_type;
 use super::problem::Problem;
+use super::strict::parse_object;
 use crate::transport::request_id::trace_of;
 
 const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
@@ -34,14 +31,6 @@ impl Trace {
         }
         let header = |name: &str| Some((name.to_owned(), joined(headers, name).ok()??));
         Self(TRACE_HEADERS.into_iter().filter_map(header).collect())
-    }
-}
-
-impl<S: Send + Sync> FromRequestParts<S> for Trace {
-    type Rejection = Infallible;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
-        Ok(Self::of(&parts.headers))
     }
 }
 

@@ -1,9 +1,11 @@
 //! The `/v1` JSON API. Its OpenAPI document is generated from the handlers and served at `/v1/openapi.json`.
 //!
-//! To add a route, write its handler in `routes`, and list it in [`routes()`] and in `routes::openapi`.
+//! To add a route, write its handler in `routes`, and list it in [`routes()`] and in `tests/openapi/document.rs`. Then
+//! regenerate `openapi.json` with `RESTANTE_WRITE_GOLDEN=1 cargo test -p restante-http embedded_document`.
 
 mod authentication;
 mod extract;
+mod handler;
 mod headers;
 mod middleware;
 mod model;
@@ -11,8 +13,9 @@ pub(crate) mod problem;
 mod query;
 pub(crate) mod reply;
 mod routes;
+mod strict;
 
 pub(crate) use self::middleware::with_middleware;
 pub use self::model::cluster::Cluster;
-pub use self::routes::openapi_document;
+pub use self::routes::OPENAPI_DOCUMENT;
 pub(crate) use self::routes::routes;

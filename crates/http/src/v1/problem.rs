@@ -9,7 +9,6 @@ use restante_proto::queue;
 use restante_proto::sharing::Recipients;
 use restante_proto::{BadName, ErrorCode, Name, NameKind, SendRejection, limits};
 use serde::{Serialize, Serializer};
-use utoipa::ToSchema;
 
 use super::model::LeaseStatus;
 use super::query::QueryError;
@@ -23,29 +22,30 @@ const NO_SUCH_QUEUE: &str = "the queue does not exist; create it with PUT /v1/qu
 const RAISE_QUOTA: &str = "use less, or raise it with PATCH /v1/namespaces/{namespace}/quotas";
 
 /// An error, and whether the request took effect.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Problem {
     /// A link to the documentation of this error code.
     #[serde(rename = "type")]
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub kind: Box<str>,
     /// The HTTP status text.
     #[serde(serialize_with = "reason_phrase")]
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub title: StatusCode,
     /// The HTTP status code.
     pub status: u16,
     /// What failed and what to do about it, for humans.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub detail: Box<str>,
     /// A stable, machine-readable error code, such as `not_registered`.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub code: Box<str>,
     /// Whether the request took effect.
     pub outcome: Outcome,
     /// The field of the body, parameter or header at fault, such as `messages[2].ttl_ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
     pub field: Option<Box<str>>,
     /// For `gap`: the expected sequence.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -72,17 +72,19 @@ fn reason_phrase<S: Serializer>(status: &StatusCode, serializer: S) -> Result<S:
 }
 
 /// A recipient that caused a send to several clients to be rejected.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Unreachable {
     /// The recipient's name.
     pub name: String,
     /// `no_such_client` or `inbox_full`.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub code: &'static str,
 }
 
 /// Whether a failed request took effect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
     /// Nothing was done. A retry may succeed once the cause is gone.

@@ -1,11 +1,8 @@
 //! Typed query parameters.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
-use axum::extract::FromRequestParts;
 use axum::http::Uri;
-use axum::http::request::Parts;
 use percent_encoding::percent_decode_str;
 use restante_proto::limits;
 use restante_proto::sharing::{Address, WhenFull};
@@ -73,14 +70,6 @@ pub(super) struct Query {
     pairs: Vec<(String, String)>,
     /// Whether invalid UTF-8 was replaced while decoding.
     is_lossy: bool,
-}
-
-impl<S: Send + Sync> FromRequestParts<S> for Query {
-    type Rejection = Infallible;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
-        Ok(Self::from_uri(&parts.uri))
-    }
 }
 
 impl Query {

@@ -5,13 +5,13 @@ use restante_proto::auth::Secret;
 use restante_proto::permission::Permission;
 use restante_proto::{Name, Timestamp, limits};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
-use super::{Object, name, nullable_integer};
+use super::{name, present};
 use crate::v1::problem::Problem;
 
 /// A stored user.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct User {
     /// The user's name.
     pub name: String,
@@ -22,7 +22,7 @@ pub struct User {
     /// Whether it has a password.
     pub has_password: bool,
     /// When it was created, in RFC 3339.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub created_at: String,
 }
 
@@ -40,7 +40,8 @@ impl From<access::UserInfo> for User {
 }
 
 /// A page of users.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Users {
     /// The users, in name order.
     pub users: Vec<User>,
@@ -49,29 +50,35 @@ pub struct Users {
 }
 
 /// The name of a role.
-#[derive(Debug, Deserialize, ToSchema)]
-#[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "app")]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "app"))]
 pub struct RoleName(String);
 
 /// A request to create a user.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateUserRequest {
     /// The user's name.
-    #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "alice")]
+    #[cfg_attr(
+        test,
+        schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "alice")
+    )]
     pub name: String,
     /// Its roles, which must exist. Without any, it may do nothing.
     #[serde(default)]
-    #[schema(max_items = 16)]
+    #[cfg_attr(test, schema(max_items = 16))]
     pub roles: Vec<RoleName>,
 }
 
 /// A change to a user. Omitted fields keep their values.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct UpdateUserRequest {
     /// Replaces its roles.
-    #[schema(max_items = 16)]
+    #[cfg_attr(test, schema(max_items = 16))]
     pub roles: Option<Vec<RoleName>>,
     /// Whether it is locked out. Its password and tokens are kept.
     pub disabled: Option<bool>,
@@ -84,12 +91,13 @@ pub fn role_names(roles: &[RoleName]) -> Result<Vec<Name>, Problem> {
 }
 
 /// A new password.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PasswordRequest {
     /// The password, of at least 8 characters and at most 1024 bytes.
     // Any value is deserialized, because serde's error for one of the wrong type would quote it.
-    #[schema(value_type = String, format = Password, min_length = 8, max_length = 1024, example = "correct horse battery")]
+    #[cfg_attr(test, schema(value_type = String, format = Password, min_length = 8, max_length = 1024, example = "correct horse battery"))]
     password: serde_json::Value,
 }
 
@@ -105,7 +113,8 @@ impl PasswordRequest {
 }
 
 /// A named set of permissions.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Role {
     /// The role's name.
     pub name: String,
@@ -122,7 +131,8 @@ impl From<access::RoleInfo> for Role {
 }
 
 /// A page of roles.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Roles {
     /// The roles, in name order.
     pub roles: Vec<Role>,
@@ -132,10 +142,14 @@ pub struct Roles {
 
 /// `ACTION KIND:PATTERN`, such as `send queue:jobs`, or `monitor cluster`, or `admin`. The pattern of a client or a queue
 /// is a name, or a prefix followed by `*`. That of a topic is a filter. `${user}` stands for the user's name.
-#[derive(Debug, Deserialize, ToSchema)]
-#[schema(
-    pattern = "^(admin|monitor cluster|((send|consume|manage|monitor) (client|queue)|(publish|subscribe|manage|monitor) topic):[^\\x00-\\x1f\\x7f-\\x9f]+)$",
-    example = "send queue:jobs"
+#[derive(Debug, Deserialize)]
+#[cfg_attr(
+    test,
+    derive(utoipa::ToSchema),
+    schema(
+        pattern = "^(admin|monitor cluster|((send|consume|manage|monitor) (client|queue)|(publish|subscribe|manage|monitor) topic):[^\\x00-\\x1f\\x7f-\\x9f]+)$",
+        example = "send queue:jobs"
+    )
 )]
 pub struct PermissionText(String);
 
@@ -151,29 +165,35 @@ pub fn permissions(texts: &[PermissionText]) -> Result<Vec<Permission>, Problem>
 }
 
 /// A request to create a role.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateRoleRequest {
     /// The role's name.
-    #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "worker")]
+    #[cfg_attr(
+        test,
+        schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "worker")
+    )]
     pub name: String,
     /// Its permissions.
     #[serde(default)]
-    #[schema(max_items = 128)]
+    #[cfg_attr(test, schema(max_items = 128))]
     pub permissions: Vec<PermissionText>,
 }
 
 /// Some permissions of a role.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct PermissionsRequest {
     /// The permissions.
-    #[schema(max_items = 128)]
+    #[cfg_attr(test, schema(max_items = 128))]
     pub permissions: Vec<PermissionText>,
 }
 
 /// An API token, without its secret.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Token {
     /// The id by which to revoke it. It is not secret.
     pub id: String,
@@ -182,11 +202,11 @@ pub struct Token {
     /// A note on what it is for.
     pub description: String,
     /// When it was created, in RFC 3339.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub created_at: String,
     /// When it stops being accepted, in RFC 3339. Absent if it does not expire.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub expires_at: Option<String>,
 }
 
@@ -203,7 +223,8 @@ impl From<access::TokenInfo> for Token {
 }
 
 /// A page of API tokens.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Tokens {
     /// The tokens, by user and id.
     pub tokens: Vec<Token>,
@@ -213,18 +234,22 @@ pub struct Tokens {
 }
 
 /// A request to create an API token.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateTokenRequest {
     /// The user that it authenticates. Defaults to the caller.
-    #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "alice")]
+    #[cfg_attr(
+        test,
+        schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "alice")
+    )]
     pub user: Option<String>,
     /// A note on what it is for, of at most 255 bytes.
     #[serde(default)]
-    #[schema(max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]*$", example = "billing service")]
+    #[cfg_attr(test, schema(max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]*$", example = "billing service"))]
     description: String,
     /// When it stops being accepted, in RFC 3339. By default it does not expire.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     expires_at: Option<String>,
 }
 
@@ -243,7 +268,8 @@ impl CreateTokenRequest {
 }
 
 /// A new API token.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct CreatedToken {
     /// The secret, for `Authorization: Bearer`. The cluster stores only its hash, and cannot show it again.
     pub token: String,
@@ -253,25 +279,27 @@ pub struct CreatedToken {
     pub user: String,
     /// When it stops being accepted, in RFC 3339. Absent if it does not expire.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub expires_at: Option<String>,
 }
 
 /// A short-lived credential for the URL of an event stream or a WebSocket.
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Ticket {
     /// The value for the query parameter `ticket`.
     pub ticket: String,
     /// When it stops opening connections, in RFC 3339. Open ones continue.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub expires_at: String,
 }
 
 /// Who the caller is.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Identity {
     /// The user's name, or null if authentication is off.
-    #[schema(required)]
+    #[cfg_attr(test, schema(required))]
     pub user: Option<String>,
     /// The namespace that the request acts in.
     pub namespace: String,
@@ -286,27 +314,29 @@ pub struct Identity {
 }
 
 /// The result of a permission check.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct PermissionCheck {
     /// Whether the user has the permission.
     pub allowed: bool,
 }
 
 /// The limits of a namespace. `null` means no limit. In a change, omitted fields keep their values.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct NamespaceQuotas {
     /// Sends, registrations and new queues are rejected while `stored_bytes` is at least this.
-    #[serde(default, deserialize_with = "nullable_integer")]
-    #[schema(value_type = Option<u64>, minimum = 1)]
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
     storage_bytes: Option<Option<u64>>,
     /// Maximum number of connections to each server.
-    #[serde(default, deserialize_with = "nullable_integer")]
-    #[schema(value_type = Option<u64>, minimum = 1)]
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
     connections: Option<Option<u64>>,
     /// Maximum rate of sends and publishes through each server.
-    #[serde(default, deserialize_with = "nullable_integer")]
-    #[schema(value_type = Option<u64>, minimum = 1)]
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
     messages_per_second: Option<Option<u64>>,
 }
 
@@ -322,22 +352,20 @@ impl NamespaceQuotas {
 }
 
 /// A request to create a namespace.
-#[derive(Deserialize, ToSchema)]
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateNamespaceRequest {
     /// The namespace's name.
-    #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "shop")]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "shop"))]
     pub name: String,
-    #[serde(default, deserialize_with = "quotas")]
+    #[serde(default)]
     pub quotas: NamespaceQuotas,
 }
 
-fn quotas<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<NamespaceQuotas, D::Error> {
-    Object::deserialize(deserializer).map(|object| object.0)
-}
-
 /// A tenant's own names, users and quotas.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Namespace {
     /// The namespace's name.
     pub name: String,
@@ -367,7 +395,8 @@ impl From<access::NamespaceInfo> for Namespace {
 }
 
 /// A page of namespaces.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Namespaces {
     /// The namespaces, in name order.
     pub namespaces: Vec<Namespace>,
@@ -396,18 +425,19 @@ fn check_size(field: &str, text: &str, bytes_max: usize) -> Result<(), Problem> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::v1::model::parse;
 
     #[test]
     fn rejected_password_is_not_quoted() {
         for password in ["12345678", r#""12345""#, &format!(r#""{}""#, "12345".repeat(300))] {
-            let request: PasswordRequest = serde_json::from_str(&format!(r#"{{"password": {password}}}"#)).unwrap();
+            let request: PasswordRequest = parse(&format!(r#"{{"password": {password}}}"#)).unwrap();
             assert!(!request.password().unwrap_err().detail.contains("12345"));
         }
     }
 
     #[test]
     fn null_removes_a_quota_and_omitting_keeps_it() {
-        let quotas: NamespaceQuotas = serde_json::from_str(r#"{"storage_bytes": null, "connections": 5}"#).unwrap();
+        let quotas: NamespaceQuotas = parse(r#"{"storage_bytes": null, "connections": 5}"#).unwrap();
         assert_eq!(quotas.changes(), [NamespaceQuota::StorageBytes(None), NamespaceQuota::Connections(Some(5))]);
     }
 }

@@ -3,17 +3,17 @@
 use restante_proto::client::{DiskCondition, DiskStatus};
 use restante_proto::cluster::{self, ClusterView, ServerView};
 use serde::Serialize;
-use utoipa::ToSchema;
 
 use super::InboxQuota;
 use super::status::Memory;
 
 /// The state of the whole cluster, which the responding server has gathered from the others.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Cluster {
     /// `healthy`; `degraded` if there is a problem of severity `warning` or higher; `unavailable` if no server accepts
     /// sends.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     health: &'static str,
     /// One sentence that explains the health.
     headline: String,
@@ -54,10 +54,11 @@ pub struct Cluster {
 }
 
 /// Something that is wrong now, and what to do about it.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ClusterProblem {
     /// `critical`, `warning` or `info`.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     severity: &'static str,
     /// The kind of problem, such as `server_unreachable`. Later versions may add codes.
     code: String,
@@ -70,16 +71,17 @@ pub struct ClusterProblem {
 }
 
 /// Something notable that has happened, such as an election.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ClusterEvent {
     /// In `/v1/events` only: an id that increases on the responding server, also across its restarts.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<u64>,
     /// When the reporting server noticed it, by that server's clock, in RFC 3339.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     time: String,
     /// `critical`, `warning` or `info`.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     severity: &'static str,
     /// The kind of event, such as `leader_elected`. Later versions may add codes.
     code: String,
@@ -92,7 +94,8 @@ pub struct ClusterEvent {
 }
 
 /// A server of the cluster. What only the server itself knows is null if it has not reported.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ClusterServer {
     /// The server's name.
     name: String,
@@ -100,7 +103,7 @@ pub struct ClusterServer {
     address: String,
     /// `serving`, `disk_full`, `drained`, `catching_up`, `not_serving`, `starting`, `unreachable`, `not_started`, or `up`
     /// if it is running but has not reported.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     state: &'static str,
     /// `leader`, `follower`, `candidate`, `learner`, `joining`, `bootstrapping`, `starting` or `stopping`.
     role: Option<String>,
@@ -119,7 +122,7 @@ pub struct ClusterServer {
     /// Milliseconds since it started.
     uptime_ms: Option<u64>,
     /// For an unreachable server, when another last heard from it, in RFC 3339.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     last_seen: Option<String>,
     /// How many log entries it is behind the leader. Null if that is unknown, as for an unreachable server.
     lag: Option<u64>,
@@ -152,12 +155,13 @@ pub struct ClusterServer {
 }
 
 /// The state of a server's disk.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ClusterDisk {
     /// Path of the data directory.
     path: String,
     /// `healthy`, `full`, `stalled` or `damaged`.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     condition: &'static str,
     /// What is damaged, if anything.
     damage: Option<String>,
@@ -174,7 +178,8 @@ pub struct ClusterDisk {
 }
 
 /// Damaged data that a server has moved aside.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct QuarantinedData {
     /// Name of its directory under `quarantine/`.
     directory: String,

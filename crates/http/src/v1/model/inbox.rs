@@ -11,27 +11,30 @@ use restante_proto::command::{Headers, MESSAGE_KEY, decode_content};
 use restante_proto::{Name, Offset, Stamp};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use utoipa::ToSchema;
 
 use super::payload::{embeddable, is_json};
-use super::{CONTENT_TYPE, DeadLetter, DeliveryReceipt, instant, integer, objects, optional_integer};
+use super::{CONTENT_TYPE, DeadLetter, DeliveryReceipt, instant};
 
 /// A request to register a client.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"name": "alice"}))))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"name": "alice"})))]
 pub struct RegisterRequest {
     /// The client's name.
-    #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "alice")]
+    #[cfg_attr(
+        test,
+        schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "alice")
+    )]
     pub name: String,
     /// The server to assign it to. Defaults to its current server, or for a new client to the server handling the
     /// request.
-    #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$")]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$"))]
     pub server: Option<String>,
 }
 
 /// A registered client.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Client {
     /// The client's name.
     pub name: String,
@@ -42,7 +45,7 @@ pub struct Client {
     /// Whether its consumer is connected: by a native session, a WebSocket or an event stream.
     pub online: bool,
     /// When it last attached, detached, sent or acked, in RFC 3339.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub last_seen: String,
     /// Number of unacked messages in its inbox.
     pub backlog: u64,
@@ -51,7 +54,8 @@ pub struct Client {
 }
 
 /// A page of clients.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Clients {
     /// The clients, in name order.
     pub clients: Vec<Client>,
@@ -60,7 +64,8 @@ pub struct Clients {
 }
 
 /// An inbox's state and a page of its backlog.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Inbox {
     /// The client's name.
     pub client: String,
@@ -83,7 +88,8 @@ pub struct Inbox {
 }
 
 /// The kind of consumer attached to an inbox.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ConsumerKind {
     /// No consumer: any caller may ack.
@@ -95,8 +101,8 @@ pub enum ConsumerKind {
 }
 
 /// A message in an inbox, a queue or a retained topic.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = Delivery)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(as = Delivery))]
 pub struct Message {
     /// Its offset there.
     pub offset: u64,
@@ -110,7 +116,7 @@ pub struct Message {
     /// The payload again as a JSON value, as the sender wrote it. Present if the content type is JSON, and the payload
     /// is valid JSON with at most 64 levels.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Value, required = false)]
+    #[cfg_attr(test, schema(value_type = Value, required = false))]
     pub payload_json: Option<Box<RawValue>>,
     /// The payload in base64, if it is not valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -123,7 +129,7 @@ pub struct Message {
     /// Its priority.
     pub priority: u8,
     /// When the cluster accepted it, in RFC 3339.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub timestamp: String,
     /// The id of the producer that sent it.
     pub producer: u64,
@@ -188,7 +194,8 @@ impl Message {
 }
 
 /// Bytes of any content type.
-#[derive(ToSchema)]
+#[cfg(test)]
+#[derive(utoipa::ToSchema)]
 #[schema(value_type = String, format = Binary)]
 #[allow(dead_code, reason = "only describes the schema")]
 pub struct Binary(Vec<u8>);
@@ -241,67 +248,62 @@ impl Inbox {
 }
 
 /// Offsets to ack.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"registration": 196608, "epoch": 0, "up_to": 1}))))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"registration": 196608, "epoch": 0, "up_to": 1})))]
 pub struct AckRequest {
     /// The registration in which the messages were received.
-    #[serde(deserialize_with = "integer")]
     pub registration: u64,
     /// The epoch in which the messages were received.
-    #[serde(deserialize_with = "integer")]
     pub epoch: u64,
     /// Acks every offset up to and including this one.
-    #[serde(deserialize_with = "integer")]
     pub up_to: u64,
     /// Further ranges to ack, above `up_to`.
-    #[serde(default, deserialize_with = "objects", skip_serializing_if = "Vec::is_empty")]
-    #[schema(max_items = 128)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schema(max_items = 128))]
     pub ranges: Vec<Range>,
 }
 
 /// An inclusive range of offsets.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Range {
     /// The first offset.
-    #[serde(deserialize_with = "integer")]
     pub from: u64,
     /// The last offset.
-    #[serde(deserialize_with = "integer")]
     pub to: u64,
 }
 
 /// The result of an ack.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct AckResponse {
     /// The ack floor: every offset up to this one is acked.
     pub acked: u64,
 }
 
 /// A request to attach as an inbox's consumer.
-#[derive(Debug, Default, Deserialize, ToSchema)]
+#[derive(Debug, Default, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"prefetch": 100}))))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"prefetch": 100})))]
 pub struct AttachRequest {
     /// Attach only if this is the client's registration.
-    #[serde(default, deserialize_with = "optional_integer")]
     pub registration: Option<u64>,
     /// Attach only if this is the current epoch.
-    #[serde(default, deserialize_with = "optional_integer")]
     pub epoch: Option<u64>,
     /// Maximum number of unacked messages to deliver. Defaults to 1024.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 1, maximum = 65536)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 65536))]
     pub prefetch: Option<u64>,
     /// A hexadecimal id that makes retries idempotent. Also set `epoch`, or a delayed duplicate could fence a newer
     /// consumer.
-    #[schema(min_length = 1, max_length = 32, pattern = "^[0-9A-Fa-f]{1,32}$")]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 32, pattern = "^[0-9A-Fa-f]{1,32}$"))]
     pub request_id: Option<String>,
 }
 
 /// An attached consumer.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct AttachResponse {
     /// The client's registration id.
     pub registration: u64,
@@ -330,10 +332,11 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::v1::model::parse;
 
     #[test]
     fn integers_may_have_a_zero_fraction() {
-        let read = |text: &str| serde_json::from_str::<AttachRequest>(text).map(|attaching| attaching.prefetch);
+        let read = |text: &str| parse::<AttachRequest>(text).map(|attaching| attaching.prefetch);
         assert_eq!(read(r#"{"prefetch": 7.0}"#).unwrap(), Some(7));
         assert_eq!(read(r#"{"prefetch": null}"#).unwrap(), None);
         assert_eq!(read("{}").unwrap(), None);

@@ -6,9 +6,10 @@ use std::str::FromStr;
 use restante_proto::queue::{self, Nack};
 use restante_proto::{ConsumerId, Id, Tag, limits};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
-use super::{Message, PartSchema, SendRequest, objects, optional_integer, within};
+#[cfg(test)]
+use super::PartSchema;
+use super::{Message, SendRequest, within};
 use crate::v1::problem::Problem;
 
 /// One lease. Its token is a string because its two numbers do not fit one JSON number.
@@ -41,22 +42,21 @@ impl FromStr for Lease {
 }
 
 /// The token of a lease.
-#[derive(Debug, Deserialize, ToSchema)]
-#[schema(value_type = String, pattern = "^[0-9a-f]{1,16}-[1-9a-f][0-9a-f]{0,14}$")]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(value_type = String, pattern = "^[0-9a-f]{1,16}-[1-9a-f][0-9a-f]{0,14}$"))]
 pub struct LeaseToken(pub String);
 
 /// A request to lease messages.
-#[derive(Debug, Deserialize, ToSchema)]
-#[schema(examples(json!({"max_messages": 10})))]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"max_messages": 10}))))]
 #[serde(deny_unknown_fields)]
 pub struct ReceiveRequest {
     /// Maximum number of messages. Defaults to 1. A response holds at most 1 MiB of payloads, or a single message.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 1, maximum = 1000)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 1000))]
     pub max_messages: Option<u64>,
     /// The duration of the leases in milliseconds. Defaults to the queue's.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 1, maximum = 43_200_000)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 43_200_000))]
     pub lease_ms: Option<u64>,
 }
 
@@ -69,7 +69,8 @@ impl ReceiveRequest {
 }
 
 /// A leased message.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct LeasedMessage {
     /// An opaque token that names this delivery in `/v1/leases`.
     pub lease: String,
@@ -80,14 +81,16 @@ pub struct LeasedMessage {
 }
 
 /// The result of a receive.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct LeasedMessages {
     /// The leased messages. Empty if none was ready in time.
     pub messages: Vec<LeasedMessage>,
 }
 
 /// Whether a lease is running, or how a delivery ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum LeaseStatus {
     /// The lease is running.
@@ -124,21 +127,22 @@ impl From<queue::LeaseStatus> for LeaseStatus {
 }
 
 /// The results to send with the ack of one delivery.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"send": []}))))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"send": []})))]
 pub struct AckAndSendRequest {
     /// The sender of the results: a registered client. Defaults to the owner of an inbox, or else to `anonymous`.
-    #[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)]
+    #[cfg_attr(test, schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
     pub from: Option<String>,
     /// Messages to send atomically with the ack. Together they may be as large as one message.
-    #[serde(default, deserialize_with = "objects")]
-    #[schema(value_type = Vec<PartSchema>, max_items = 32)]
+    #[serde(default)]
+    #[cfg_attr(test, schema(value_type = Vec<PartSchema>, max_items = 32))]
     pub(crate) send: Vec<SendRequest>,
 }
 
 /// The result of an ack, a nack, an extension or a commit.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Settled {
     /// What became of the delivery.
     pub status: LeaseStatus,
@@ -160,17 +164,18 @@ impl From<queue::LeaseStatus> for Settled {
 }
 
 /// Leases to ack.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"leases": ["9c41e07b0000-1"]}))))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"leases": ["9c41e07b0000-1"]})))]
 pub struct AckLeasesRequest {
     /// The `lease` of each message.
-    #[schema(min_items = 1, max_items = 1000)]
+    #[cfg_attr(test, schema(min_items = 1, max_items = 1000))]
     pub leases: Vec<LeaseToken>,
 }
 
 /// The result of acking several leases.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct AckedLeases {
     /// Number of the given leases that are acked, by this request or an earlier one.
     pub acked: usize,
@@ -179,7 +184,8 @@ pub struct AckedLeases {
 }
 
 /// What to do with a message that was not processed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum NackAction {
     /// Make it available again at once, without counting the attempt.
@@ -191,14 +197,13 @@ pub enum NackAction {
 }
 
 /// A nack.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"action": "retry", "reason": "timeout"}))))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"action": "retry", "reason": "timeout"})))]
 pub struct NackRequest {
     /// What to do with the message. Defaults to `retry`.
     pub action: Option<NackAction>,
     /// Only for `retry`: the delay in milliseconds, which replaces the backoff.
-    #[serde(default, deserialize_with = "optional_integer")]
     pub delay_ms: Option<u64>,
     /// Why the attempt failed. The first 256 bytes are stored with the message, unless it is released.
     pub reason: Option<String>,
@@ -220,13 +225,12 @@ impl NackRequest {
 }
 
 /// A request to extend a lease.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"lease_ms": 60000}))))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"lease_ms": 60000})))]
 pub struct ExtendRequest {
     /// The new deadline, in milliseconds from now. Defaults to the duration with which the message was received.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 1, maximum = 43_200_000)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 43_200_000))]
     pub lease_ms: Option<u64>,
 }
 

@@ -15,14 +15,10 @@ mod stats;
 pub(super) mod status;
 mod topics;
 
-use std::fmt;
-use std::marker::PhantomData;
 use std::ops::RangeInclusive;
 
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::{Name, NameKind, Stamp, Time, Timestamp};
-use serde::de::value::MapAccessDeserializer;
-use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 pub use self::inbox::*;
@@ -37,8 +33,6 @@ pub use self::settings::*;
 pub use self::stats::*;
 pub use self::topics::*;
 use super::problem::Problem;
-use super::query::INTEGER_MAX;
-use crate::transport::F64_EXACT_MAX;
 
 /// The message header that holds the payload's content type.
 pub(super) const CONTENT_TYPE: &str = "content-type";
@@ -71,61 +65,14 @@ fn within(field: &str, value: Option<u64>, range: RangeInclusive<u64>) -> Result
     Ok(value)
 }
 
-/// Deserializes a non-negative `int64`. Accepts `7.0`, because JSON has only one number type.
-pub(super) fn integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    as_integer(&serde_json::Number::deserialize(deserializer)?)
-}
-
-/// Like [`integer`], for an optional field.
-fn optional_integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
-    let number = Option::<serde_json::Number>::deserialize(deserializer)?;
-    number.as_ref().map(as_integer).transpose()
-}
-
-/// Like [`optional_integer`], for a field in which `null` means something else than omitting it.
-fn nullable_integer<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
-    optional_integer(deserializer).map(Some)
-}
-
-fn as_integer<E: Error>(number: &serde_json::Number) -> Result<u64, E> {
-    let written_with_fraction = || number.as_f64().filter(|n| n.fract() == 0.0 && (0.0..=F64_EXACT_MAX).contains(n));
-    let integer = number.as_u64().or_else(|| written_with_fraction().map(|n| n as u64));
-    let integer = integer.filter(|integer| *integer <= INTEGER_MAX);
-    integer.ok_or_else(|| E::custom(format!("{number} is not an integer between 0 and {INTEGER_MAX}")))
-}
-
-/// Deserializes an array of objects. serde alone would also accept an array for an object, taking its elements as the
-/// fields in order.
-pub(super) fn objects<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
-    Ok(Vec::<Object<T>>::deserialize(deserializer)?.into_iter().map(|object| object.0).collect())
-}
-
-/// A `T` that was written as a JSON object.
-struct Object<T>(T);
-
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(ObjectVisitor(PhantomData)).map(Self)
-    }
-}
-
-struct ObjectVisitor<T>(PhantomData<T>);
-
-impl<'de, T: Deserialize<'de>> Visitor<'de> for ObjectVisitor<T> {
-    type Value = T;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<T, A::Error> {
-        T::deserialize(MapAccessDeserializer::new(map))
-    }
-}
-
 /// Deserializes a field that may be omitted. `null` is passed on to `T`, instead of counting as an omission.
 fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     T::deserialize(deserializer).map(Some)
+}
+
+#[cfg(test)]
+fn parse<T: serde::de::DeserializeOwned>(json: &str) -> Result<T, Problem> {
+    super::strict::parse_object(json.as_bytes())
 }
 
 #[cfg(test)]
@@ -136,16 +83,16 @@ mod tests {
     fn bodies_outside_the_schema_are_rejected() {
         let accepts = |range: &str| {
             let json = format!(r#"{{"registration": 1, "epoch": 1, "up_to": 0, "ranges": [{range}]}}"#);
-            serde_json::from_str::<AckRequest>(&json).is_ok()
+            parse::<AckRequest>(&json).is_ok()
         };
         assert!(accepts(r#"{"from": 1.0, "to": 9223372036854775807}"#));
         assert!(!accepts(r#"{"from": 1, "to": 9223372036854775808}"#));
         assert!(!accepts("[1, 2]"));
         for integer in (0..100).map(|n| (1_u64 << 53) - n) {
-            let range: Range = serde_json::from_str(&format!(r#"{{"from": {integer}.0, "to": 0}}"#)).unwrap();
+            let range: Range = parse(&format!(r#"{{"from": {integer}.0, "to": 0}}"#)).unwrap();
             assert_eq!(range.from, integer);
         }
         let both = r#"{"to": "bob", "payload": "x", "payload_base64": null}"#;
-        assert!(serde_json::from_str::<SendRequest>(both).is_err());
+        assert!(parse::<SendRequest>(both).is_err());
     }
 }

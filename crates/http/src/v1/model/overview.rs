@@ -4,12 +4,12 @@ use restante_proto::Stamp;
 use restante_proto::history::{self, Counts, Point};
 use restante_proto::overview::{self, Details, Item};
 use serde::Serialize;
-use utoipa::ToSchema;
 
 use super::{Cursor, QueueConsumer, Stats, instant};
 
 /// Which items an overview has found.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Matches {
     /// Number of items that match, on all pages.
     pub total: u64,
@@ -21,7 +21,8 @@ pub struct Matches {
 }
 
 /// Sums over the items that match.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct MatchTotals {
     /// Number of messages that they hold.
     pub depth: u64,
@@ -44,7 +45,8 @@ impl From<&overview::Overview> for Matches {
 }
 
 /// A page of queues.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct QueueOverview {
     #[serde(flatten)]
     pub matches: Matches,
@@ -53,7 +55,8 @@ pub struct QueueOverview {
 }
 
 /// A queue's backlog and consumers.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct QueueRow {
     /// The queue's name.
     pub name: String,
@@ -106,7 +109,8 @@ impl QueueRow {
 }
 
 /// A page of topics.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct TopicOverview {
     #[serde(flatten)]
     pub matches: Matches,
@@ -115,7 +119,8 @@ pub struct TopicOverview {
 }
 
 /// A topic's messages and readers.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct TopicRow {
     /// The topic's name.
     pub name: String,
@@ -152,7 +157,8 @@ impl TopicRow {
 }
 
 /// A page of clients.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ClientOverview {
     #[serde(flatten)]
     pub matches: Matches,
@@ -162,7 +168,8 @@ pub struct ClientOverview {
 
 /// What a client is doing: `online` if its consumer is connected, else `sending` if it has sent within the last 5 to 10
 /// seconds, else `offline`.
-#[derive(Debug, Clone, Copy, Serialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ClientState {
     Online,
@@ -171,7 +178,8 @@ pub enum ClientState {
 }
 
 /// A client's activity and inbox.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ClientRow {
     /// The client's name.
     pub name: String,
@@ -184,7 +192,7 @@ pub struct ClientRow {
     /// What it is doing.
     pub state: ClientState,
     /// When it last attached, detached, sent or acked, in RFC 3339.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub last_seen: String,
     /// Milliseconds since `last_seen`.
     pub idle_ms: u64,
@@ -228,7 +236,8 @@ impl ClientRow {
 }
 
 /// Rates, backlog and latency over time.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct History {
     /// The length of an interval, in milliseconds.
     pub interval_ms: u64,
@@ -239,7 +248,8 @@ pub struct History {
 }
 
 /// The series of a history. A null is an interval about which nothing is known.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct HistorySeries {
     /// Messages that were accepted from producers, or from the client. 0 for a queue or a topic.
     pub sent_per_second: Vec<Option<f64>>,

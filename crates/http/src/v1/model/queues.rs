@@ -4,52 +4,47 @@ use restante_proto::query::{self, ConsumerInfo, InboxInfo, QueueInfo};
 use restante_proto::queue::{self, QueueSetting, RetrySetting};
 use restante_proto::{Name, limits};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
-use super::{Destination, Message, Overflow, Stats, name, nullable_integer, optional_integer, present, within};
+use super::{Destination, Message, Overflow, Stats, name, present, within};
 use crate::v1::problem::Problem;
 use crate::v1::query::INTEGER_MAX;
 
 /// Settings for a queue. Omitted ones keep their value, which in a new queue is the default.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"max_attempts": 5}))))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"max_attempts": 5})))]
 pub struct QueueSettingsRequest {
     /// How long a lease lasts unless the consumer asks for another duration, in milliseconds.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 1, maximum = 43_200_000)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 43_200_000))]
     pub lease_ms: Option<u64>,
     /// How long a native consumer keeps its leases after its server has failed, in milliseconds.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 0)]
+    #[cfg_attr(test, schema(minimum = 0))]
     pub grace_ms: Option<u64>,
     /// A message is dead-lettered when this many attempts have failed. Null retries without limit.
-    #[serde(default, deserialize_with = "nullable_integer")]
-    #[schema(value_type = Option<u64>, minimum = 1, maximum = 2_147_483_647)]
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1, maximum = 2_147_483_647))]
     pub max_attempts: Option<Option<u64>>,
     /// The delay after the first failed attempt in milliseconds. It doubles with each further one.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 0)]
+    #[cfg_attr(test, schema(minimum = 0))]
     pub backoff_ms: Option<u64>,
     /// The longest delay that the backoff reaches, in milliseconds.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 0)]
+    #[cfg_attr(test, schema(minimum = 0))]
     pub max_backoff_ms: Option<u64>,
     /// An existing queue that takes the dead-lettered messages. Null for a default one, created when first needed.
     #[serde(default, deserialize_with = "present")]
-    #[schema(value_type = Option<String>, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)]
+    #[cfg_attr(test, schema(value_type = Option<String>, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
     pub dead_letter_queue: Option<Option<String>>,
     /// A message expires this many milliseconds after it entered the queue. Null for never.
-    #[serde(default, deserialize_with = "nullable_integer")]
-    #[schema(value_type = Option<u64>, minimum = 1)]
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
     pub ttl_ms: Option<Option<u64>>,
     /// Maximum number of messages, including leased and delayed ones. Null for the cluster's quota.
-    #[serde(default, deserialize_with = "nullable_integer")]
-    #[schema(value_type = Option<u64>, minimum = 1)]
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
     pub max_messages: Option<Option<u64>>,
     /// Maximum size of the messages in bytes, each counting 256 more than its content. Null for the cluster's quota.
-    #[serde(default, deserialize_with = "nullable_integer")]
-    #[schema(value_type = Option<u64>, minimum = 1)]
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
     pub max_bytes: Option<Option<u64>>,
     /// What the queue does when it is full. Leased messages are never dropped.
     pub overflow: Option<Overflow>,
@@ -77,25 +72,23 @@ impl QueueSettingsRequest {
 }
 
 /// Changes to an inbox's retry policy. Omitted settings keep their value.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"max_attempts": 5}))))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"max_attempts": 5})))]
 pub struct RetryPolicyRequest {
     /// A message is dead-lettered when this many attempts have failed. Null retries without limit.
-    #[serde(default, deserialize_with = "nullable_integer")]
-    #[schema(value_type = Option<u64>, minimum = 1, maximum = 2_147_483_647)]
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1, maximum = 2_147_483_647))]
     pub max_attempts: Option<Option<u64>>,
     /// The delay after the first failed attempt in milliseconds. It doubles with each further one.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 0)]
+    #[cfg_attr(test, schema(minimum = 0))]
     pub backoff_ms: Option<u64>,
     /// The longest delay that the backoff reaches, in milliseconds.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 0)]
+    #[cfg_attr(test, schema(minimum = 0))]
     pub max_backoff_ms: Option<u64>,
     /// An existing queue that takes the dead-lettered messages. Null for a default one, created when first needed.
     #[serde(default, deserialize_with = "present")]
-    #[schema(value_type = Option<String>, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)]
+    #[cfg_attr(test, schema(value_type = Option<String>, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
     pub dead_letter_queue: Option<Option<String>>,
 }
 
@@ -115,10 +108,11 @@ impl RetryPolicyRequest {
 }
 
 /// What happens to a message after a failed attempt.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct RetryPolicy {
     /// A message is dead-lettered when this many attempts have failed. Null if there is no limit.
-    #[schema(value_type = Option<u64>)]
+    #[cfg_attr(test, schema(value_type = Option<u64>))]
     pub max_attempts: Option<u32>,
     /// The delay after the first failed attempt in milliseconds. It doubles with each further one.
     pub backoff_ms: u64,
@@ -137,7 +131,8 @@ impl From<queue::RetryPolicy> for RetryPolicy {
 }
 
 /// A queue's settings.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct QueueSettings {
     /// How long a lease lasts unless the consumer asks for another duration, in milliseconds.
     pub lease_ms: u64,
@@ -158,7 +153,8 @@ pub struct QueueSettings {
 }
 
 /// A queue.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Queue {
     /// The queue's name.
     pub name: String,
@@ -188,7 +184,8 @@ impl From<QueueInfo> for Queue {
 }
 
 /// A page of queues.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Queues {
     /// The queues, in name order.
     pub queues: Vec<Queue>,
@@ -197,7 +194,8 @@ pub struct Queues {
 }
 
 /// An inbox's retry policy and statistics.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct InboxDetails {
     /// Its retry policy.
     pub retry: RetryPolicy,
@@ -218,7 +216,8 @@ impl From<InboxInfo> for InboxDetails {
 }
 
 /// A consumer of a queue. A receive over HTTP counts as one while it holds leases.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct QueueConsumer {
     /// The consumer's id.
     pub id: u64,
@@ -242,7 +241,8 @@ impl From<ConsumerInfo> for QueueConsumer {
 }
 
 /// A page of a queue's consumers.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct QueueConsumers {
     /// The consumers, oldest first.
     pub consumers: Vec<QueueConsumer>,
@@ -251,7 +251,8 @@ pub struct QueueConsumers {
 }
 
 /// The state of a message in a queue.
-#[derive(Debug, Clone, Copy, Serialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum MessageState {
     /// It can be leased.
@@ -265,12 +266,13 @@ pub enum MessageState {
 }
 
 /// A message in a queue, and its state.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct QueuedMessage {
     /// Its state.
     pub state: MessageState,
     /// When a retrying message becomes ready, in RFC 3339.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_at: Option<String>,
     #[serde(flatten)]
@@ -290,7 +292,8 @@ impl QueuedMessage {
 }
 
 /// A page of a queue's messages.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct QueuedMessages {
     /// The id of the queue that the offsets belong to.
     pub queue_id: u64,
@@ -301,7 +304,8 @@ pub struct QueuedMessages {
 }
 
 /// Where a dead-lettered message came from, and why.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct DeadLetter {
     /// The queue or the client in which the message failed.
     pub origin: Destination,
@@ -310,7 +314,7 @@ pub struct DeadLetter {
     /// Why the last attempt failed, if known.
     pub error: Option<String>,
     /// When the message was dead-lettered, in RFC 3339.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub at: String,
 }
 
@@ -326,23 +330,22 @@ impl From<&queue::DeadLetter> for DeadLetter {
 }
 
 /// Which messages to move out of a dead-letter queue, and where.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({}))))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({})))]
 pub struct RedriveRequest {
     /// The queue to move the messages to. By default each returns to its origin.
-    #[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)]
+    #[cfg_attr(test, schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
     pub to: Option<String>,
     /// The first offset to move. Defaults to the start of the queue.
-    #[serde(default, deserialize_with = "optional_integer")]
     pub from: Option<u64>,
     /// The last offset to move. Defaults to the current end of the queue.
-    #[serde(default, deserialize_with = "optional_integer")]
     pub up_to: Option<u64>,
 }
 
 /// The result of a redrive.
-#[derive(Debug, Default, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Redriven {
     /// Number of messages that were moved.
     pub moved: u64,
@@ -351,7 +354,8 @@ pub struct Redriven {
 }
 
 /// The result of a purge, a deletion or a cancellation.
-#[derive(Debug, Default, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Removed {
     /// Number of messages that were removed.
     pub removed: u64,
@@ -360,10 +364,11 @@ pub struct Removed {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::v1::model::parse;
 
     #[test]
     fn null_removes_a_limit_and_omission_keeps_it() {
-        let changes = |json: &str| serde_json::from_str::<QueueSettingsRequest>(json).unwrap().changes();
+        let changes = |json: &str| parse::<QueueSettingsRequest>(json).unwrap().changes();
         assert_eq!(changes(r#"{"lease_ms": null}"#), Ok(Vec::new()));
         assert_eq!(
             changes(r#"{"ttl_ms": null, "dead_letter_queue": null}"#),

@@ -3,14 +3,14 @@
 use restante_proto::limits::PRODUCER_IN_FLIGHT_MAX;
 use restante_proto::quota::ClusterQuota;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
-use super::{nullable_integer, optional_integer, within};
+use super::{present, within};
 use crate::v1::problem::Problem;
 use crate::v1::query::INTEGER_MAX;
 
 /// The limits that every server of the cluster enforces.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Quotas {
     /// Maximum size in bytes of an inbox, a queue or a retained topic that has no limit of its own. Each message counts
     /// 256 bytes more than its content.
@@ -44,37 +44,31 @@ impl From<restante_proto::Quotas> for Quotas {
 }
 
 /// A change to the cluster's quotas. Omitted fields keep their values.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"inbox_bytes": 1073741824}))))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"inbox_bytes": 1073741824})))]
 pub struct QuotaChanges {
     /// Maximum size in bytes of an inbox, a queue or a retained topic that has no limit of its own.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 1)]
+    #[cfg_attr(test, schema(minimum = 1))]
     inbox_bytes: Option<u64>,
     /// The same as a number of messages. Null removes the limit.
-    #[serde(default, deserialize_with = "nullable_integer")]
-    #[schema(value_type = Option<u64>, minimum = 1)]
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
     inbox_messages: Option<Option<u64>>,
     /// Maximum number of registered clients.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 1)]
+    #[cfg_attr(test, schema(minimum = 1))]
     clients: Option<u64>,
     /// Maximum number of open producers per client.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 1, maximum = 4_294_967_295u64)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 4_294_967_295u64))]
     producers_per_client: Option<u64>,
     /// Maximum number of sends awaiting a publish ack, per producer.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 1, maximum = 1_048_576)]
+    #[cfg_attr(test, schema(minimum = 1, maximum = 1_048_576))]
     producer_max_in_flight: Option<u64>,
     /// Time after which an idle producer is closed, in milliseconds.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 1)]
+    #[cfg_attr(test, schema(minimum = 1))]
     producer_idle_ms: Option<u64>,
     /// How long an idempotency key is remembered, in milliseconds. It applies to the stored keys as well.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 1)]
+    #[cfg_attr(test, schema(minimum = 1))]
     idempotency_window_ms: Option<u64>,
 }
 

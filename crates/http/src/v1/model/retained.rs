@@ -4,28 +4,26 @@ use restante_proto::query::{self, CursorInfo};
 use restante_proto::retention::{self, Bookmark, Start};
 use restante_proto::{Id, Offset};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
-use super::{Message, PartSchema, SendRequest, Stats, integer, objects, optional_integer, within};
+#[cfg(test)]
+use super::PartSchema;
+use super::{Message, SendRequest, Stats, within};
 use crate::v1::problem::Problem;
 use crate::v1::query::{INTEGER_MAX, Query, parse_pair};
 
 /// Which messages a retained topic keeps. The oldest are removed first.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"max_age_ms": 86400000}))))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"max_age_ms": 86400000})))]
 pub struct Retention {
     /// A message is removed this many milliseconds after it was published. Null or omitted for no limit.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 1)]
+    #[cfg_attr(test, schema(minimum = 1))]
     pub max_age_ms: Option<u64>,
     /// Maximum number of messages. Null or omitted for the cluster's quota.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 1)]
+    #[cfg_attr(test, schema(minimum = 1))]
     pub max_messages: Option<u64>,
     /// Maximum size in bytes, each message counting 256 more than its content. Null or omitted for the cluster's quota.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 1)]
+    #[cfg_attr(test, schema(minimum = 1))]
     pub max_bytes: Option<u64>,
     /// Keep only the last message of each key. Messages without a key are all kept.
     #[serde(default)]
@@ -45,7 +43,8 @@ impl Retention {
 }
 
 /// A topic and its retained messages.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct TopicDetails {
     /// The topic's name.
     pub name: String,
@@ -54,7 +53,8 @@ pub struct TopicDetails {
 }
 
 /// The log of a retained topic.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct TopicLog {
     /// Which messages it keeps.
     pub retention: Retention,
@@ -89,7 +89,8 @@ pub(in crate::v1) fn parse_bookmark(field: &str, text: &str) -> Result<Bookmark,
 }
 
 /// One end of a retained topic.
-#[derive(Debug, Clone, Copy, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum TopicEnd {
     /// The oldest retained message.
@@ -99,20 +100,19 @@ pub enum TopicEnd {
 }
 
 /// A place in a retained topic. Give at most one field; the default is the oldest retained message.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"start": "earliest"}))))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"start": "earliest"})))]
 pub struct StartRequest {
     /// One end of the topic.
     pub start: Option<TopicEnd>,
     /// This offset, which may be at most one past the last.
-    #[serde(default, deserialize_with = "optional_integer")]
     pub offset: Option<u64>,
     /// The first message that was published at or after this instant, in RFC 3339.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub time: Option<String>,
     /// Where an earlier read ended.
-    #[schema(pattern = "^[0-9]{1,19}:[0-9]{1,19}$")]
+    #[cfg_attr(test, schema(pattern = "^[0-9]{1,19}:[0-9]{1,19}$"))]
     pub bookmark: Option<String>,
 }
 
@@ -147,7 +147,8 @@ impl StartRequest {
 }
 
 /// A page of a retained topic.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct TopicMessages {
     /// The messages, in offset order. Empty only at the end of the topic.
     pub messages: Vec<Message>,
@@ -162,7 +163,8 @@ pub struct TopicMessages {
 }
 
 /// A named cursor of a retained topic.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Cursor {
     /// The cursor's name.
     pub name: String,
@@ -195,7 +197,8 @@ impl From<CursorInfo> for Cursor {
 }
 
 /// A page of cursors.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Cursors {
     /// The cursors, in name order.
     pub cursors: Vec<Cursor>,
@@ -204,7 +207,8 @@ pub struct Cursors {
 }
 
 /// A cursor that the caller has opened.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct OpenedCursor {
     /// The epoch to pass when reading and committing.
     pub epoch: u64,
@@ -215,24 +219,22 @@ pub struct OpenedCursor {
 }
 
 /// A request to advance a cursor.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"epoch": 196608, "up_to": 1}))))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"epoch": 196608, "up_to": 1})))]
 pub struct CommitRequest {
     /// The epoch under which the cursor was opened.
-    #[serde(deserialize_with = "integer")]
     pub epoch: u64,
     /// The consumer has processed all offsets up to and including this one.
-    #[serde(deserialize_with = "integer")]
     pub up_to: u64,
     /// Whether the consumer is done, so that the cursor no longer reports one.
     #[serde(default)]
     pub close: bool,
     /// The sender of the results: a registered client. Defaults to `anonymous`.
-    #[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)]
+    #[cfg_attr(test, schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255))]
     pub from: Option<String>,
     /// Messages to send atomically with the commit. Together they may be as large as one message.
-    #[serde(default, deserialize_with = "objects")]
-    #[schema(value_type = Vec<PartSchema>, max_items = 32)]
+    #[serde(default)]
+    #[cfg_attr(test, schema(value_type = Vec<PartSchema>, max_items = 32))]
     pub(crate) send: Vec<SendRequest>,
 }

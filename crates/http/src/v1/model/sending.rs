@@ -15,10 +15,9 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{DeserializeSeed, IgnoredAny, IntoDeserializer as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
-use utoipa::ToSchema;
 
 use super::payload::is_same_json;
-use super::{CONTENT_TYPE, Destination, objects, optional_integer, present, sender, within};
+use super::{CONTENT_TYPE, Destination, present, sender, within};
 use crate::v1::headers::Trace;
 use crate::v1::problem::Problem;
 use crate::v1::query::{INTEGER_MAX, Query};
@@ -45,7 +44,8 @@ const DELIVERY_FIELDS: [&str; 15] = [
 /// Defines the schema of a message that starts with `$fields`. All of them are parsed as [`SendRequest`].
 macro_rules! message_schema {
     ($(#[$meta:meta])* struct $name:ident { $($fields:tt)* }) => {
-        #[derive(Debug, Deserialize, ToSchema)]
+        #[cfg(test)]
+        #[derive(Debug, Deserialize, utoipa::ToSchema)]
         $(#[$meta])*
         #[serde(deny_unknown_fields)]
         #[allow(dead_code, reason = "only describes the schema")]
@@ -138,12 +138,9 @@ pub(crate) struct SendRequest {
     pub content_type: Option<String>,
     pub headers: Option<BTreeMap<String, String>>,
     pub key: Option<String>,
-    #[serde(default, deserialize_with = "optional_integer")]
     pub priority: Option<u64>,
     pub mandatory: Option<bool>,
-    #[serde(default, deserialize_with = "optional_integer")]
     pub ttl_ms: Option<u64>,
-    #[serde(default, deserialize_with = "optional_integer")]
     pub delay_ms: Option<u64>,
     pub deliver_at: Option<String>,
 }
@@ -319,7 +316,8 @@ fn content(content_type: Option<&str>, mut headers: Headers, payload: &[u8]) -> 
 }
 
 /// Confirms that a message is durable on a majority of servers.
-#[derive(Debug, Default, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct PublishAck {
     /// Its offset in the inbox, the queue or the retained topic, if it was sent to one.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -333,7 +331,7 @@ pub struct PublishAck {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub full: Option<u32>,
     /// When a delayed message is due, in RFC 3339.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deliver_at: Option<String>,
     /// The producer that the delivery receipt will name, if one was requested.
@@ -359,21 +357,25 @@ impl From<Placement> for PublishAck {
 }
 
 /// Several messages from one sender, sent in order.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"messages": [{"to": {"queue": "jobs"}, "payload": "one"}, {"to": "alice", "payload": "two"}]})))]
+#[cfg_attr(test, schema(examples(json!({"messages": [{"to": {"queue": "jobs"}, "payload": "one"}, {"to": "alice", "payload": "two"}]}))))]
 pub struct Batch {
     /// The sender: a registered client. Defaults to `anonymous`.
-    #[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255, example = "alice")]
+    #[cfg_attr(
+        test,
+        schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255, example = "alice")
+    )]
     pub from: Option<String>,
     /// The messages.
-    #[serde(deserialize_with = "objects")]
-    #[schema(value_type = Vec<PartSchema>, min_items = 1, max_items = 1000)]
+    #[cfg_attr(test, schema(value_type = Vec<PartSchema>, min_items = 1, max_items = 1000))]
     pub(crate) messages: Vec<SendRequest>,
 }
 
 /// The result of a batch.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct BatchOutcome {
     /// Number of messages accepted.
     pub accepted: usize,
@@ -382,7 +384,8 @@ pub struct BatchOutcome {
 }
 
 /// The outcome of one message in a batch: the fields of a publish ack, or `problem`.
-#[derive(Debug, Default, Serialize, ToSchema)]
+#[derive(Debug, Default, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct PartOutcome {
     /// Its offset in the inbox, the queue or the retained topic, if it was sent to one.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -397,7 +400,7 @@ pub struct PartOutcome {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub full: Option<u32>,
     /// When a delayed message is due, in RFC 3339.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deliver_at: Option<String>,
     /// Why it was not accepted.
@@ -406,20 +409,24 @@ pub struct PartOutcome {
 }
 
 /// A request to open a producer.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"client": "alice"}))))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"client": "alice"})))]
 pub struct OpenProducerRequest {
     /// The sender: a registered client. Defaults to `anonymous`.
-    #[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255, example = "alice")]
+    #[cfg_attr(
+        test,
+        schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255, example = "alice")
+    )]
     pub client: Option<String>,
     /// A hexadecimal id that makes retries idempotent: it returns the same producer while that is open.
-    #[schema(min_length = 1, max_length = 32, pattern = "^[0-9A-Fa-f]{1,32}$")]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 32, pattern = "^[0-9A-Fa-f]{1,32}$"))]
     pub request_id: Option<String>,
 }
 
 /// An open producer.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Producer {
     /// The producer's id.
     pub producer: u64,
@@ -432,7 +439,8 @@ pub struct Producer {
 }
 
 /// The publish ack of a producer's message.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ProducerAck {
     /// The producer's id.
     pub producer: u64,
@@ -450,7 +458,7 @@ pub struct ProducerAck {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub full: Option<u32>,
     /// When a delayed message is due, in RFC 3339.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub deliver_at: Option<String>,
 }
@@ -458,10 +466,11 @@ pub struct ProducerAck {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::v1::model::parse;
     use restante_proto::command::decode_content;
 
     fn message(json: &str) -> Result<OutgoingMessage, Problem> {
-        let read: SendRequest = serde_json::from_str(json).map_err(Problem::invalid)?;
+        let read: SendRequest = parse(json)?;
         read.part(&Trace::default())
     }
 

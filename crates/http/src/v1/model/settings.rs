@@ -5,13 +5,13 @@ use restante_proto::client::{PresenceChange, PresenceEvent};
 use restante_proto::limits::RETAINED_MESSAGES_MAX;
 use restante_proto::sharing::{self, InboxSettings};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
-use super::{Client, Message, optional_integer};
+use super::{Client, Message};
 use crate::v1::problem::Problem;
 
 /// What a full inbox or queue does with a new message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Overflow {
     /// Reject it, and tell the sender.
@@ -40,28 +40,27 @@ impl From<sharing::Overflow> for Overflow {
 
 /// New settings for an inbox. Omitted fields are reset to their defaults: the cluster's quota, reject, and
 /// retain nothing.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-#[schema(examples(json!({"overflow": "drop-oldest", "retain_messages": 100})))]
+#[cfg_attr(test, schema(examples(json!({"overflow": "drop-oldest", "retain_messages": 100}))))]
 pub struct InboxSettingsRequest {
     /// What the inbox does when it is full.
     pub overflow: Option<Overflow>,
     /// Maximum number of acked messages to retain.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 0, maximum = 100_000)]
+    #[cfg_attr(test, schema(minimum = 0, maximum = 100_000))]
     pub retain_messages: Option<u64>,
     /// How long to retain a message after its ack, in milliseconds. 0 means no time limit.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 0)]
+    #[cfg_attr(test, schema(minimum = 0))]
     pub retain_ms: Option<u64>,
     /// Maximum size of the pending messages in bytes. Each message counts 256 bytes more than its content.
-    #[serde(default, deserialize_with = "optional_integer")]
-    #[schema(minimum = 0)]
+    #[cfg_attr(test, schema(minimum = 0))]
     pub max_bytes: Option<u64>,
 }
 
 /// An inbox's settings.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct InboxSettingsResponse {
     /// What the inbox does when it is full.
     pub overflow: Overflow,
@@ -76,7 +75,8 @@ pub struct InboxSettingsResponse {
 }
 
 /// The cluster's limits for inboxes.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct InboxQuota {
     /// Maximum size in bytes of the pending messages of an inbox that has no limit of its own. Each message counts 256
     /// bytes more than its content.
@@ -86,7 +86,8 @@ pub struct InboxQuota {
 }
 
 /// A page of retained messages.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct RetainedMessages {
     /// The client's registration id.
     pub registration: u64,
@@ -98,7 +99,8 @@ pub struct RetainedMessages {
 }
 
 /// Presence changes since a cursor.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Presence {
     /// The cursor to pass as `since` in the next request.
     pub up_to: u64,
@@ -108,7 +110,8 @@ pub struct Presence {
 }
 
 /// One presence change.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct PresenceUpdate {
     /// The log index of the change.
     pub index: u64,
@@ -122,7 +125,8 @@ pub struct PresenceUpdate {
 }
 
 /// The kind of a presence change.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
     /// The client was registered.

@@ -2,10 +2,10 @@
 
 use restante_proto::query;
 use serde::Serialize;
-use utoipa::ToSchema;
 
 /// The messages of an inbox, a queue, a retained topic or a cursor.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Stats {
     /// Messages that can be delivered now.
     pub ready: u64,
@@ -51,7 +51,8 @@ impl From<query::Stats> for Stats {
 
 /// How many messages came in, and how each of them ended. `received` is the sum of the other counters and of the
 /// messages that are ready, in flight, blocked or retrying.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct MessageCounters {
     /// Messages that were sent, published, dead-lettered or redriven to here. A delayed message counts once it is due
     /// or cancelled.
@@ -94,7 +95,8 @@ impl From<query::Counters> for MessageCounters {
 }
 
 /// The counters of the whole cluster.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Totals {
     /// The sums over all inboxes and queues, including deleted ones.
     pub counters: MessageCounters,

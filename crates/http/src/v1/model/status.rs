@@ -3,17 +3,17 @@
 use restante_broker::Broker;
 use restante_proto::client;
 use serde::Serialize;
-use utoipa::ToSchema;
 
 use super::{InboxQuota, instant};
 
 /// What the responding server itself knows about the cluster, and its counters.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Status {
     /// The responding server's name.
     pub server: String,
     /// Its software version.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub version: &'static str,
     /// The cluster's feature level, or null before the server has loaded its state.
     pub feature_level: Option<u16>,
@@ -38,7 +38,7 @@ pub struct Status {
     /// Index covered by the last checkpoint.
     pub checkpoint_index: u64,
     /// The cluster's clock in RFC 3339, or null before the server has applied an entry.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub time: Option<String>,
     /// Elapsed time: milliseconds since the cluster's first entry, including outages.
     pub elapsed_ms: u64,
@@ -67,7 +67,8 @@ pub struct Status {
 }
 
 /// What a server keeps in memory.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Memory {
     /// The budget for caches and buffers in bytes.
     pub limit_bytes: u64,
@@ -84,10 +85,11 @@ impl From<client::MemoryStatus> for Memory {
 }
 
 /// The state of a server's disk.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Disk {
     /// `healthy`, `full`, `stalled` or `damaged`.
-    #[schema(value_type = String)]
+    #[cfg_attr(test, schema(value_type = String))]
     pub condition: &'static str,
     /// Free space in bytes.
     pub free_bytes: Option<u64>,
@@ -102,7 +104,8 @@ pub struct Disk {
 }
 
 /// A server, as seen by the responding server.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Server {
     /// The server's name.
     pub name: String,
@@ -127,7 +130,8 @@ pub struct Server {
 }
 
 /// A server's counters since it started.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Counters {
     /// Uptime in milliseconds.
     pub uptime_ms: u64,
@@ -221,7 +225,8 @@ impl Status {
 }
 
 /// A sampled message passing through a server. At most a few are reported per second.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct TrafficSample {
     /// The sender.
     pub from: String,

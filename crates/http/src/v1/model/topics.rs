@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use restante_proto::sharing::{self, Address, Recipients};
 use restante_proto::{NameKind, limits, query};
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
 
 use super::{Message, name, name_of};
 use crate::v1::problem::Problem;
@@ -17,7 +16,8 @@ use crate::v1::problem::Problem;
 /// * `{"topic": "orders.new"}`: the inboxes and queues that subscribe to the topic, which need not exist.
 /// * `{"queue": "jobs"}`: a queue.
 /// * `{"all": "clients"}`: every registered client, including the sender.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(untagged)]
 #[serde(
     expecting = r#"write a client's name, a list of names, {"queue": NAME}, {"topic": NAME} or {"all": "clients"}"#
@@ -32,40 +32,50 @@ pub enum Destination {
 }
 
 /// A client's name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(value_type = String, min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "bob")]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+#[cfg_attr(test, schema(value_type = String, min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", example = "bob"))]
 pub struct ClientName(String);
 
 /// A list of client names.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(value_type = Vec<ClientName>, min_items = 1, max_items = 64)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema), schema(value_type = Vec<ClientName>, min_items = 1, max_items = 64))]
 pub struct ClientNames(Vec<String>);
 
 /// A topic as a destination.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ToTopic {
     /// The topic's name.
-    #[schema(
-        min_length = 1,
-        max_length = 255,
-        pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$",
-        example = "orders.new"
+    #[cfg_attr(
+        test,
+        schema(
+            min_length = 1,
+            max_length = 255,
+            pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$",
+            example = "orders.new"
+        )
     )]
     topic: String,
 }
 
 /// A queue as a destination.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ToQueue {
     /// The queue's name.
-    #[schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255, example = "jobs")]
+    #[cfg_attr(
+        test,
+        schema(pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255, example = "jobs")
+    )]
     queue: String,
 }
 
 /// A broadcast.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ToAll {
     /// The scope of the broadcast.
@@ -73,7 +83,8 @@ pub struct ToAll {
 }
 
 /// The scope of a broadcast.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum All {
     /// All registered clients.
@@ -112,22 +123,27 @@ impl From<&Address> for Destination {
 }
 
 /// A request to create a topic.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateTopicRequest {
     /// The topic's name: up to 12 levels separated by `.`. A level may be empty. Write `.`, `*` and `>` within a level
     /// as `%2E`, `%2A` and `%3E`.
-    #[schema(
-        min_length = 1,
-        max_length = 255,
-        pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$",
-        example = "orders.new"
+    #[cfg_attr(
+        test,
+        schema(
+            min_length = 1,
+            max_length = 255,
+            pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$",
+            example = "orders.new"
+        )
     )]
     pub name: String,
 }
 
 /// The result of creating a topic.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct CreateTopicResponse {
     /// The topic's name.
     pub name: String,
@@ -136,7 +152,8 @@ pub struct CreateTopicResponse {
 }
 
 /// A topic.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Topic {
     /// The topic's name.
     pub name: String,
@@ -148,7 +165,8 @@ pub struct Topic {
 }
 
 /// A page of topics.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Topics {
     /// The topics, in name order.
     pub topics: Vec<Topic>,
@@ -157,7 +175,8 @@ pub struct Topics {
 }
 
 /// A direct subscriber of a topic.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Subscriber {
     /// The client's name.
     pub client: String,
@@ -166,7 +185,8 @@ pub struct Subscriber {
 }
 
 /// A page of a topic's subscribers.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Subscribers {
     /// The subscribers, in registration order.
     pub subscribers: Vec<Subscriber>,
@@ -175,7 +195,8 @@ pub struct Subscribers {
 }
 
 /// A client's subscriptions.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Subscriptions {
     /// The topics it subscribes to directly, in name order.
     pub topics: Vec<String>,
@@ -186,7 +207,8 @@ pub struct Subscriptions {
 }
 
 /// What a publish does if a subscriber is full.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum WhenFull {
     /// The publish is rejected, and no subscriber gets it.
@@ -205,7 +227,8 @@ impl From<sharing::WhenFull> for WhenFull {
 }
 
 /// A subscription of an inbox or a queue.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Subscription {
     /// The client or the queue.
     pub subscriber: Destination,
@@ -218,7 +241,8 @@ pub struct Subscription {
 }
 
 /// A page of subscriptions.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct SubscriptionPage {
     /// The subscriptions, by the age of their subscriber and then by filter.
     pub subscriptions: Vec<Subscription>,
@@ -242,21 +266,23 @@ impl From<query::Page<query::Subscription>> for SubscriptionPage {
 }
 
 /// A delayed message that is not due yet.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ScheduledMessage {
     /// The id by which to cancel it.
     pub id: u64,
     /// Its destination. A message for several clients is listed once for each.
     pub to: Destination,
     /// When it is due, in RFC 3339.
-    #[schema(format = DateTime)]
+    #[cfg_attr(test, schema(format = DateTime))]
     pub deliver_at: String,
     /// The message. Its offset is 0.
     pub message: Message,
 }
 
 /// A page of delayed messages.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct ScheduledMessages {
     /// The messages, by destination and then in the order in which they were accepted.
     pub scheduled: Vec<ScheduledMessage>,
@@ -266,7 +292,8 @@ pub struct ScheduledMessages {
 }
 
 /// What happened to the copies of a message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct DeliveryOutcome {
     /// Copies that were acked.
     pub acked: u32,
@@ -290,7 +317,8 @@ impl From<sharing::DeliveryOutcome> for DeliveryOutcome {
 }
 
 /// A delivery receipt held by a producer.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct CollectedReceipt {
     /// The receipt's index among the producer's receipts, from 1. Pass it as `collected`.
     pub index: u64,
@@ -301,14 +329,16 @@ pub struct CollectedReceipt {
 }
 
 /// A producer's delivery receipts.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct CollectedReceipts {
     /// The receipts not yet collected, in index order.
     pub receipts: Vec<CollectedReceipt>,
 }
 
 /// A delivery receipt that arrived in the sender's inbox.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct DeliveryReceipt {
     /// The producer that sent the message.
     pub producer: u64,

@@ -12,7 +12,6 @@ use restante_proto::ServerAddress;
 use restante_proto::query::{self, Answer};
 use restante_runtime as runtime;
 use serde::Deserialize;
-use utoipa::ToSchema;
 
 use crate::v1::extract::{Json, ServerPath};
 use crate::v1::model::{QuotaChanges, Quotas, Totals, name_of};
@@ -21,38 +20,39 @@ use crate::v1::query::Query;
 use crate::v1::reply::Reply;
 
 /// A request to add a server.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct AddServerRequest {
     /// The new server's name.
-    #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "d")]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "d"))]
     name: String,
     /// Its address, as `host:port`.
-    #[schema(min_length = 1, max_length = 255, example = "10.0.0.4:8080")]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 255, example = "10.0.0.4:8080"))]
     address: String,
 }
 
 /// A request to transfer leadership.
-#[derive(Debug, Deserialize, ToSchema)]
+#[derive(Debug, Deserialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub(super) struct TransferRequest {
     /// The server that should lead.
-    #[schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "b")]
+    #[cfg_attr(test, schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "b"))]
     server: String,
 }
 
 /// Adds a server to the cluster. It joins once it is started.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/servers", tag = "cluster", operation_id = "addServer",
     request_body(content = AddServerRequest, content_type = "application/json"),
     responses(
         (status = 204, description = "The server was added."),
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`address_mismatch`, `address_taken`, `too_many_servers`; `malformed`: invalid address.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Check `/v1/status` before retrying.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn add_server(
     Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<AddServerRequest>,
@@ -62,7 +62,7 @@ pub(super) async fn add_server(
 }
 
 /// Removes a server from the cluster. The server exits and keeps its data.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/servers/{server}", tag = "cluster", operation_id = "removeServer",
     params(
         ("server" = String, Path, description = "The server's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
@@ -73,10 +73,9 @@ pub(super) async fn add_server(
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_server`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`last_server`, `would_lose_quorum`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Check `/v1/status` before retrying.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn remove_server(
     Extension(caller): Extension<Caller>,
     ServerPath(server): ServerPath,
@@ -86,7 +85,7 @@ pub(super) async fn remove_server(
 }
 
 /// Drains a server, so that it neither leads nor serves clients. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/v1/servers/{server}/drain", tag = "cluster", operation_id = "drainServer",
     params(
         ("server" = String, Path, description = "The server's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
@@ -96,10 +95,9 @@ pub(super) async fn remove_server(
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_server`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`no_other_server`: no other server could serve the clients.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Check `/v1/status` before retrying.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn drain(
     Extension(caller): Extension<Caller>,
     ServerPath(server): ServerPath,
@@ -108,7 +106,7 @@ pub(super) async fn drain(
 }
 
 /// Ends a server's drain. Send the request to a server that is not drained. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/servers/{server}/drain", tag = "cluster", operation_id = "undrainServer",
     params(
         ("server" = String, Path, description = "The server's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
@@ -117,10 +115,9 @@ pub(super) async fn drain(
         (status = 204, description = "The server is no longer drained."),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_server`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Check `/v1/status` before retrying.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn undrain(
     Extension(caller): Extension<Caller>,
     ServerPath(server): ServerPath,
@@ -129,7 +126,7 @@ pub(super) async fn undrain(
 }
 
 /// Transfers leadership to a server.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/v1/leader", tag = "cluster", operation_id = "transferLeadership",
     request_body(content = TransferRequest, content_type = "application/json"),
     responses(
@@ -137,10 +134,9 @@ pub(super) async fn undrain(
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_server`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`cannot_lead`, `drained_cannot_lead`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Check `/v1/status` before retrying.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn transfer_leadership(
     Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<TransferRequest>,
@@ -150,13 +146,12 @@ pub(super) async fn transfer_leadership(
 }
 
 /// Returns the cluster's quotas.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/quotas", tag = "cluster", operation_id = "getQuotas",
     responses(
         (status = 200, description = "The quotas.", body = Quotas),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn quotas(Extension(caller): Extension<Caller>) -> Result<Reply, Problem> {
     match caller.connect()?.query(&query::Query::Quotas, Duration::ZERO).await?.answer {
         Answer::Quotas(quotas) => Ok(Reply::json(StatusCode::OK, &Quotas::from(quotas))),
@@ -168,7 +163,7 @@ pub(super) async fn quotas(Extension(caller): Extension<Caller>) -> Result<Reply
 ///
 /// What exceeds a lowered quota stays, and more is rejected. Only a retained topic, or an inbox or a queue that drops
 /// its oldest messages, shrinks to the new limit.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     patch, path = "/v1/quotas", tag = "cluster", operation_id = "updateQuotas",
     request_body(content = QuotaChanges, content_type = "application/json"),
     responses(
@@ -176,11 +171,9 @@ pub(super) async fn quotas(Extension(caller): Extension<Caller>) -> Result<Reply
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`feature_level`: not all servers have been upgraded.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn update_quotas(
     Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<QuotaChanges>,
@@ -191,13 +184,12 @@ pub(super) async fn update_quotas(
 }
 
 /// Returns the message counters of the whole cluster, and the state of its idempotency keys.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/totals", tag = "cluster", operation_id = "getTotals",
     responses(
         (status = 200, description = "The totals.", body = Totals),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn totals(Extension(caller): Extension<Caller>) -> Result<Reply, Problem> {
     let answer = caller.connect()?.query(&query::Query::Totals, Duration::ZERO).await?.answer;
     let Answer::Totals { counters, idempotency_keys, idempotency_window_ms } = answer else {
@@ -216,15 +208,14 @@ async fn administer(caller: &Caller, request: AdminRequest) -> Result<Reply, Pro
 ///
 /// If the backup fails midway, the connection is closed before the final chunk. Check the file with
 /// `restante backup --verify`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/backups", tag = "cluster", operation_id = "createBackup",
     responses(
         (status = 200, description = "The backup file.", content_type = "application/octet-stream", body = crate::v1::model::Binary),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_backups`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn backup(Extension(caller): Extension<Caller>) -> Result<Reply, Problem> {
     let session = caller.connect()?;
     let mut reader = session.start_backup().await?;

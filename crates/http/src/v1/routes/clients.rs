@@ -20,31 +20,31 @@ use crate::v1::reply::Reply;
 ///
 /// The responding server asks the others, so one address is enough. It also answers without a leader. A server that
 /// hangs delays the response by about 1.5 seconds.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/cluster", tag = "cluster", operation_id = "getCluster",
     params(("digest" = Option<bool>, Query, description = "Include a digest of each server's state, for which each reads its whole state.")),
     responses(
         (status = 200, description = "The state of the cluster, whatever its health.", body = Cluster),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn cluster(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let view = caller.cluster(query.flag("digest")?).await?;
     Ok(Reply::json(StatusCode::OK, &Cluster::from(&view)))
 }
 
 /// Returns what this server itself knows about the cluster, and its counters. Needs `monitor cluster`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/status", tag = "cluster", operation_id = "status",
     responses((status = 200, description = "The server's status.", body = Status)),
-)]
+))]
 pub(super) async fn status(Extension(caller): Extension<Caller>) -> Result<Reply, Problem> {
     let status = caller.status(true).await?;
     Ok(Reply::json(StatusCode::OK, &Status::new(status, caller.broker())))
 }
 
 /// Lists registered clients in name order.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/clients", tag = "clients", operation_id = "listClients",
     params(
         ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -55,9 +55,8 @@ pub(super) async fn status(Extension(caller): Extension<Caller>) -> Result<Reply
         (status = 200, description = "A page of clients.", body = Clients),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let session = caller.connect()?;
     let list = query::Query::Clients { after: query.name("after")?, limit: query.limit()? as u32 };
@@ -72,7 +71,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
 
 /// Registers a client. Idempotent: an existing client keeps its inbox, producers and consumer, and is only reassigned
 /// if `server` is given.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/clients", tag = "clients", operation_id = "registerClient",
     request_body(content = RegisterRequest, content_type = "application/json"),
     responses(
@@ -82,12 +81,10 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
         (status = 404, description = "`no_such_server`: `server` is not in the cluster.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`reserved_name`", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_clients`: the cluster's client quota is reached.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn register(
     Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<RegisterRequest>,
@@ -101,22 +98,21 @@ pub(super) async fn register(
 }
 
 /// Returns one client.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/clients/{name}", tag = "clients", operation_id = "getClient",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
         (status = 200, description = "The client.", body = Client),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn get(Extension(caller): Extension<Caller>, ClientPath(name): ClientPath) -> Result<Reply, Problem> {
     let session = caller.connect()?;
     Ok(Reply::json(StatusCode::OK, &Client::new(session.client(&name).await?, caller.broker().stamp())))
 }
 
 /// Deregisters a client, closing its producers and discarding its backlog.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/clients/{name}", tag = "clients", operation_id = "deregisterClient",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -127,10 +123,9 @@ pub(super) async fn get(Extension(caller): Extension<Caller>, ClientPath(name): 
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`registration_ended`: the name has been registered again.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn deregister(
     Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,

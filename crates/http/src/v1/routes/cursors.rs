@@ -15,16 +15,17 @@ use super::deliveries::ack_and_send;
 use super::replay::read_page;
 use crate::v1::extract::{CursorPath, Json, OptionalJson, TopicPath};
 use crate::v1::headers::Trace;
+#[cfg(test)]
+use crate::v1::model::TopicMessages;
 use crate::v1::model::{
-    CommitRequest, Cursor, Cursors, OpenedCursor, Settled, StartRequest, TopicMessages, bookmark_text, parse_bookmark,
-    sender,
+    CommitRequest, Cursor, Cursors, OpenedCursor, Settled, StartRequest, bookmark_text, parse_bookmark, sender,
 };
 use crate::v1::problem::Problem;
 use crate::v1::query::{Query, QueryError};
 use crate::v1::reply::Reply;
 
 /// Lists a retained topic's cursors in name order.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/cursors", tag = "replay", operation_id = "listCursors",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
@@ -36,9 +37,8 @@ use crate::v1::reply::Reply;
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_retained`", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn list(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
@@ -51,7 +51,7 @@ pub(super) async fn list(
 }
 
 /// Returns a cursor's position and lag.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/cursors/{cursor}", tag = "replay", operation_id = "getCursor",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
@@ -60,9 +60,8 @@ pub(super) async fn list(
     responses(
         (status = 200, description = "The cursor.", body = Cursor),
         (status = 404, description = "`not_retained`, `no_such_cursor`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn get(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
@@ -76,7 +75,7 @@ async fn describe(session: &Session, topic: Name, name: Name) -> Result<CursorIn
 }
 
 /// Moves a cursor forwards or backwards, or creates it. Its consumer gets `cursor_moved`, and must open it again.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/v1/topics/{topic}/cursors/{cursor}", tag = "replay", operation_id = "moveCursor",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
@@ -89,12 +88,10 @@ async fn describe(session: &Session, topic: Name, name: Name) -> Result<CursorIn
         (status = 404, description = "`not_retained`; `no_such_cursor`: it was deleted at once.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`offset_out_of_range`; `log_replaced`: the bookmark is from before a deletion or a restore.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_cursors`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn move_to(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
@@ -108,7 +105,7 @@ pub(super) async fn move_to(
 }
 
 /// Deletes a cursor.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/topics/{topic}/cursors/{cursor}", tag = "replay", operation_id = "deleteCursor",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
@@ -118,10 +115,9 @@ pub(super) async fn move_to(
         (status = 204, description = "The cursor was deleted."),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_retained`, `no_such_cursor`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn delete(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
@@ -134,7 +130,7 @@ pub(super) async fn delete(
 /// Makes the caller the consumer of a cursor, and fences the previous one.
 ///
 /// A cursor that does not exist is created at the place in the request body. An existing one keeps its position.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/topics/{topic}/cursors/{cursor}/open", tag = "replay", operation_id = "openCursor",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
@@ -147,12 +143,10 @@ pub(super) async fn delete(
         (status = 404, description = "`not_retained`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`offset_out_of_range`; `log_replaced`: the bookmark is from before a deletion or a restore.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_cursors`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn open(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
@@ -166,7 +160,7 @@ pub(super) async fn open(
 }
 
 /// Reads the messages after an open cursor, without moving it. With `wait` this is a long poll.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/cursors/{cursor}/messages", tag = "replay", operation_id = "readCursor",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
@@ -181,9 +175,8 @@ pub(super) async fn open(
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_retained`, `no_such_cursor`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`cursor_taken`, `cursor_moved`, `offset_out_of_range`, `log_replaced`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn read(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
@@ -204,7 +197,7 @@ pub(super) async fn read(
 ///
 /// The messages in `send` are sent atomically with the commit, unless the cursor has already reached `up_to`. If one is
 /// rejected, none is sent and the cursor stays.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/topics/{topic}/cursors/{cursor}/commit", tag = "replay", operation_id = "commitCursor",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
@@ -219,12 +212,10 @@ pub(super) async fn read(
              `inbox_full`, `queue_full`, `subscriber_full`, `no_subscribers`, `too_many_inboxes`, \
              `too_many_scheduled`: a result was rejected.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body or the results are too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_producers`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn commit(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,

@@ -25,7 +25,7 @@ use crate::v1::reply::Reply;
 ///
 /// A retry within the idempotency window succeeds without sending again. To ack without sending, `…/inbox/acks` is
 /// cheaper.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/clients/{name}/messages/{offset}/ack", tag = "inbox", operation_id = "ackAndSend",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -41,12 +41,10 @@ use crate::v1::reply::Reply;
              `inbox_full`, `queue_full`, `subscriber_full`, `no_subscribers`, `too_many_inboxes`, \
              `too_many_scheduled`: a result was rejected.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body or the results are too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_keys`, `too_many_producers`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn ack(
     Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
@@ -66,7 +64,7 @@ pub(super) async fn ack(
 /// Nacks one message of an inbox. Unless it is dead-lettered, it returns at the end of the inbox under a new offset.
 ///
 /// For an hour, a retried request returns the first outcome.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/clients/{name}/messages/{offset}/nack", tag = "inbox", operation_id = "nack",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -80,11 +78,9 @@ pub(super) async fn ack(
         (status = 404, description = "`not_registered`, `no_such_message`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`epoch_mismatch`, `registration_ended`, `attached_by_session`", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn nack(
     Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,

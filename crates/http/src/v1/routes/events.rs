@@ -35,7 +35,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// Events: `status` every second; `event` for each entry of the event log (elections, reassignments, disk problems);
 /// `traffic` with a sample of messages; `end` when the server stops. `Last-Event-ID` is the id of the last `event`
 /// received, and stays valid across restarts of this server. Behind a load balancer, use the `events` of `/v1/cluster`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/events", tag = "cluster", operation_id = "watchCluster",
     params(
         ("after" = Option<u64>, Query, description = "Send only event log entries after this id.", minimum = 0),
@@ -46,7 +46,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(15);
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "`too_many_push_connections`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn watch(Extension(caller): Extension<Caller>, head: Parts, query: Query) -> Result<Reply, Problem> {
     let after = last_event_id(&head).or(query.integer("after")?).unwrap_or(0);
     caller.require_monitor_cluster()?;
@@ -137,7 +137,7 @@ impl ClusterWatcher {
 /// `REGISTRATION:OFFSET`. After a restore or a new registration, the inbox is streamed from its start.
 ///
 /// With `consumer`, the client is online while the stream is open.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/clients/{name}/inbox/events", tag = "inbox", operation_id = "watchInbox",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -151,9 +151,8 @@ impl ClusterWatcher {
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`epoch_mismatch`, `registration_ended`, `attached_by_session`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn inbox(
     Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,

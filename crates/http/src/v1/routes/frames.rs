@@ -6,13 +6,13 @@ use restante_proto::limits;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use utoipa::ToSchema;
 
-use crate::v1::extract::{has_few_values, parse_object};
-use crate::v1::model::{
-    Inbox, LeaseStatus, Message, NackAction, NackRequest, PublishAck, Range, SendFrame, SendRequest, integer, objects,
-};
+use crate::v1::extract::has_few_values;
+use crate::v1::model::{Inbox, LeaseStatus, Message, NackRequest, PublishAck, Range, SendRequest};
+#[cfg(test)]
+use crate::v1::model::{NackAction, SendFrame};
 use crate::v1::problem::Problem;
+use crate::v1::strict::parse_object;
 
 /// The `id` of a client's frame, exactly as it was written. Parsing and printing could change a number.
 pub(super) type FrameId = Option<Box<RawValue>>;
@@ -29,9 +29,8 @@ pub(super) enum ClientFrame {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Ack {
-    #[serde(deserialize_with = "integer")]
     pub up_to: u64,
-    #[serde(default, deserialize_with = "objects")]
+    #[serde(default)]
     pub ranges: Vec<Range>,
 }
 
@@ -129,7 +128,8 @@ impl Fields {
 }
 
 /// A WebSocket frame from the client.
-#[derive(Deserialize, ToSchema)]
+#[cfg(test)]
+#[derive(Deserialize, utoipa::ToSchema)]
 #[serde(untagged)]
 #[schema(as = ClientFrame)]
 #[allow(dead_code, clippy::large_enum_variant, reason = "only describes the schema")]
@@ -140,7 +140,8 @@ pub(super) enum ClientFrameSchema {
 }
 
 /// A WebSocket frame that acks messages.
-#[derive(Deserialize, ToSchema)]
+#[cfg(test)]
+#[derive(Deserialize, utoipa::ToSchema)]
 #[allow(dead_code, reason = "only describes the schema")]
 pub(super) struct AckFrame {
     /// `ack`
@@ -156,7 +157,8 @@ pub(super) struct AckFrame {
 }
 
 /// A WebSocket frame that nacks one message.
-#[derive(Deserialize, ToSchema)]
+#[cfg(test)]
+#[derive(Deserialize, utoipa::ToSchema)]
 #[allow(dead_code, reason = "only describes the schema")]
 pub(super) struct NackFrame {
     /// `nack`

@@ -15,9 +15,9 @@ use restante_proto::{Epoch, Id, Name, Offset, RegistrationId};
 use super::answers::remove;
 use super::messages::request_id;
 use crate::v1::extract::{ClientPath, Json, OffsetPath, OptionalJson};
-use crate::v1::model::{
-    AckRequest, AckResponse, AttachRequest, AttachResponse, Binary, CONTENT_TYPE, Inbox, Range, Removed,
-};
+use crate::v1::model::{AckRequest, AckResponse, AttachRequest, AttachResponse, CONTENT_TYPE, Inbox, Range};
+#[cfg(test)]
+use crate::v1::model::{Binary, Removed};
 use crate::v1::problem::Problem;
 use crate::v1::query::{Query, QueryError};
 use crate::v1::reply::Reply;
@@ -29,7 +29,7 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 ///
 /// With `wait` this is a long poll. With `consumer` it reads as that consumer, and fails with 409 once another one has
 /// attached.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/clients/{name}/inbox", tag = "inbox", operation_id = "getInbox",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -45,9 +45,8 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`epoch_mismatch`: another consumer has attached; `registration_ended`; `attached_by_session`.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn get(
     Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
@@ -67,7 +66,7 @@ pub(super) async fn get(
 }
 
 /// Returns the raw payload of one unacked message, with the content type it was sent with.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/clients/{name}/messages/{offset}", tag = "inbox", operation_id = "getMessage",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -79,9 +78,8 @@ pub(super) async fn get(
         (status = 400, description = "Invalid offset or registration.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_message`: the message was acked or never existed.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`registration_ended`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn message(
     Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
@@ -112,7 +110,7 @@ pub(super) async fn message(
 }
 
 /// Attaches as the inbox's consumer. The previous consumer is fenced and can no longer ack.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/clients/{name}/inbox/consumer", tag = "inbox", operation_id = "attachConsumer",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = Option<AttachRequest>, content_type = "application/json"),
@@ -122,11 +120,9 @@ pub(super) async fn message(
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`epoch_mismatch`: `epoch` is not the current epoch; `registration_ended`.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe with `request_id` and `epoch`.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn attach(
     Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
@@ -152,7 +148,7 @@ pub(super) async fn attach(
 
 /// Detaches the consumer. This is optional, but `delivered` limits which messages the next consumer sees as
 /// redelivered.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/clients/{name}/inbox/consumer", tag = "inbox", operation_id = "detachConsumer",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -165,10 +161,9 @@ pub(super) async fn attach(
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`epoch_mismatch`; `registration_ended`; `attached_by_session`: only its own session can \
              detach a native consumer.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn detach(
     Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
@@ -187,7 +182,7 @@ pub(super) async fn detach(
 }
 
 /// Acks messages, removing them from the inbox. Valid only for the given registration and epoch. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/clients/{name}/inbox/acks", tag = "inbox", operation_id = "ack",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = AckRequest, content_type = "application/json"),
@@ -198,11 +193,9 @@ pub(super) async fn detach(
         (status = 409, description = "`epoch_mismatch`; `registration_ended`; `attached_by_session`; `offset_out_of_range`: an \
              offset is beyond the end of the inbox.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn ack(
     Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
@@ -214,17 +207,16 @@ pub(super) async fn ack(
 }
 
 /// Removes an inbox's unacked messages, which count as purged. Delayed messages stay; see `DELETE /v1/scheduled`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/clients/{name}/messages", tag = "inbox", operation_id = "purgeInbox",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
         (status = 200, description = "The messages were removed.", body = Removed),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn purge(
     Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,

@@ -25,7 +25,7 @@ use crate::v1::reply::Reply;
 ///
 /// Ack, nack or extend each lease before its deadline, at any server. Otherwise the attempt counts as failed and the
 /// message is delivered again. That also happens if this response is lost.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/queues/{queue}/receive", tag = "leases", operation_id = "receive",
     params(
         ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -37,12 +37,10 @@ use crate::v1::reply::Reply;
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_consumers`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Messages may have been leased. They return when their leases expire.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn receive(
     Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
@@ -68,7 +66,7 @@ pub(super) async fn receive(
 ///
 /// The messages in `send` are sent atomically with the ack, so they are stored exactly once however often the worker or
 /// the request is retried. If one is rejected, none is sent and the lease continues.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/leases/{lease}/ack", tag = "leases", operation_id = "ackLease",
     params(("lease" = String, Path, description = "The `lease` of a received message.", pattern = "^[0-9a-f]{1,16}-[1-9a-f][0-9a-f]{0,14}$")),
     request_body(content = Option<AckAndSendRequest>, content_type = "application/json"),
@@ -79,12 +77,10 @@ pub(super) async fn receive(
         (status = 409, description = "`stale_lease`: see `lease_status`; `inbox_full`, `queue_full`, `subscriber_full`, `no_subscribers`, `too_many_inboxes`, \
              `too_many_scheduled`: a result was rejected.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body or the results are too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_producers`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn ack(
     Extension(caller): Extension<Caller>,
     LeasePath(lease): LeasePath,
@@ -100,7 +96,7 @@ pub(super) async fn ack(
 }
 
 /// Gives a leased message back: releases it, retries it or dead-letters it. A retried request returns the first outcome.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/leases/{lease}/nack", tag = "leases", operation_id = "nackLease",
     params(("lease" = String, Path, description = "The `lease` of a received message.", pattern = "^[0-9a-f]{1,16}-[1-9a-f][0-9a-f]{0,14}$")),
     request_body(content = Option<NackRequest>, content_type = "application/json"),
@@ -109,11 +105,9 @@ pub(super) async fn ack(
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`stale_lease`: see `lease_status`.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn nack(
     Extension(caller): Extension<Caller>,
     LeasePath(lease): LeasePath,
@@ -123,7 +117,7 @@ pub(super) async fn nack(
 }
 
 /// Moves a lease's deadline to a duration from now.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/leases/{lease}/extend", tag = "leases", operation_id = "extendLease",
     params(("lease" = String, Path, description = "The `lease` of a received message.", pattern = "^[0-9a-f]{1,16}-[1-9a-f][0-9a-f]{0,14}$")),
     request_body(content = Option<ExtendRequest>, content_type = "application/json"),
@@ -132,11 +126,9 @@ pub(super) async fn nack(
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`stale_lease`: see `lease_status`.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn extend(
     Extension(caller): Extension<Caller>,
     LeasePath(lease): LeasePath,
@@ -155,18 +147,16 @@ async fn settle(session: &Session, lease: Lease, settlement: Settlement) -> Resu
 }
 
 /// Acks several leases, of any queues. A stale lease does not affect the others. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/leases/ack", tag = "leases", operation_id = "ackLeases",
     request_body(content = AckLeasesRequest, content_type = "application/json"),
     responses(
         (status = 200, description = "The status of each lease.", body = AckedLeases),
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn ack_many(
     Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<AckLeasesRequest>,

@@ -11,22 +11,24 @@ use restante_proto::internal::ANONYMOUS;
 use restante_proto::sharing::Recipients;
 use restante_proto::{Name, RequestId, Sequence};
 use restante_runtime as runtime;
-use utoipa::{IntoParams, ToSchema};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::transport::guard::{self, HeaderError};
 use crate::v1::extract::{ClientPath, Json, ProducerPath, QueuePath, RawBody, SequencePath, TopicPath, parse_json};
 use crate::v1::headers::{self, Trace, idempotency_key};
 use crate::v1::model::{
-    Batch, BatchOutcome, CollectedReceipt, CollectedReceipts, MessageSchema, OpenProducerRequest, PartOutcome,
-    PartSchema, Producer, ProducerAck, PublishAck, SendRequest, media_type, sender,
+    Batch, BatchOutcome, CollectedReceipt, CollectedReceipts, OpenProducerRequest, PartOutcome, Producer, ProducerAck,
+    PublishAck, SendRequest, media_type, sender,
 };
+#[cfg(test)]
+use crate::v1::model::{MessageSchema, PartSchema};
 use crate::v1::problem::{Outcome, Problem};
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
 
 /// The query parameters that name a destination.
-#[derive(IntoParams)]
+#[cfg(test)]
+#[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[allow(dead_code, reason = "only describes the parameters; they are parsed by `Query::destination`")]
 pub(super) struct DestinationParams {
@@ -49,7 +51,8 @@ pub(super) struct DestinationParams {
 }
 
 /// The query parameter that names the sender of a raw payload.
-#[derive(IntoParams)]
+#[cfg(test)]
+#[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[allow(dead_code, reason = "only describes the parameter; it is parsed by `SendRequest::from_query`")]
 pub(super) struct SenderParams {
@@ -59,7 +62,8 @@ pub(super) struct SenderParams {
 }
 
 /// The query parameters that decide when a queue leases a raw payload.
-#[derive(IntoParams)]
+#[cfg(test)]
+#[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[allow(dead_code, reason = "only describes the parameters; they are parsed by `SendRequest::from_query`")]
 pub(super) struct OrderParams {
@@ -71,7 +75,8 @@ pub(super) struct OrderParams {
 }
 
 /// The query parameters that decide when and whether a raw payload is delivered.
-#[derive(IntoParams)]
+#[cfg(test)]
+#[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[allow(dead_code, reason = "only describes the parameters; they are parsed by `SendRequest::from_query`")]
 struct TimingParams {
@@ -89,7 +94,8 @@ struct TimingParams {
 }
 
 /// The query parameter that gives a raw payload its headers.
-#[derive(IntoParams)]
+#[cfg(test)]
+#[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[allow(dead_code, reason = "only describes the parameter; it is parsed by `headers::kept`")]
 pub(super) struct KeptHeaderParams {
@@ -100,7 +106,8 @@ pub(super) struct KeptHeaderParams {
 }
 
 /// The query parameter that requests a delivery receipt without a producer.
-#[derive(IntoParams)]
+#[cfg(test)]
+#[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[allow(dead_code, reason = "only describes the parameter; it is parsed by `wants_receipt`")]
 struct ReceiptParams {
@@ -111,7 +118,8 @@ struct ReceiptParams {
 }
 
 /// The header that makes a send safe to retry.
-#[derive(IntoParams)]
+#[cfg(test)]
+#[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Header)]
 #[allow(dead_code, reason = "only describes the header; it is parsed by `headers::idempotency_key`")]
 struct IdempotencyParams {
@@ -126,7 +134,8 @@ struct IdempotencyParams {
 
 /// The payload, which is stored byte for byte. It may have any content type, not only JSON.
 // Listing more content types would make openapi-python-client generate code that fails at run time.
-#[derive(ToSchema)]
+#[cfg(test)]
+#[derive(utoipa::ToSchema)]
 #[schema(value_type = Value)]
 #[allow(dead_code, reason = "only describes the schema")]
 struct RawPayload(Vec<u8>);
@@ -140,7 +149,7 @@ struct RawPayload(Vec<u8>);
 /// Without an `Idempotency-Key`, a retried request may be stored twice. With one, a retry at any server returns the
 /// first publish ack, for 24 hours by default. Keys belong to the sender. Reusing one for a different message fails with
 /// `key_reused`, and a rejected message leaves its key unused. For deduplication without a time window, use a producer.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/messages", tag = "messages", operation_id = "sendMessage",
     params(
         DestinationParams, SenderParams, OrderParams, TimingParams, KeptHeaderParams, ReceiptParams, IdempotencyParams,
@@ -157,10 +166,9 @@ struct RawPayload(Vec<u8>);
         (status = 415, description = "`unsupported_media_type`", body = Problem, content_type = "application/problem+json"),
         (status = 422, description = "`key_reused`: the `Idempotency-Key` was used for a different message.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_keys`, `too_many_producers`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn send(
     Extension(caller): Extension<Caller>,
     head: Parts,
@@ -173,7 +181,7 @@ pub(super) async fn send(
 /// Sends the request body to a client's inbox.
 ///
 /// The same as `POST /v1/messages?to={name}`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/clients/{name}/messages", tag = "inbox", operation_id = "sendToClient",
     params(
         ("name" = String, Path, description = "The recipient's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -190,10 +198,9 @@ pub(super) async fn send(
         (status = 415, description = "`unsupported_media_type`", body = Problem, content_type = "application/problem+json"),
         (status = 422, description = "`key_reused`: the `Idempotency-Key` was used for a different message.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_keys`, `too_many_producers`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn send_to_client(
     Extension(caller): Extension<Caller>,
     ClientPath(client): ClientPath,
@@ -207,7 +214,7 @@ pub(super) async fn send_to_client(
 /// Sends the request body to a queue.
 ///
 /// The same as `POST /v1/messages?queue={queue}`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/queues/{queue}/messages", tag = "queues", operation_id = "sendToQueue",
     params(
         ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -224,10 +231,9 @@ pub(super) async fn send_to_client(
         (status = 415, description = "`unsupported_media_type`", body = Problem, content_type = "application/problem+json"),
         (status = 422, description = "`key_reused`: the `Idempotency-Key` was used for a different message.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_keys`, `too_many_producers`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn send_to_queue(
     Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
@@ -241,7 +247,7 @@ pub(super) async fn send_to_queue(
 /// Publishes the request body to a topic, which need not exist.
 ///
 /// The same as `POST /v1/messages?topic={topic}`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/topics/{topic}/messages", tag = "topics", operation_id = "publish",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
@@ -258,10 +264,9 @@ pub(super) async fn send_to_queue(
         (status = 415, description = "`unsupported_media_type`", body = Problem, content_type = "application/problem+json"),
         (status = 422, description = "`key_reused`: the `Idempotency-Key` was used for a different message.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_keys`, `too_many_producers`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn publish(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
@@ -369,7 +374,7 @@ fn publish_ack(sent: Result<Sent, RequestError>, to: &Recipients) -> Result<Publ
 ///
 /// An `Idempotency-Key` gives each message a key of its own, made of that key and its position. So a retry sends only
 /// the messages that were not accepted before. See `POST /v1/messages`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/messages/batch", tag = "messages", operation_id = "sendBatch",
     params(IdempotencyParams),
     request_body(content = Batch, content_type = "application/json"),
@@ -378,12 +383,10 @@ fn publish_ack(sent: Result<Sent, RequestError>, to: &Recipients) -> Result<Publ
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`: unknown sender.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body or one of its messages is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_producers`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe with an `Idempotency-Key`.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn send_batch(
     Extension(caller): Extension<Caller>,
     head: Parts,
@@ -420,7 +423,7 @@ pub(super) async fn send_batch(
 ///
 /// Retrying with the same `request_id` returns the same producer and its `next` sequence. By default a producer is
 /// closed after an hour without use.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/producers", tag = "producers", operation_id = "openProducer",
     request_body(content = OpenProducerRequest, content_type = "application/json"),
     responses(
@@ -428,12 +431,10 @@ pub(super) async fn send_batch(
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_producers`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe with `request_id`.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn open_producer(
     Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<OpenProducerRequest>,
@@ -448,16 +449,15 @@ pub(super) async fn open_producer(
 }
 
 /// Returns an open producer.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/producers/{producer}", tag = "producers", operation_id = "getProducer",
     params(("producer" = u64, Path, description = "The producer's id.", minimum = 0)),
     responses(
         (status = 200, description = "The producer.", body = Producer),
         (status = 400, description = "Invalid producer id.", body = Problem, content_type = "application/problem+json"),
         (status = 410, description = "`producer_closed`: the producer is closed or never existed.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn get_producer(
     Extension(caller): Extension<Caller>,
     ProducerPath(producer): ProducerPath,
@@ -477,7 +477,7 @@ pub(super) async fn get_producer(
 ///
 /// A retry at any server stores nothing. It returns the first outcome for at least the last 2048 sequences by default,
 /// and `already_confirmed` for older ones. If the query names the destination, the request body is the payload.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/v1/producers/{producer}/{sequence}", tag = "producers", operation_id = "putMessage",
     params(
         ("producer" = u64, Path, description = "The producer's id.", minimum = 0),
@@ -501,10 +501,9 @@ pub(super) async fn get_producer(
         (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
         (status = 415, description = "`unsupported_media_type`", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_in_flight`: raise `confirmed`, or omit it.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn put(
     Extension(caller): Extension<Caller>,
     ProducerPath(producer): ProducerPath,
@@ -540,7 +539,7 @@ pub(super) async fn put(
 ///
 /// A send with `?receipt=delivered` gets a receipt once no inbox holds the message any more. Receipts are returned
 /// until they are collected: pass the last `index` as `collected` in the next request. With `wait` this is a long poll.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/producers/{producer}/receipts", tag = "producers", operation_id = "collectReceipts",
     params(
         ("producer" = u64, Path, description = "The producer's id.", minimum = 0),
@@ -552,9 +551,8 @@ pub(super) async fn put(
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
         (status = 403, description = "`foreign_origin`: a cross-site request used `collected`.", body = Problem, content_type = "application/problem+json"),
         (status = 410, description = "`producer_closed`: the producer is closed or never existed. Its receipts go to the sender's inbox.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn receipts(
     Extension(caller): Extension<Caller>,
     ProducerPath(producer): ProducerPath,
@@ -576,16 +574,15 @@ pub(super) async fn receipts(
 }
 
 /// Closes a producer permanently. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/producers/{producer}", tag = "producers", operation_id = "closeProducer",
     params(("producer" = u64, Path, description = "The producer's id.", minimum = 0)),
     responses(
         (status = 204, description = "The producer is closed."),
         (status = 400, description = "Invalid producer id.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn close_producer(
     Extension(caller): Extension<Caller>,
     ProducerPath(producer): ProducerPath,

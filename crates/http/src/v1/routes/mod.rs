@@ -6,6 +6,9 @@ mod answers;
 mod clients;
 mod cursors;
 mod deliveries;
+#[cfg(test)]
+#[path = "../../../tests/openapi/document.rs"]
+mod document;
 pub(super) mod events;
 mod frames;
 mod inbox;
@@ -23,15 +26,17 @@ mod topics;
 mod websocket;
 
 use axum::Router;
-use axum::routing::{any, delete, get, patch, post, put};
+use axum::routing::any;
 
-pub use self::openapi::openapi_document;
+pub use self::openapi::OPENAPI_DOCUMENT;
 pub(super) use self::openapi::query_parameters;
+use super::handler::{Routes, delete, get, patch, post, put};
 use super::problem::Problem;
 
 /// The routes of `/v1`, without middleware.
 pub(crate) fn routes() -> Router {
-    Router::new()
+    let no_such_path = any(async || Problem::no_such_path());
+    Routes::default()
         .route("/v1/openapi.json", get(openapi::document))
         .route("/v1/cluster", get(clients::cluster))
         .route("/v1/status", get(clients::status))
@@ -55,7 +60,6 @@ pub(crate) fn routes() -> Router {
         .route("/v1/clients/{name}/inbox/acks", post(inbox::ack))
         .route("/v1/clients/{name}/inbox/consumer", post(inbox::attach).delete(inbox::detach))
         .route("/v1/clients/{name}/inbox/events", get(events::inbox))
-        .route("/v1/clients/{name}/inbox/socket", get(websocket::upgrade))
         .route("/v1/clients/{name}/inbox/settings", get(retention::settings).put(retention::set))
         .route("/v1/clients/{name}/inbox/retained", get(retention::retained))
         .route("/v1/clients/{name}/inbox/retry", patch(retention::set_retry))
@@ -103,7 +107,10 @@ pub(crate) fn routes() -> Router {
         .route("/v1/topics/{topic}/subscriptions", get(topics::topic_subscriptions))
         .route("/v1/topics/{topic}/subscribers", get(topics::subscribers))
         .route("/v1/topics/{topic}/subscribers/{name}", put(topics::add_subscriber).delete(topics::remove_subscriber))
+        .into_router()
         .merge(access::routes())
-        .route("/v1/", any(async || Problem::no_such_path()))
-        .route("/v1/{*unknown}", any(async || Problem::no_such_path()))
+        // An upgrade takes the whole request, and its response is not a `Reply`.
+        .route("/v1/clients/{name}/inbox/socket", axum::routing::get(websocket::upgrade))
+        .route("/v1/", no_such_path.clone())
+        .route("/v1/{*unknown}", no_such_path)
 }

@@ -1,329 +1,48 @@
-//! The OpenAPI document, generated from the handlers and their types.
+//! Serves the OpenAPI document, and looks up query parameters in it.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use axum::Extension;
 use axum::http::{Method, StatusCode};
-use utoipa::OpenApi;
-use utoipa::openapi::path::{Operation, ParameterBuilder, ParameterIn};
-use utoipa::openapi::{RefOr, Schema, Server};
+use serde_json::Value;
 
-use super::{
-    access, admin, clients, cursors, deliveries, events, frames, inbox, leases, messages, overview, presence, queues,
-    replay, requests, retention, scheduled, topics, websocket,
-};
 use crate::transport::context::Context;
-use crate::v1::model;
 use crate::v1::problem::Problem;
 use crate::v1::reply::Reply;
 
-#[derive(OpenApi)]
-#[openapi(
-    info(
-        title = "Restante",
-        description = "A durable message broker. Clients register under a name and exchange messages through \
-             inboxes, work queues and topics. Any server can serve any client. Names and topic filters \
-             have at most 255 bytes of UTF-8, although their schemas can only count characters. Percent-encode them \
-             in paths and queries. POST, PUT, PATCH and DELETE reject query parameters that are not listed.\n\n\
-             To try a work queue, execute these in turn: **queues** `PUT /v1/queues/{queue}`, then \
-             `POST /v1/queues/{queue}/messages`, **leases** `POST /v1/queues/{queue}/receive`, and with the `lease` \
-             of that response `POST /v1/leases/{lease}/ack`.",
-    ),
-    paths(
-        messages::send,
-        messages::send_batch,
-        requests::request,
-        scheduled::list,
-        scheduled::cancel,
-        messages::send_to_client,
-        inbox::get,
-        events::inbox,
-        websocket::upgrade,
-        inbox::message,
-        inbox::ack,
-        deliveries::ack,
-        deliveries::nack,
-        inbox::purge,
-        inbox::attach,
-        inbox::detach,
-        retention::settings,
-        retention::set,
-        retention::stats,
-        retention::set_retry,
-        retention::retained,
-        messages::open_producer,
-        messages::get_producer,
-        messages::put,
-        messages::receipts,
-        messages::close_producer,
-        queues::list,
-        queues::create,
-        queues::get,
-        queues::update,
-        queues::delete,
-        messages::send_to_queue,
-        queues::peek,
-        queues::purge,
-        queues::delete_message,
-        queues::redrive,
-        queues::consumers,
-        topics::queue_subscriptions,
-        topics::subscribe_queue,
-        topics::unsubscribe_queue,
-        leases::receive,
-        leases::ack,
-        leases::ack_many,
-        leases::nack,
-        leases::extend,
-        topics::list,
-        topics::create,
-        topics::get,
-        messages::publish,
-        topics::topic_subscriptions,
-        topics::delete,
-        topics::subscribers,
-        topics::add_subscriber,
-        topics::remove_subscriber,
-        topics::subscriptions,
-        topics::subscribe,
-        topics::unsubscribe,
-        replay::retain,
-        replay::stop_retaining,
-        replay::read,
-        replay::events,
-        replay::purge,
-        cursors::list,
-        cursors::get,
-        cursors::move_to,
-        cursors::delete,
-        cursors::open,
-        cursors::read,
-        cursors::commit,
-        clients::list,
-        clients::register,
-        clients::get,
-        clients::deregister,
-        overview::queues,
-        overview::topics,
-        overview::clients,
-        overview::history,
-        presence::get,
-        presence::watch,
-        clients::cluster,
-        clients::status,
-        events::watch,
-        admin::add_server, admin::remove_server, admin::drain, admin::undrain, admin::transfer_leadership,
-        admin::quotas, admin::update_quotas, admin::totals, admin::backup,
-    ),
-    components(schemas(model::status::TrafficSample, model::Message, frames::ClientFrameSchema)),
-    tags(
-        (name = "messages", description = "Sending."),
-        (name = "inbox", description = "Receiving and acking."),
-        (name = "producers", description = "Sends deduplicated by sequence."),
-        (name = "queues", description = "Work queues, which competing consumers share."),
-        (name = "leases", description = "Receiving from a queue, acking and nacking."),
-        (name = "topics", description = "Topics and subscriptions."),
-        (name = "replay", description = "Retained topics and their cursors."),
-        (name = "clients", description = "Registration and presence."),
-        (name = "cluster", description = "Status, events, administration and backups."),
-    ),
-)]
-struct Document;
+/// The OpenAPI 3.1 document of `/v1`, as served at `/v1/openapi.json`. A test generates it from the handlers.
+pub static OPENAPI_DOCUMENT: &str = include_str!("../../../openapi.json");
 
-/// Returns the OpenAPI 3.1 document of `/v1`, as served at `/v1/openapi.json`.
-///
-/// # Errors
-/// If the document cannot be serialized as JSON.
-pub fn openapi_document() -> serde_json::Result<String> {
-    build().to_json()
-}
-
-fn build() -> utoipa::openapi::OpenApi {
-    let mut document = access::complete_document(Document::openapi());
-    for item in document.paths.paths.values_mut() {
-        let operations = [&mut item.get, &mut item.post, &mut item.put, &mut item.patch, &mut item.delete];
-        for operation in operations.into_iter().flatten() {
-            prepare_for_reading(operation);
-            remove_null_body(operation);
+/// The names of the query parameters of each operation, by its method and path, such as `PUT /v1/leader`.
+static QUERY_PARAMETERS: LazyLock<BTreeMap<String, Vec<String>>> = LazyLock::new(|| {
+    // One path is parsed at a time, because the whole document would take several megabytes as a `Value`.
+    let members = |json| serde_json::from_str::<BTreeMap<&str, &serde_json::value::RawValue>>(json).expect(VALID);
+    let mut operations = BTreeMap::new();
+    for (path, item) in members(members(OPENAPI_DOCUMENT)["paths"].get()) {
+        let item: Value = serde_json::from_str(item.get()).expect(VALID);
+        for (method, operation) in item.as_object().expect(VALID) {
+            let parameters = operation["parameters"].as_array().map_or(&[][..], Vec::as_slice);
+            let names = parameters.iter().filter(|it| it["in"] == "query").filter_map(|it| it["name"].as_str());
+            operations.insert(format!("{} {path}", method.to_uppercase()), names.map(str::to_owned).collect());
         }
     }
-    document
-}
-
-/// utoipa describes an optional request body as one that may be `null`. openapi-python-client then fails to omit it.
-fn remove_null_body(operation: &mut Operation) {
-    for body in operation.request_body.iter_mut() {
-        let RefOr::T(body) = body else { continue };
-        for content in body.content.values_mut() {
-            if let RefOr::T(content) = content
-                && let Some(RefOr::T(Schema::OneOf(choice))) = &content.schema
-            {
-                content.schema = choice.items.iter().find(|item| matches!(item, RefOr::Ref(_))).cloned();
-            }
-        }
-    }
-}
-
-/// Values for path parameters, which fit the examples of the request bodies. The API browser fills them in.
-const PATH_EXAMPLES: [(&str, &str); 8] = [
-    ("name", "alice"),
-    ("queue", "jobs"),
-    ("topic", "orders.new"),
-    ("filter", "orders.*"),
-    ("cursor", "billing"),
-    ("user", "alice"),
-    ("role", "worker"),
-    ("namespace", "shop"),
-];
-
-/// Shortens an operation's summary to one sentence, and gives its path parameters examples.
-fn prepare_for_reading(operation: &mut Operation) {
-    let paragraph = operation.summary.take().unwrap_or_default().replace('\n', " ");
-    let (first, rest) = paragraph.split_once(". ").unwrap_or((paragraph.trim_end_matches('.'), ""));
-    let description = format!("{rest}\n\n{}", operation.description.take().unwrap_or_default());
-    operation.summary = Some(first.to_owned());
-    operation.description = Some(description.trim().to_owned()).filter(|text| !text.is_empty());
-    for parameter in operation.parameters.iter_mut().flatten() {
-        if let RefOr::T(parameter) = parameter
-            && parameter.parameter_in == ParameterIn::Path
-            && let Some((_, example)) = PATH_EXAMPLES.iter().find(|(name, _)| *name == parameter.name)
-        {
-            *parameter = ParameterBuilder::from(parameter.clone()).example(Some((*example).into())).build();
-        }
-    }
-}
-
-/// The methods of a path that change something, each with the names of its query parameters.
-type MethodParameters = Vec<(Method, Vec<String>)>;
-
-static QUERY_PARAMETERS: LazyLock<BTreeMap<String, MethodParameters>> = LazyLock::new(|| {
-    let mut paths = BTreeMap::new();
-    for (path, item) in &build().paths.paths {
-        let methods = [
-            (Method::POST, &item.post),
-            (Method::PUT, &item.put),
-            (Method::PATCH, &item.patch),
-            (Method::DELETE, &item.delete),
-        ];
-        let methods = methods.into_iter().filter_map(|(method, it)| Some((method, query_names(it.as_ref()?))));
-        paths.insert(path.clone(), methods.collect());
-    }
-    paths
+    operations
 });
 
-fn query_names(operation: &Operation) -> Vec<String> {
-    let names = operation.parameters.iter().flatten().filter_map(|parameter| match parameter {
-        RefOr::T(parameter) if parameter.parameter_in == ParameterIn::Query => Some(parameter.name.clone()),
-        _ => None,
-    });
-    names.collect()
-}
+const VALID: &str = "the embedded OpenAPI document is valid";
 
-/// Returns the query parameters that the document declares for a `POST`, `PUT`, `PATCH` or `DELETE` on `path`, which
-/// is a template such as `/v1/queues/{queue}`. Returns `None` if there is no such operation.
+/// Returns the query parameters that the document declares for `method` on `path`, which is a template such as
+/// `/v1/queues/{queue}`. Returns `None` if there is no such operation.
 pub(in crate::v1) fn query_parameters(method: &Method, path: &str) -> Option<&'static [String]> {
-    QUERY_PARAMETERS.get(path)?.iter().find(|(known, _)| known == method).map(|(_, names)| names.as_slice())
+    QUERY_PARAMETERS.get(&[method.as_str(), path].join(" ")).map(Vec::as_slice)
 }
 
 /// `GET /v1/openapi.json`
 pub(super) async fn document(Extension(context): Extension<Context>) -> Result<Reply, Problem> {
-    let (mut document, base_path) = (build(), context.broker.settings().base_path.as_str());
-    if !base_path.is_empty() {
-        document.servers = Some(vec![Server::new(base_path)]);
-    }
-    let json = document.to_json();
-    let json = json.map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", error))?;
+    let json = match context.broker.settings().base_path.as_str() {
+        "" => bytes::Bytes::from(OPENAPI_DOCUMENT),
+        url => OPENAPI_DOCUMENT.replacen('{', &format!(r#"{{"servers": [{{"url": {}}}],"#, Value::from(url)), 1).into(),
+    };
     Ok(Reply::bytes(StatusCode::OK, "application/json", json))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use axum::body::Body;
-    use axum::http::Request;
-    use restante_proto::limits;
-    use serde_json::json;
-    use tower_service::Service as _;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn document_matches_the_routes() {
-        let document = serde_json::to_value(build()).unwrap();
-        assert_eq!(document["openapi"], "3.1.0");
-        let mut router = crate::v1::routes();
-        let mut operations = 0;
-        for (path, item) in document["paths"].as_object().unwrap() {
-            // No route accepts TRACE, so the router lists the path's methods without running a handler.
-            let request = Request::trace(path.replace(['{', '}'], "")).body(Body::empty()).unwrap();
-            let response = router.call(request).await.unwrap();
-            assert_eq!(response.status(), StatusCode::METHOD_NOT_ALLOWED, "{path}");
-            let allow = response.headers()["allow"].to_str().unwrap().to_lowercase();
-            let routed: BTreeSet<&str> = allow.split(',').filter(|method| *method != "head").collect();
-            let documented: BTreeSet<&str> = item.as_object().unwrap().keys().map(String::as_str).collect();
-            assert_eq!(routed, documented, "{path}");
-            operations += documented.len();
-        }
-        assert_eq!(operations, 118, "the number of documented operations changed");
-    }
-
-    #[test]
-    fn every_operation_that_checks_its_query_documents_400() {
-        let document = serde_json::to_value(build()).unwrap();
-        for (path, methods) in QUERY_PARAMETERS.iter() {
-            for (method, _) in methods {
-                let operation = &document["paths"][path][method.as_str().to_lowercase()];
-                assert!(operation["responses"]["400"].is_object(), "{method} {path}");
-            }
-        }
-        assert_eq!(query_parameters(&Method::POST, "/v1/queues/{queue}/receive").unwrap(), ["wait"]);
-    }
-
-    /// `tests/interop/generated-clients.sh` runs the generators. This catches the known causes without them.
-    #[test]
-    fn document_avoids_what_breaks_client_generators() {
-        fn check(value: &serde_json::Value, path: &str) {
-            assert!(!value["items"].is_boolean(), "{path} is a tuple");
-            let members = value["oneOf"].as_array().into_iter().flatten().filter_map(|member| member.as_object());
-            let references: Vec<_> = members.filter(|member| member.contains_key("$ref")).collect();
-            assert!(references.len() < 2 || references.iter().all(|it| it.len() == 1), "{path} describes a variant");
-            for (kind, content) in value["content"].as_object().into_iter().flatten() {
-                assert!(content["schema"].is_object(), "{path} has no schema for {kind}");
-            }
-            value.as_object().into_iter().flatten().for_each(|(name, inner)| check(inner, &format!("{path}/{name}")));
-            value.as_array().into_iter().flatten().for_each(|inner| check(inner, path));
-        }
-        check(&serde_json::to_value(build()).unwrap(), "#");
-    }
-
-    /// The schema attributes take only literals, so a changed limit does not reach the document by itself.
-    #[test]
-    fn document_states_the_limits() {
-        let document = serde_json::to_value(Document::openapi()).unwrap();
-        let level = r"[^.*>\x00-\x1f\x7f-\x9f]*";
-        let topic = format!("^{level}([.]{level}){{0,{}}}$", limits::TOPIC_LEVELS_MAX - 1);
-        for (keyword, expected) in [
-            ("CreateTopicRequest/properties/name/pattern", json!(topic)),
-            ("ToTopic/properties/topic/pattern", json!(topic)),
-            ("ClientName/maxLength", json!(limits::NAME_BYTES_MAX)),
-            ("ClientNames/maxItems", json!(limits::RECIPIENTS_MAX)),
-            ("Message/properties/payload/maxLength", json!(limits::PAYLOAD_BYTES_MAX)),
-            ("Part/properties/priority/maximum", json!(limits::PRIORITY_MAX)),
-            ("QueueSettingsRequest/properties/lease_ms/maximum", json!(limits::LEASE_MS_MAX)),
-            ("ReceiveRequest/properties/lease_ms/maximum", json!(limits::LEASE_MS_MAX)),
-            ("ReceiveRequest/properties/max_messages/maximum", json!(limits::HTTP_INBOX_MESSAGES_MAX)),
-            ("ExtendRequest/properties/lease_ms/maximum", json!(limits::LEASE_MS_MAX)),
-            ("AckAndSendRequest/properties/send/maxItems", json!(limits::RESULTS_MAX)),
-            ("CommitRequest/properties/send/maxItems", json!(limits::RESULTS_MAX)),
-            ("AckLeasesRequest/properties/leases/maxItems", json!(limits::HTTP_BATCH_MAX)),
-            ("Batch/properties/messages/maxItems", json!(limits::HTTP_BATCH_MAX)),
-            ("AckRequest/properties/ranges/maxItems", json!(limits::ACK_RANGES_MAX)),
-            ("AttachRequest/properties/prefetch/maximum", json!(limits::PREFETCH_MAX)),
-            ("InboxSettingsRequest/properties/retain_messages/maximum", json!(limits::RETAINED_MESSAGES_MAX)),
-        ] {
-            assert_eq!(document.pointer(&format!("/components/schemas/{keyword}")), Some(&expected), "{keyword}");
-        }
-    }
 }

@@ -6,7 +6,6 @@ use restante_broker::Caller;
 use restante_proto::history::{POINTS_MAX, Subject};
 use restante_proto::overview::{Item, Listing, OverviewQuery, Sort};
 use restante_proto::{NameKind, limits, query};
-use utoipa::IntoParams;
 
 use super::answers::ask;
 use crate::v1::model::{ClientOverview, ClientRow, History, Matches, QueueOverview, QueueRow, TopicOverview, TopicRow};
@@ -15,7 +14,8 @@ use crate::v1::query::Query;
 use crate::v1::reply::Reply;
 
 /// The query parameters that all overviews have.
-#[derive(IntoParams)]
+#[cfg(test)]
+#[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[allow(dead_code, reason = "only describes the parameters; they are parsed by `parse`")]
 struct OverviewParams {
@@ -69,7 +69,7 @@ async fn fetch<T>(
 }
 
 /// Searches and sorts the queues that the caller may monitor. `stall` sorts by the consumer that is most stuck.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/overview/queues", tag = "queues", operation_id = "getQueueOverview",
     params(
         ("sort" = Option<String>, Query, description = "What to sort by. Defaults to `name`.", pattern = "^(name|depth|age|rate|stall)$"),
@@ -81,7 +81,7 @@ async fn fetch<T>(
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn queues(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let mut request = parse(&query, Listing::Queues, Some(("stall", Sort::Stall)))?;
     request.is_dead_letter_queue = query.choice("dead_letter", &["true", "false"])?.map(|word| word == "true");
@@ -90,7 +90,7 @@ pub(super) async fn queues(Extension(caller): Extension<Caller>, query: Query) -
 }
 
 /// Searches and sorts the topics that the caller may monitor. `lag` sorts by the cursor that is furthest behind.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/overview/topics", tag = "topics", operation_id = "getTopicOverview",
     params(
         ("sort" = Option<String>, Query, description = "What to sort by. Defaults to `name`.", pattern = "^(name|depth|age|rate|lag)$"),
@@ -101,7 +101,7 @@ pub(super) async fn queues(Extension(caller): Extension<Caller>, query: Query) -
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn topics(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let request = parse(&query, Listing::Topics, Some(("lag", Sort::Lag)))?;
     let (matches, items) = fetch(&caller, request, TopicRow::new).await?;
@@ -109,7 +109,7 @@ pub(super) async fn topics(Extension(caller): Extension<Caller>, query: Query) -
 }
 
 /// Searches and sorts the clients that the caller may monitor. `rate` includes what they send.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/overview/clients", tag = "clients", operation_id = "getClientOverview",
     params(
         ("sort" = Option<String>, Query, description = "What to sort by. Defaults to `name`.", pattern = "^(name|depth|age|rate)$"),
@@ -120,7 +120,7 @@ pub(super) async fn topics(Extension(caller): Extension<Caller>, query: Query) -
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn clients(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let request = parse(&query, Listing::Clients, None)?;
     let (matches, items) = fetch(&caller, request, |item| ClientRow::new(item, caller.broker().stamp())).await?;
@@ -131,7 +131,7 @@ pub(super) async fn clients(Extension(caller): Extension<Caller>, query: Query) 
 ///
 /// By default it covers the inboxes and queues of the caller's namespace, which needs `monitor` on all of them. `scope`,
 /// `queue`, `topic` and `client` exclude each other.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/history", tag = "cluster", operation_id = "getHistory",
     params(
         ("scope" = Option<String>, Query, description = "`cluster` covers all namespaces, and needs `monitor cluster`.", pattern = "^(namespace|cluster)$"),
@@ -146,7 +146,7 @@ pub(super) async fn clients(Extension(caller): Extension<Caller>, query: Query) 
         (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_queue`, `no_such_topic`, `not_registered`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn history(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let scope = |word| if word == "cluster" { Subject::Cluster } else { Subject::Namespace };
     let subjects = [

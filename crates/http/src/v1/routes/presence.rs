@@ -22,7 +22,7 @@ use crate::v1::reply::Reply;
 ///
 /// To track all clients without a gap, get the current cursor, list the clients, then poll from that cursor. Cursors
 /// are valid at every server.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/presence", tag = "clients", operation_id = "getPresence",
     params(
         ("since" = Option<u64>, Query, description = "Return only changes after this cursor, the `up_to` of the previous response.", minimum = 0),
@@ -32,9 +32,8 @@ use crate::v1::reply::Reply;
     responses(
         (status = 200, description = "The changes and the next cursor.", body = Presence),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn get(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let changed = poll_presence(&caller, query.integer("since")?, query.wait()?).await?;
     let now = caller.broker().stamp();
@@ -47,7 +46,7 @@ pub(super) async fn get(Extension(caller): Extension<Caller>, query: Query) -> R
 /// Events: `start` with the current cursor, if none was given; `presence` for each change, where the last change of a
 /// log entry has a cursor as its id; `unknown` if the cursor is too old or from another cluster, in which case list all
 /// clients again; `end` with the reason when the stream ends.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/presence/events", tag = "clients", operation_id = "watchPresence",
     params(
         ("since" = Option<u64>, Query, description = "Send only changes after this cursor. Defaults to now.", minimum = 0),
@@ -58,7 +57,7 @@ pub(super) async fn get(Extension(caller): Extension<Caller>, query: Query) -> R
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "`too_many_push_connections`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn watch(Extension(caller): Extension<Caller>, head: Parts, query: Query) -> Result<Reply, Problem> {
     let since = last_event_id(&head).or(query.integer("since")?);
     let permit = push_permit(&caller)?;

@@ -12,16 +12,18 @@ use restante_proto::{ErrorCode, Id, Name, Offset};
 
 use super::answers::{ask, remove, step};
 use crate::v1::extract::{Json, OffsetPath, OptionalJson, QueuePath};
+#[cfg(test)]
+use crate::v1::model::Removed;
 use crate::v1::model::{
     Message, Queue, QueueConsumer, QueueConsumers, QueueSettingsRequest, QueuedMessage, QueuedMessages, Queues,
-    RedriveRequest, Redriven, Removed, name,
+    RedriveRequest, Redriven, name,
 };
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
 
 /// Lists queues in name order.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/queues", tag = "queues", operation_id = "listQueues",
     params(
         ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -31,9 +33,8 @@ use crate::v1::reply::Reply;
         (status = 200, description = "A page of queues.", body = Queues),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let (session, after, limit) = (caller.connect()?, query.name("after")?, query.listing_limit()?);
     let page = ask!(session, Queues, query::Query::Queues { after, limit })?;
@@ -42,7 +43,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
 }
 
 /// Creates a queue. Idempotent: it also succeeds if the queue exists and already has the given settings.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/v1/queues/{queue}", tag = "queues", operation_id = "createQueue",
     params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = Option<QueueSettingsRequest>, content_type = "application/json"),
@@ -53,12 +54,10 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
         (status = 404, description = "`invalid`: the queue's name is invalid; `no_such_queue`: it was deleted at once.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`queue_exists`: it has other settings; `no_such_dead_letter_queue`; `dead_letter_cycle`.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body, or a name in it, is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_queues`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn create(
     Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
@@ -71,15 +70,14 @@ pub(super) async fn create(
 }
 
 /// Returns a queue's settings and statistics.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/queues/{queue}", tag = "queues", operation_id = "getQueue",
     params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
         (status = 200, description = "The queue.", body = Queue),
         (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn get(Extension(caller): Extension<Caller>, QueuePath(queue): QueuePath) -> Result<Reply, Problem> {
     Ok(Reply::json(StatusCode::OK, &describe(&caller.connect()?, queue).await?))
 }
@@ -90,7 +88,7 @@ async fn describe(session: &Session, queue: Name) -> Result<Queue, Problem> {
 
 /// Changes some of a queue's settings, or pauses or resumes it. The changes apply to the messages that it already
 /// holds. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     patch, path = "/v1/queues/{queue}", tag = "queues", operation_id = "updateQueue",
     params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = QueueSettingsRequest, content_type = "application/json"),
@@ -100,11 +98,9 @@ async fn describe(session: &Session, queue: Name) -> Result<Queue, Problem> {
         (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`no_such_dead_letter_queue`, `dead_letter_cycle`", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body, or a name in it, is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn update(
     Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
@@ -116,17 +112,16 @@ pub(super) async fn update(
 }
 
 /// Deletes a queue with its messages, leases and subscriptions. Its dead-letter queue stays.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/queues/{queue}", tag = "queues", operation_id = "deleteQueue",
     params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
         (status = 200, description = "The queue was deleted.", body = Removed),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn delete(
     Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
@@ -135,7 +130,7 @@ pub(super) async fn delete(
 }
 
 /// Returns a queue's messages and their states, without leasing them. Large messages shorten the page.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/queues/{queue}/messages", tag = "queues", operation_id = "peekQueue",
     params(
         ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -149,9 +144,8 @@ pub(super) async fn delete(
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`log_replaced`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn peek(
     Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
@@ -173,23 +167,22 @@ pub(super) async fn peek(
 }
 
 /// Removes a queue's messages, except for leased and delayed ones.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/queues/{queue}/messages", tag = "queues", operation_id = "purgeQueue",
     params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
         (status = 200, description = "The messages were removed.", body = Removed),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn purge(Extension(caller): Extension<Caller>, QueuePath(queue): QueuePath) -> Result<Reply, Problem> {
     Ok(Reply::json(StatusCode::OK, &remove(&caller.connect()?, Operation::Purge(Address::Queue(queue))).await?))
 }
 
 /// Removes one message that is not leased.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/queues/{queue}/messages/{offset}", tag = "queues", operation_id = "deleteMessage",
     params(
         ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -202,10 +195,9 @@ pub(super) async fn purge(Extension(caller): Extension<Caller>, QueuePath(queue)
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_queue`, `no_such_message`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`message_leased`, `log_replaced`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn delete_message(
     Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
@@ -221,7 +213,7 @@ pub(super) async fn delete_message(
 ///
 /// Each message moves atomically. Leased messages stay, and so do those that arrive during the request. If the request
 /// fails midway, repeating it moves the rest.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/queues/{queue}/redrive", tag = "queues", operation_id = "redrive",
     params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = Option<RedriveRequest>, content_type = "application/json"),
@@ -231,11 +223,9 @@ pub(super) async fn delete_message(
         (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`redrive_into_itself`", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body, or a name in it, is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Some of the messages may have been moved.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn redrive(
     Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
@@ -260,7 +250,7 @@ pub(super) async fn redrive(
 }
 
 /// Lists a queue's consumers, oldest first. A hung consumer stands out by its `stalled_ms`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/queues/{queue}/consumers", tag = "queues", operation_id = "listConsumers",
     params(
         ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -271,9 +261,8 @@ pub(super) async fn redrive(
         (status = 200, description = "A page of consumers.", body = QueueConsumers),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn consumers(
     Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,

@@ -14,21 +14,21 @@ use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, Name, Offset, limits};
 use restante_runtime::WatchReceiver;
 use serde_json::json;
-use utoipa::IntoParams;
 
 use super::answers::{ask, remove};
 use super::events::{POLL_INTERVAL, push_permit, write_event};
 use crate::transport::budget::BufferPermit;
 use crate::v1::extract::{OptionalJson, TopicPath};
-use crate::v1::model::{
-    Message, Removed, Retention, StartRequest, TopicDetails, TopicMessages, bookmark_text, parse_bookmark,
-};
+#[cfg(test)]
+use crate::v1::model::Removed;
+use crate::v1::model::{Message, Retention, StartRequest, TopicDetails, TopicMessages, bookmark_text, parse_bookmark};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
 
 /// The query parameters that say where a read starts.
-#[derive(IntoParams)]
+#[cfg(test)]
+#[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[allow(dead_code, reason = "only describes the parameters; they are parsed by `StartRequest::from_query`")]
 struct StartParams {
@@ -49,7 +49,7 @@ struct StartParams {
 
 /// Makes a topic retained, or replaces its retention. The topic is created if it is missing. The limits apply to the
 /// messages that it already holds. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/v1/topics/{topic}/retention", tag = "replay", operation_id = "setRetention",
     params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
     request_body(content = Option<Retention>, content_type = "application/json"),
@@ -58,12 +58,10 @@ struct StartParams {
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`invalid`: the topic's name is invalid; `no_such_topic`: it was deleted at once.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_topics`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn retain(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
@@ -76,17 +74,16 @@ pub(super) async fn retain(
 }
 
 /// Ends a topic's retention, and deletes its retained messages and its cursors. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/topics/{topic}/retention", tag = "replay", operation_id = "deleteRetention",
     params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
     responses(
         (status = 204, description = "The topic is not retained."),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_topic`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn stop_retaining(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
@@ -96,17 +93,16 @@ pub(super) async fn stop_retaining(
 }
 
 /// Removes a topic's retained messages. Its offsets continue, and readers are told how many messages they missed.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/topics/{topic}/messages", tag = "replay", operation_id = "purgeTopic",
     params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
     responses(
         (status = 200, description = "The messages were removed.", body = Removed),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_retained`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn purge(Extension(caller): Extension<Caller>, TopicPath(topic): TopicPath) -> Result<Reply, Problem> {
     Ok(Reply::json(StatusCode::OK, &remove(&caller.connect()?, Operation::Purge(Address::Topic(topic))).await?))
 }
@@ -115,7 +111,7 @@ pub(super) async fn purge(Extension(caller): Extension<Caller>, TopicPath(topic)
 ///
 /// To continue with no gap and no duplicate, pass the response's `bookmark` to the next request, at any server. With
 /// `wait` this is a long poll.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/messages", tag = "replay", operation_id = "readTopic",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
@@ -129,9 +125,8 @@ pub(super) async fn purge(Extension(caller): Extension<Caller>, TopicPath(topic)
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_retained`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`offset_out_of_range`; `log_replaced`: the bookmark is from before a deletion or a restore.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn read(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
@@ -183,7 +178,7 @@ pub(super) async fn read_page(
 /// Events: `message` for each message; `missed` with the number of offsets that retention removed before they were
 /// read; `bookmark` when the position changes without a message, as it does at the start; `end` with the reason when
 /// the stream ends. Event ids are bookmarks, so a reconnect to any server has no gap and no duplicate.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/events", tag = "replay", operation_id = "watchTopic",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
@@ -195,9 +190,8 @@ pub(super) async fn read_page(
         (status = 400, description = "Invalid request.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_retained`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`offset_out_of_range`; `log_replaced`: the bookmark is from before a deletion or a restore.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn events(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,

@@ -12,10 +12,14 @@ use restante_proto::internal::reply_name;
 use restante_proto::sharing::Recipients;
 use restante_runtime as runtime;
 
-use super::messages::{KeptHeaderParams, OrderParams, Posted, SenderParams};
+use super::messages::Posted;
+#[cfg(test)]
+use super::messages::{KeptHeaderParams, OrderParams, SenderParams};
 use crate::v1::extract::RawBody;
 use crate::v1::headers::idempotency_key;
-use crate::v1::model::{Message, MessageSchema};
+use crate::v1::model::Message;
+#[cfg(test)]
+use crate::v1::model::MessageSchema;
 use crate::v1::problem::{Outcome, Problem};
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
@@ -30,7 +34,7 @@ const REPLY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// The message carries the headers `reply-to`, `correlation-id` and `deadline-ms`. To reply, send a message to the
 /// client named in `reply-to` with the same `correlation-id`, as `restante reply` does. The request expires when the
 /// wait ends, and is not delivered after that.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/requests", tag = "messages", operation_id = "sendRequest",
     params(
         ("wait" = Option<f64>, Query, description = "Seconds to wait for the reply. Defaults to 10.", minimum = 0, maximum = 60),
@@ -45,13 +49,11 @@ const REPLY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
         (status = 404, description = "`not_registered`: unknown sender; `no_such_client`, `no_such_queue`: unknown destination.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`inbox_full`, `queue_full`; `not_one_client`: `to` must be a single client or a queue.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The message is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_producers`, `too_many_requesters`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "`no_reply`: the request was sent but not answered in time; `unknown`: it may or may not have \
              been sent.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn request(
     Extension(caller): Extension<Caller>,
     head: Parts,

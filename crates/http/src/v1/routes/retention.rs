@@ -19,15 +19,14 @@ use crate::v1::query::Query;
 use crate::v1::reply::Reply;
 
 /// Returns an inbox's overflow and retention settings.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/clients/{name}/inbox/settings", tag = "inbox", operation_id = "getInboxSettings",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
         (status = 200, description = "The current settings.", body = InboxSettingsResponse),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn settings(
     Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
@@ -38,7 +37,7 @@ pub(super) async fn settings(
 }
 
 /// Replaces an inbox's overflow and retention settings. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/v1/clients/{name}/inbox/settings", tag = "inbox", operation_id = "setInbox",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = InboxSettingsRequest, content_type = "application/json"),
@@ -47,11 +46,9 @@ pub(super) async fn settings(
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn set(
     Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
@@ -64,15 +61,14 @@ pub(super) async fn set(
 }
 
 /// Returns an inbox's statistics and retry policy.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/clients/{name}/inbox/stats", tag = "inbox", operation_id = "getInboxStats",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
         (status = 200, description = "The statistics and the policy.", body = InboxDetails),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn stats(
     Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
@@ -82,7 +78,7 @@ pub(super) async fn stats(
 }
 
 /// Changes an inbox's retry policy. By default an inbox retries without limit. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     patch, path = "/v1/clients/{name}/inbox/retry", tag = "inbox", operation_id = "setInboxRetry",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = RetryPolicyRequest, content_type = "application/json"),
@@ -92,11 +88,9 @@ pub(super) async fn stats(
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`no_such_dead_letter_queue`", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body, or a name in it, is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn set_retry(
     Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,
@@ -109,7 +103,7 @@ pub(super) async fn set_retry(
 }
 
 /// Returns acked messages that the inbox retains, in offset order. Does not affect the consumer.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/clients/{name}/inbox/retained", tag = "inbox", operation_id = "getRetained",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -122,9 +116,8 @@ pub(super) async fn set_retry(
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`registration_ended`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn retained(
     Extension(caller): Extension<Caller>,
     ClientPath(name): ClientPath,

@@ -10,6 +10,7 @@ use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{self, Answer};
 
 use super::answers::step;
+#[cfg(test)]
 use super::messages::DestinationParams;
 use crate::v1::model::{Message, Removed, ScheduledMessage, ScheduledMessages};
 use crate::v1::problem::Problem;
@@ -17,7 +18,7 @@ use crate::v1::query::{Query, QueryError};
 use crate::v1::reply::Reply;
 
 /// Lists the delayed messages that are not due yet, for one destination or for all.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/scheduled", tag = "messages", operation_id = "listScheduled",
     params(
         DestinationParams,
@@ -29,9 +30,8 @@ use crate::v1::reply::Reply;
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`, `no_such_queue`", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let after = query.text("after")?.map(parse_page_token).transpose()?;
     let list = query::Query::Scheduled { to: query.destination()?, after, limit: query.listing_limit()? };
@@ -58,7 +58,7 @@ fn parse_page_token(text: &str) -> Result<(u64, u64), Problem> {
 
 /// Cancels one or all of a destination's delayed messages. The destination is required. Other recipients of the same
 /// message keep their copies.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/scheduled", tag = "messages", operation_id = "cancelScheduled",
     params(
         DestinationParams,
@@ -69,10 +69,9 @@ fn parse_page_token(text: &str) -> Result<(u64, u64), Problem> {
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`, `no_such_queue`; `no_such_message`: it is due or cancelled already.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Some of the messages may have been cancelled.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn cancel(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let (to, id) = (query.destination()?.ok_or(QueryError::Destination)?, query.integer("id")?.map(Id));
     let (mut total, mut is_first) = (Removed::default(), true);

@@ -20,7 +20,7 @@ use crate::v1::query::{Query, parse_digits};
 use crate::v1::reply::Reply;
 
 /// Lists topics in name order.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics", tag = "topics", operation_id = "listTopics",
     params(
         ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -30,9 +30,8 @@ use crate::v1::reply::Reply;
         (status = 200, description = "A page of topics.", body = Topics),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let session = caller.connect()?;
     let after = query.name("after")?;
@@ -46,7 +45,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
 }
 
 /// Creates a topic. Idempotent: an existing topic keeps its subscribers.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/topics", tag = "topics", operation_id = "createTopic",
     request_body(content = CreateTopicRequest, content_type = "application/json"),
     responses(
@@ -54,12 +53,10 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
         (status = 201, description = "The topic was created.", body = CreateTopicResponse),
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
-        (status = 415, description = "Unsupported content type.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_topics`: the cluster's topic limit is reached.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn create(
     Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<CreateTopicRequest>,
@@ -71,32 +68,30 @@ pub(super) async fn create(
 }
 
 /// Returns a topic, with its retention and statistics if it is retained.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}", tag = "topics", operation_id = "getTopic",
     params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
     responses(
         (status = 200, description = "The topic.", body = TopicDetails),
         (status = 404, description = "`no_such_topic`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn get(Extension(caller): Extension<Caller>, TopicPath(topic): TopicPath) -> Result<Reply, Problem> {
     let session = caller.connect()?;
     Ok(Reply::json(StatusCode::OK, &TopicDetails::from(*ask!(session, Topic, query::Query::Topic(topic))?)))
 }
 
 /// Deletes a topic with its retained messages and cursors. Copies in the subscribers' inboxes and queues stay.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/topics/{topic}", tag = "topics", operation_id = "deleteTopic",
     params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
     responses(
         (status = 204, description = "The topic was deleted."),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_topic`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn delete(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
@@ -108,7 +103,7 @@ pub(super) async fn delete(
 
 /// Lists the clients that subscribe to a topic by name, in registration order. For queues and filters too, use
 /// `…/subscriptions`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/subscribers", tag = "topics", operation_id = "listSubscribers",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
@@ -120,9 +115,8 @@ pub(super) async fn delete(
         (status = 409, description = "`registration_ended`: start again without `after`.", body = Problem, content_type = "application/problem+json"),
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_topic`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn subscribers(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
@@ -142,7 +136,7 @@ pub(super) async fn subscribers(
 
 /// Subscribes a client to a topic, which is created if it is missing, or changes the policy of that subscription.
 /// Later messages go to its inbox even while it is offline. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/v1/topics/{topic}/subscribers/{name}", tag = "topics", operation_id = "addSubscriber",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
@@ -155,10 +149,9 @@ pub(super) async fn subscribers(
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`topic_full`: the topic's subscriber limit is reached.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_subscriptions`, `too_many_topics`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn add_subscriber(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
@@ -171,7 +164,7 @@ pub(super) async fn add_subscriber(
 }
 
 /// Unsubscribes a client from a topic. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/topics/{topic}/subscribers/{name}", tag = "topics", operation_id = "removeSubscriber",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
@@ -181,10 +174,9 @@ pub(super) async fn add_subscriber(
         (status = 204, description = "The client is not subscribed."),
         (status = 400, description = "Unknown query parameter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_topic`, `not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn remove_subscriber(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
@@ -196,15 +188,14 @@ pub(super) async fn remove_subscriber(
 }
 
 /// Lists the topics and filters that a client is subscribed to.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/clients/{name}/subscriptions", tag = "topics", operation_id = "listSubscriptions",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
         (status = 200, description = "The client's topics and filters.", body = Subscriptions),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn subscriptions(
     Extension(caller): Extension<Caller>,
     ClientPath(client): ClientPath,
@@ -226,7 +217,7 @@ pub(super) async fn subscriptions(
 
 /// Subscribes a client to every topic that matches a filter, including topics created later. `*` matches one level and
 /// a final `>` matches one or more. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/v1/clients/{name}/subscriptions/{filter}", tag = "topics", operation_id = "subscribe",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -239,10 +230,9 @@ pub(super) async fn subscriptions(
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_subscriptions`: the client's subscription limit is reached.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn subscribe(
     Extension(caller): Extension<Caller>,
     ClientPath(client): ClientPath,
@@ -255,7 +245,7 @@ pub(super) async fn subscribe(
 }
 
 /// Removes a filter subscription. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/clients/{name}/subscriptions/{filter}", tag = "topics", operation_id = "unsubscribe",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -266,10 +256,9 @@ pub(super) async fn subscribe(
         (status = 400, description = "Invalid filter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn unsubscribe(
     Extension(caller): Extension<Caller>,
     ClientPath(client): ClientPath,
@@ -281,7 +270,7 @@ pub(super) async fn unsubscribe(
 }
 
 /// Lists the subscriptions of inboxes and queues that match a topic, by name or by a filter. The topic need not exist.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/topics/{topic}/subscriptions", tag = "topics", operation_id = "listTopicSubscriptions",
     params(
         ("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255),
@@ -293,9 +282,8 @@ pub(super) async fn unsubscribe(
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`invalid`: the topic's name is invalid.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn topic_subscriptions(
     Extension(caller): Extension<Caller>,
     TopicPath(topic): TopicPath,
@@ -305,7 +293,7 @@ pub(super) async fn topic_subscriptions(
 }
 
 /// Lists a queue's subscriptions.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/queues/{queue}/subscriptions", tag = "queues", operation_id = "listQueueSubscriptions",
     params(
         ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -317,9 +305,8 @@ pub(super) async fn topic_subscriptions(
         (status = 400, description = "Invalid query.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn queue_subscriptions(
     Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
@@ -343,7 +330,7 @@ async fn list_subscriptions(caller: &Caller, of: Address, query: &Query) -> Resu
 
 /// Subscribes a queue to a topic or a filter, or changes the policy of that subscription. The queue's consumers then
 /// share the topic's messages as a group. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/v1/queues/{queue}/subscriptions/{filter}", tag = "queues", operation_id = "subscribeQueue",
     params(
         ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -357,10 +344,9 @@ async fn list_subscriptions(caller: &Caller, of: Address, query: &Query) -> Resu
         (status = 409, description = "`topic_full`: the topic's subscriber limit is reached.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
         (status = 429, description = "`too_many_subscriptions`, `too_many_topics`", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn subscribe_queue(
     Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,
@@ -372,7 +358,7 @@ pub(super) async fn subscribe_queue(
 }
 
 /// Removes a queue's subscription. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/queues/{queue}/subscriptions/{filter}", tag = "queues", operation_id = "unsubscribeQueue",
     params(
         ("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -383,10 +369,9 @@ pub(super) async fn subscribe_queue(
         (status = 400, description = "Invalid filter.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "`too_large`: a name has more than 255 bytes.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "Outcome unknown. Retrying is safe.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn unsubscribe_queue(
     Extension(caller): Extension<Caller>,
     QueuePath(queue): QueuePath,

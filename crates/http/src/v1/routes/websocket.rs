@@ -23,7 +23,6 @@ use restante_runtime as runtime;
 use restante_runtime::WatchReceiver;
 use restante_state::ConsumerKind;
 use tokio::io::AsyncWriteExt as _;
-use utoipa::ToSchema;
 
 use super::deliveries::submit_nack;
 use super::events::{peek_again, push_permit};
@@ -32,7 +31,7 @@ use super::inbox::submit_ack;
 use super::messages::send_one;
 use crate::transport::budget::{BodyError, MeteredStream};
 use crate::transport::context::Context;
-use crate::v1::extract::ClientPath;
+use crate::v1::extract::{ClientPath, PathParameters};
 use crate::v1::headers::{Trace, check_key};
 use crate::v1::model::{AckRequest, Inbox, Message};
 use crate::v1::problem::Problem;
@@ -52,7 +51,8 @@ const CONTROL_FRAME_OVERHEAD_BYTES: usize = 6;
 type Stream = WebSocketStream<MeteredStream<TokioIo<Upgraded>>>;
 
 /// A WebSocket frame.
-#[derive(Debug, ToSchema)]
+#[cfg(test)]
+#[derive(Debug, utoipa::ToSchema)]
 #[allow(dead_code, reason = "only describes the schema")]
 pub struct SocketFrames {
     /// From the server: `inbox`, `message`, `acked`, `nacked`, `sent` or `problem`. From the client: `ack`, `nack` or
@@ -73,7 +73,7 @@ pub struct SocketFrames {
 ///
 /// Before the server closes the connection, it sends a `problem`. The close frame has that problem's `code` as its
 /// reason. Reconnect after the close codes 1001, 1012 and 1013.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/clients/{name}/inbox/socket", tag = "inbox", operation_id = "openSocket",
     params(
         ("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -89,18 +89,16 @@ pub struct SocketFrames {
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`attached_by_session`, `epoch_mismatch`", body = Problem, content_type = "application/problem+json"),
         (status = 426, description = "`upgrade_required`: the request is not a WebSocket handshake.", body = Problem, content_type = "application/problem+json"),
-        (status = 503, description = "Temporarily unavailable. Retry after `Retry-After` seconds.", body = Problem, content_type = "application/problem+json"),
         (status = 504, description = "It is unknown whether the consumer was attached.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn upgrade(
     Extension(context): Extension<Context>,
     Extension(caller): Extension<Caller>,
-    ClientPath(name): ClientPath,
-    query: Query,
+    parameters: PathParameters,
     mut request: Request,
 ) -> Result<Response, Problem> {
-    // HTTP/1.0, which some proxies use, has no upgrades whatever the headers say.
+    let (ClientPath(name), query) = (ClientPath::parse(&parameters)?, Query::from_uri(request.uri()));
     if request.version() == Version::HTTP_10 || !hyper_tungstenite::is_upgrade_request(&request) {
         return Err(upgrade_required());
     }

@@ -52,6 +52,9 @@ pub(in crate::v1::routes) fn complete_document(mut document: openapi::OpenApi) -
             "429",
             "A quota is reached, or too many logins have failed. Retry after `Retry-After` seconds.",
         );
+        if operation.request_body.is_some() {
+            add_error(operation, "415", "Unsupported content type.");
+        }
         add_error(operation, "503", "Temporarily unavailable. Retry after `Retry-After` seconds.");
     });
     document
@@ -77,9 +80,6 @@ fn requirements(schemes: &[&str]) -> Vec<SecurityRequirement> {
 fn add_common_errors(operation: &mut Operation, is_read: bool) {
     add_error(operation, "400", "Invalid request.");
     add_error(operation, "413", "`too_large`: the request body, or a text in the request, has too many bytes.");
-    if operation.request_body.is_some() {
-        add_error(operation, "415", "Unsupported content type.");
-    }
     if !is_read {
         add_error(operation, "504", "Outcome unknown.");
     }

@@ -26,12 +26,12 @@ const TICKET_LIFETIME: Duration = Duration::from_secs(30);
 const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
 /// Returns who the caller is, and what it may do.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/auth/identity", tag = "auth", operation_id = "getIdentity",
     responses(
         (status = 200, description = "The caller.", body = Identity),
     ),
-)]
+))]
 pub(super) async fn identity(Extension(caller): Extension<Caller>) -> Result<Reply, Problem> {
     let AccessAnswer::Identity(identity) = read(&caller.connect()?, AccessQuery::Identity).await? else {
         return Err(Problem::unexpected_answer());
@@ -49,7 +49,7 @@ pub(super) async fn identity(Extension(caller): Extension<Caller>) -> Result<Rep
 }
 
 /// Checks a permission without using it.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/auth/check", tag = "auth", operation_id = "checkPermission",
     params(
         ("permission" = String, Query, description = "The permission, such as `send queue:jobs`.", example = "send queue:jobs"),
@@ -59,7 +59,7 @@ pub(super) async fn identity(Extension(caller): Extension<Caller>) -> Result<Rep
         (status = 200, description = "The result.", body = PermissionCheck),
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn check(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let text = query.exact_text("permission")?.ok_or(QueryError::Missing("permission"))?;
     let query = AccessQuery::Check { user: query.name("user")?, permission: permission("permission", text)? };
@@ -73,13 +73,13 @@ pub(super) async fn check(Extension(caller): Extension<Caller>, query: Query) ->
 ///
 /// Add it to the URL as `?ticket=`, at any server, within 30 seconds. The connection then has the caller's permissions, and
 /// ends when the caller's credential does.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/auth/tickets", tag = "auth", operation_id = "createTicket",
     responses(
         (status = 201, description = "The ticket.", body = Ticket),
         (status = 409, description = "`authentication_off`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn create_ticket(Extension(caller): Extension<Caller>) -> Result<Reply, Problem> {
     require_login(&caller)?;
     let (ticket, expires_at) = caller.connect()?.create_ticket(TICKET_LIFETIME).await?;
@@ -90,13 +90,13 @@ pub(super) async fn create_ticket(Extension(caller): Extension<Caller>) -> Resul
 /// Exchanges a password, a token or a client certificate for a session cookie. The console logs in this way.
 ///
 /// The session lasts 12 hours at most. The cookie is accepted only from this server's own pages.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/auth/session", tag = "auth", operation_id = "logIn",
     responses(
         (status = 204, description = "The response sets the cookie."),
         (status = 409, description = "`authentication_off`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn log_in(Extension(caller): Extension<Caller>, head: Parts) -> Result<Reply, Problem> {
     require_login(&caller)?;
     let context = Context::of(&head);
@@ -110,12 +110,12 @@ pub(super) async fn log_in(Extension(caller): Extension<Caller>, head: Parts) ->
 }
 
 /// Ends the session of the request's cookie, with its streams and tickets, at all servers.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/auth/session", tag = "auth", operation_id = "logOut",
     responses(
         (status = 204, description = "The request has no session any more, and the response removes the cookie."),
     ),
-)]
+))]
 pub(super) async fn log_out(Extension(caller): Extension<Caller>, head: Parts) -> Result<Reply, Problem> {
     caller.connect()?.end_session().await?;
     let context = Context::of(&head);

@@ -1,5 +1,6 @@
 //! Users, roles, tokens, namespaces and the caller's own login.
 
+#[cfg(test)]
 mod document;
 mod login;
 mod namespaces;
@@ -10,17 +11,18 @@ mod users;
 use std::time::Duration;
 
 use axum::Router;
-use axum::routing::{delete, get, patch, post, put};
 use restante_broker::{RequestError, Session};
 use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery};
 use restante_proto::operation::Operation;
 use restante_proto::query::{Answer, Query};
 
+#[cfg(test)]
 pub(super) use self::document::complete_document;
+use crate::v1::handler::{Routes, delete, get, patch, post, put};
 use crate::v1::problem::Problem;
 
 pub(super) fn routes() -> Router {
-    Router::new()
+    Routes::default()
         .route("/v1/auth/identity", get(login::identity))
         .route("/v1/auth/check", get(login::check))
         .route("/v1/auth/tickets", post(login::create_ticket))
@@ -37,6 +39,7 @@ pub(super) fn routes() -> Router {
         .route("/v1/namespaces", get(namespaces::list).post(namespaces::create))
         .route("/v1/namespaces/{namespace}", get(namespaces::get).delete(namespaces::delete))
         .route("/v1/namespaces/{namespace}/quotas", patch(namespaces::set_quotas))
+        .into_router()
 }
 
 async fn read(session: &Session, query: AccessQuery) -> Result<AccessAnswer, Problem> {

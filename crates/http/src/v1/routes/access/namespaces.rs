@@ -15,7 +15,7 @@ use crate::v1::query::Query;
 use crate::v1::reply::Reply;
 
 /// Lists namespaces in name order: all with `monitor cluster`, and otherwise the caller's own.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/namespaces", tag = "namespaces", operation_id = "listNamespaces",
     params(
         ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -24,7 +24,7 @@ use crate::v1::reply::Reply;
     responses(
         (status = 200, description = "A page of namespaces.", body = Namespaces),
     ),
-)]
+))]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let query = AccessQuery::Namespaces { after: query.name("after")?, limit: query.listing_limit()? };
     let AccessAnswer::Namespaces(page) = read(&caller.connect()?, query).await? else {
@@ -37,14 +37,14 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
 /// Creates a namespace. Needs `admin` in the default namespace.
 ///
 /// To create its first user, post to `/v1/users` with the header `Restante-Namespace`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/namespaces", tag = "namespaces", operation_id = "createNamespace",
     request_body(content = CreateNamespaceRequest, content_type = "application/json"),
     responses(
         (status = 201, description = "The namespace was created.", body = Namespace),
         (status = 409, description = "`already_exists`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn create(
     Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<CreateNamespaceRequest>,
@@ -56,14 +56,14 @@ pub(super) async fn create(
 }
 
 /// Returns a namespace's quotas and usage.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/namespaces/{namespace}", tag = "namespaces", operation_id = "getNamespace",
     params(("namespace" = String, Path, description = "The namespace's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
     responses(
         (status = 200, description = "The namespace.", body = Namespace),
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn get(
     Extension(caller): Extension<Caller>,
     NamespacePath(namespace): NamespacePath,
@@ -79,7 +79,7 @@ async fn describe(session: &Session, namespace: Name) -> Result<Namespace, Probl
 }
 
 /// Changes some of a namespace's quotas. Needs `admin` in the default namespace. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     patch, path = "/v1/namespaces/{namespace}/quotas", tag = "namespaces", operation_id = "setNamespaceQuotas",
     params(("namespace" = String, Path, description = "The namespace's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
     request_body(content = NamespaceQuotas, content_type = "application/json"),
@@ -87,7 +87,7 @@ async fn describe(session: &Session, namespace: Name) -> Result<Namespace, Probl
         (status = 204, description = "The quotas are in force."),
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn set_quotas(
     Extension(caller): Extension<Caller>,
     NamespacePath(namespace): NamespacePath,
@@ -98,7 +98,7 @@ pub(super) async fn set_quotas(
 }
 
 /// Deletes a namespace with its users, roles and tokens. Needs `admin` in the default namespace.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/namespaces/{namespace}", tag = "namespaces", operation_id = "deleteNamespace",
     params(("namespace" = String, Path, description = "The namespace's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
     responses(
@@ -106,7 +106,7 @@ pub(super) async fn set_quotas(
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`in_use`: it still has clients, queues or topics, or is the default namespace.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn delete(
     Extension(caller): Extension<Caller>,
     NamespacePath(namespace): NamespacePath,

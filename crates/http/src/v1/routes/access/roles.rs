@@ -16,7 +16,7 @@ use crate::v1::query::Query;
 use crate::v1::reply::Reply;
 
 /// Lists the namespace's roles in name order, including the built-in `admin`, `app` and `monitor`. Needs `admin`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/roles", tag = "roles", operation_id = "listRoles",
     params(
         ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -25,7 +25,7 @@ use crate::v1::reply::Reply;
     responses(
         (status = 200, description = "A page of roles.", body = Roles),
     ),
-)]
+))]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let query = AccessQuery::Roles { after: query.name("after")?, limit: query.listing_limit()? };
     let AccessAnswer::Roles(page) = read(&caller.connect()?, query).await? else {
@@ -36,14 +36,14 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
 }
 
 /// Creates a role. Needs `admin`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/roles", tag = "roles", operation_id = "createRole",
     request_body(content = CreateRoleRequest, content_type = "application/json"),
     responses(
         (status = 201, description = "The role was created.", body = Role),
         (status = 409, description = "`already_exists`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn create(
     Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<CreateRoleRequest>,
@@ -54,14 +54,14 @@ pub(super) async fn create(
 }
 
 /// Returns a role. Needs `admin`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/roles/{role}", tag = "roles", operation_id = "getRole",
     params(("role" = String, Path, description = "The role's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
         (status = 200, description = "The role.", body = Role),
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn get(Extension(caller): Extension<Caller>, RolePath(role): RolePath) -> Result<Reply, Problem> {
     Ok(Reply::json(StatusCode::OK, &describe(&caller.connect()?, role).await?))
 }
@@ -74,7 +74,7 @@ async fn describe(session: &Session, role: Name) -> Result<Role, Problem> {
 }
 
 /// Replaces all permissions of a role. Needs `admin`. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     patch, path = "/v1/roles/{role}", tag = "roles", operation_id = "updateRole",
     params(("role" = String, Path, description = "The role's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = PermissionsRequest, content_type = "application/json"),
@@ -83,7 +83,7 @@ async fn describe(session: &Session, role: Name) -> Result<Role, Problem> {
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`in_use`: the role is built in.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn update(
     Extension(caller): Extension<Caller>,
     RolePath(role): RolePath,
@@ -93,7 +93,7 @@ pub(super) async fn update(
 }
 
 /// Adds permissions to a role. Needs `admin`. Idempotent.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/roles/{role}/grant", tag = "roles", operation_id = "grantPermissions",
     params(("role" = String, Path, description = "The role's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = PermissionsRequest, content_type = "application/json"),
@@ -102,7 +102,7 @@ pub(super) async fn update(
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`in_use`: the role is built in.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn grant(
     Extension(caller): Extension<Caller>,
     RolePath(role): RolePath,
@@ -114,7 +114,7 @@ pub(super) async fn grant(
 /// Removes permissions from a role. Needs `admin`.
 ///
 /// The open connections of users who lose a permission end within a second.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/roles/{role}/revoke", tag = "roles", operation_id = "revokePermissions",
     params(("role" = String, Path, description = "The role's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = PermissionsRequest, content_type = "application/json"),
@@ -123,7 +123,7 @@ pub(super) async fn grant(
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`in_use`: the role is built in; `not_granted`: it lacks one of the permissions, and none was removed.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn revoke(
     Extension(caller): Extension<Caller>,
     RolePath(role): RolePath,
@@ -146,7 +146,7 @@ async fn change_permissions(
 }
 
 /// Deletes a role that no user has. Needs `admin`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/roles/{role}", tag = "roles", operation_id = "deleteRole",
     params(("role" = String, Path, description = "The role's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
@@ -154,7 +154,7 @@ async fn change_permissions(
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`in_use`: the role is built in, or a user has it.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn delete(Extension(caller): Extension<Caller>, RolePath(role): RolePath) -> Result<Reply, Problem> {
     change(&caller.connect()?, AccessChange::DeleteRole { role }).await?;
     Ok(Reply::no_content())

@@ -18,7 +18,7 @@ use crate::v1::query::Query;
 use crate::v1::reply::Reply;
 
 /// Lists API tokens by user and id, without their secrets. Without `admin`, a user sees only its own.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/tokens", tag = "tokens", operation_id = "listTokens",
     params(
         ("user" = Option<String>, Query, description = "Return only the tokens of this user.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -29,7 +29,7 @@ use crate::v1::reply::Reply;
         (status = 200, description = "A page of tokens.", body = Tokens),
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let after = query.exact_text("after")?.map(parse_cursor).transpose()?;
     let query = AccessQuery::Tokens { user: query.name("user")?, after, limit: query.listing_limit()? };
@@ -54,7 +54,7 @@ fn user_of(caller: &Caller) -> Option<Name> {
 ///
 /// Needs `admin`, or the user's own password or client certificate. A retry creates another token, so after a 504 list the
 /// user's tokens and revoke the one whose secret was lost.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/tokens", tag = "tokens", operation_id = "createToken",
     request_body(content = Option<CreateTokenRequest>, content_type = "application/json"),
     responses(
@@ -62,7 +62,7 @@ fn user_of(caller: &Caller) -> Option<Name> {
         (status = 404, description = "`not_found`: the user does not exist.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`expired`: `expires_at` has passed; `authentication_off`: there is no caller to default to.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn create(
     Extension(caller): Extension<Caller>,
     OptionalJson(body, _permit): OptionalJson<CreateTokenRequest>,
@@ -85,14 +85,14 @@ pub(super) async fn create(
 /// Revokes an API token. The connections, sessions and tickets that came from it end within a second.
 ///
 /// Needs `admin`, unless the token is the caller's own.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/tokens/{id}", tag = "tokens", operation_id = "revokeToken",
     params(("id" = String, Path, description = "The token's id, not its secret.", pattern = "^[0-9a-fA-F]{16}$")),
     responses(
         (status = 204, description = "The token was revoked."),
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn revoke(
     Extension(caller): Extension<Caller>,
     TokenPath(token): TokenPath,

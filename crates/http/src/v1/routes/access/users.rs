@@ -15,7 +15,7 @@ use crate::v1::query::Query;
 use crate::v1::reply::Reply;
 
 /// Lists the namespace's users in name order. Needs `admin`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/users", tag = "users", operation_id = "listUsers",
     params(
         ("after" = Option<String>, Query, description = "Return only names after this one.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255),
@@ -24,7 +24,7 @@ use crate::v1::reply::Reply;
     responses(
         (status = 200, description = "A page of users.", body = Users),
     ),
-)]
+))]
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let query = AccessQuery::Users { after: query.name("after")?, limit: query.listing_limit()? };
     let AccessAnswer::Users(page) = read(&caller.connect()?, query).await? else {
@@ -35,7 +35,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
 }
 
 /// Creates a user, who has no password and no token yet. Needs `admin`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     post, path = "/v1/users", tag = "users", operation_id = "createUser",
     request_body(content = CreateUserRequest, content_type = "application/json"),
     responses(
@@ -43,7 +43,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
         (status = 404, description = "`not_found`: a role does not exist.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`already_exists`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn create(
     Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<CreateUserRequest>,
@@ -54,14 +54,14 @@ pub(super) async fn create(
 }
 
 /// Returns a user.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     get, path = "/v1/users/{user}", tag = "users", operation_id = "getUser",
     params(("user" = String, Path, description = "The user's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
         (status = 200, description = "The user.", body = User),
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn get(Extension(caller): Extension<Caller>, UserPath(user): UserPath) -> Result<Reply, Problem> {
     Ok(Reply::json(StatusCode::OK, &describe(&caller.connect()?, user).await?))
 }
@@ -76,7 +76,7 @@ async fn describe(session: &Session, user: Name) -> Result<User, Problem> {
 /// Replaces a user's roles, or disables or enables the user. Needs `admin`. Idempotent.
 ///
 /// If the user loses a permission, its open connections end within a second.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     patch, path = "/v1/users/{user}", tag = "users", operation_id = "updateUser",
     params(("user" = String, Path, description = "The user's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = UpdateUserRequest, content_type = "application/json"),
@@ -84,7 +84,7 @@ async fn describe(session: &Session, user: Name) -> Result<User, Problem> {
         (status = 204, description = "The user was changed."),
         (status = 404, description = "`not_found`: the user or a role does not exist.", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn update(
     Extension(caller): Extension<Caller>,
     UserPath(user): UserPath,
@@ -96,14 +96,14 @@ pub(super) async fn update(
 }
 
 /// Deletes a user with its tokens, and ends its connections. Needs `admin`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/users/{user}", tag = "users", operation_id = "deleteUser",
     params(("user" = String, Path, description = "The user's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
         (status = 204, description = "The user was deleted."),
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn delete(Extension(caller): Extension<Caller>, UserPath(user): UserPath) -> Result<Reply, Problem> {
     change(&caller.connect()?, AccessChange::DeleteUser { user }).await?;
     Ok(Reply::no_content())
@@ -112,7 +112,7 @@ pub(super) async fn delete(Extension(caller): Extension<Caller>, UserPath(user):
 /// Sets a user's password, and ends the sessions and connections that used the old one. Its tokens stay valid.
 ///
 /// Needs `admin`, or the user's current password in `Authorization: Basic`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     put, path = "/v1/users/{user}/password", tag = "users", operation_id = "setPassword",
     params(("user" = String, Path, description = "The user's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = PasswordRequest, content_type = "application/json"),
@@ -120,7 +120,7 @@ pub(super) async fn delete(Extension(caller): Extension<Caller>, UserPath(user):
         (status = 204, description = "The password was set."),
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn set_password(
     Extension(caller): Extension<Caller>,
     UserPath(user): UserPath,
@@ -133,14 +133,14 @@ pub(super) async fn set_password(
 /// Removes a user's password. Its tokens stay valid. Idempotent.
 ///
 /// Needs `admin`, or the user's current password in `Authorization: Basic`.
-#[utoipa::path(
+#[cfg_attr(test, utoipa::path(
     delete, path = "/v1/users/{user}/password", tag = "users", operation_id = "removePassword",
     params(("user" = String, Path, description = "The user's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
         (status = 204, description = "The user has no password."),
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
     ),
-)]
+))]
 pub(super) async fn remove_password(
     Extension(caller): Extension<Caller>,
     UserPath(user): UserPath,
