@@ -78,7 +78,7 @@ impl CanI {
     }
 }
 
-fn whoami(Identity { user, namespace, roles, permissions }: &Identity) -> String {
+fn whoami(Identity { user, namespace, roles, permissions, .. }: &Identity) -> String {
     let Some(user) = user else {
         return format!("authentication is off, so everything is allowed; namespace {namespace}");
     };

@@ -139,8 +139,9 @@ pub enum TokenKind {
 
 /// The limits of a namespace. `None` means no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NamespaceQuotas {
-    /// Sends, registrations and new queues are rejected while [`NamespaceInfo::stored_bytes`] is at least this.
+    /// Sends, registrations and new queues are rejected while the namespace's `stored_bytes` is at least this.
     pub storage_bytes: Option<u64>,
     /// Maximum number of connections to each server.
     pub connections: Option<u64>,
@@ -234,25 +235,33 @@ pub enum AccessAnswer {
 
 /// A stored user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = User))]
 pub struct UserInfo {
     /// The user's name.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub name: Name,
     /// Its roles, in name order.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub roles: Vec<Name>,
     /// Whether it is locked out.
     pub disabled: bool,
     /// Whether it has a password.
     pub has_password: bool,
     /// When it was created.
+    #[serde(with = "crate::json::rfc3339")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String, format = DateTime))]
     pub created_at: Timestamp,
 }
 
-/// A role.
+/// A named set of permissions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Role))]
 pub struct RoleInfo {
     /// The role's name.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub name: Name,
     /// Its permissions.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub permissions: Vec<Permission>,
     /// Whether every namespace has it. Such a role cannot be changed.
     pub built_in: bool,
@@ -273,16 +282,17 @@ pub struct TokenInfo {
     pub expires_at: Option<Timestamp>,
 }
 
-/// A namespace.
+/// A namespace: a tenant's own names, users and quotas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Namespace))]
 pub struct NamespaceInfo {
     /// The namespace's name.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub name: Name,
     /// Its limits.
     pub quotas: NamespaceQuotas,
-    /// What counts against its storage quota, in bytes: each copy of a pending, delayed or retained message with
-    /// [`crate::limits::MESSAGE_OVERHEAD_BYTES`], its idempotency keys, and
-    /// [`crate::limits::DESTINATION_COST_BYTES`] per inbox, queue and retained topic.
+    /// What counts against its storage quota, in bytes: each copy of a pending, delayed or retained message with 256
+    /// bytes of overhead, its idempotency keys, and a fixed cost per inbox, queue and retained topic.
     pub stored_bytes: u64,
     /// Number of clients.
     pub clients: u64,
@@ -296,13 +306,21 @@ pub struct NamespaceInfo {
 
 /// Who a caller is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Identity {
     /// The user, or `None` if authentication is off.
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>, required))]
     pub user: Option<Name>,
     /// The namespace that the caller acts in.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub namespace: Name,
     /// The user's roles.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]
     pub roles: Vec<Name>,
     /// The permissions of those roles, with the user's name filled in.
     pub permissions: Vec<String>,
+    /// Whether the caller may read the status and the metrics of the servers.
+    pub monitors_cluster: bool,
+    /// Whether the caller may administer servers, backups and all namespaces.
+    pub administers_cluster: bool,
 }

@@ -76,6 +76,7 @@ impl Health {
 
 /// How urgent a [`Problem`] or [`ClusterEvent`] is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Severity {
     /// Routine, such as a drained server.
     Info,
@@ -98,12 +99,15 @@ impl Severity {
 
 /// Something that is wrong now, and what to do about it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = ClusterProblem))]
 pub struct Problem {
-    /// How urgent it is.
+    /// How urgent it is: `critical`, `warning` or `info`.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub severity: Severity,
     /// Identifies the kind of problem, such as `server_unreachable`. Later versions may add codes.
     pub code: String,
     /// The server concerned, or `None` for the whole cluster.
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub server: Option<Name>,
     /// What is wrong: a short statement, optionally followed by `: ` and details.
     pub message: String,

@@ -19,6 +19,9 @@
 //! * [`limits`]: protocol limits and the defaults of quotas and settings.
 //! * [`records`]: changes to a checkpoint, and the chunks in which snapshots carry its records.
 //! * [`backup`]: the backup file format.
+//!
+//! A type that derives `ToSchema` under the feature `openapi` is also served as JSON by `/v1` and the CLI. Its field
+//! names are part of that API, and its doc comments become descriptions in the OpenAPI document, so they have no links.
 
 pub mod access;
 pub mod auth;
@@ -32,6 +35,7 @@ pub mod frame;
 pub mod history;
 pub mod idempotency;
 pub mod internal;
+mod json;
 pub mod limits;
 pub mod operation;
 pub mod overview;

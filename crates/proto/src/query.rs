@@ -288,11 +288,10 @@ pub struct Page<T> {
     pub more: bool,
 }
 
-/// How many messages came in, and how each of them ended.
-///
-/// `received` equals [`Self::ended`] plus the messages that are still [held](Stats::held). A delayed message is
-/// received when it is due or cancelled.
+/// How many messages came in, and how each of them ended. `received` is the sum of the other counters and of the
+/// messages that are ready, in flight, blocked or retrying. A delayed message is received when it is due or cancelled.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = MessageCounters))]
 pub struct Counters {
     /// Messages that were sent, published, dead-lettered or redriven to here, including skipped ones.
     pub received: u64,
@@ -340,6 +339,7 @@ impl Counters {
 
 /// Messages per minute, averaged over the last 5 to 10 seconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Rates {
     /// The rate at which messages came in.
     pub received_per_minute: u64,
@@ -348,7 +348,8 @@ pub struct Rates {
 }
 
 /// The messages of an inbox, a queue, a retained topic or a cursor.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Stats {
     /// Messages that can be delivered now.
     pub ready: u64,
@@ -362,7 +363,7 @@ pub struct Stats {
     pub delayed: u64,
     /// Size of the contents, in bytes. 0 for a cursor.
     pub bytes: u64,
-    /// How long the oldest message has been here, in milliseconds.
+    /// How long the oldest message has been here, in milliseconds, or `None` if there is no message.
     pub oldest_age_ms: Option<u64>,
     /// Number of consumers that are attached.
     pub consumers: u32,
@@ -381,21 +382,26 @@ impl Stats {
 
 /// A queue.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Queue))]
 pub struct QueueInfo {
     /// The queue's name.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub name: Name,
     /// The queue's id. A queue that is deleted and created again, or restored from a backup, has a new one.
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
     pub id: Id,
     /// The queue's settings.
     pub settings: QueueSettings,
     /// The name of its dead-letter queue, which may not exist yet.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub dead_letter_queue: Name,
     /// Its messages.
     pub stats: Stats,
 }
 
-/// An inbox.
+/// An inbox's retry policy and statistics.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = InboxDetails))]
 pub struct InboxInfo {
     /// The registration of the inbox's client.
     pub registration: RegistrationId,
@@ -406,17 +412,21 @@ pub struct InboxInfo {
     /// The inbox's retry policy.
     pub retry: RetryPolicy,
     /// The name of its dead-letter queue, which may not exist yet.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub dead_letter_queue: Name,
     /// Its messages.
     pub stats: Stats,
 }
 
-/// A consumer of a queue.
+/// A consumer of a queue. A receive over HTTP counts as one while it holds leases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = QueueConsumer))]
 pub struct ConsumerInfo {
     /// The consumer's id.
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
     pub id: ConsumerId,
     /// The server that holds its connection. `None` if it is disconnected or received without a connection.
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub server: Option<Name>,
     /// Its limit of leases.
     pub prefetch: u32,
@@ -446,8 +456,10 @@ pub enum MessageState {
 
 /// A topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TopicDetails {
     /// The topic's name.
+    #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub name: Name,
     /// Its log, if the topic is retained.
     pub log: Option<TopicLog>,
@@ -455,14 +467,18 @@ pub struct TopicDetails {
 
 /// The log of a retained topic.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct TopicLog {
-    /// The log's id. See [`Bookmark`].
+    /// The log's id, which is part of every bookmark in it.
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
     pub id: Id,
     /// Which messages it keeps.
     pub retention: Retention,
     /// The offset of the oldest message, or one past `end` if there is none.
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
     pub first: Offset,
     /// The last assigned offset.
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
     pub end: Offset,
     /// Its messages, which all count as ready.
     pub stats: Stats,

@@ -11,17 +11,20 @@ use crate::sharing::{Address, Overflow};
 use crate::time::Timestamp;
 use crate::types::{ErrorCode, Name, Tag};
 
-/// What happens to a message after a failed attempt. An attempt fails by [`Nack::Retry`], or because the consumer had
-/// started the message and then died or let its lease expire.
+/// What happens to a message after a failed attempt. An attempt fails by a nack for a retry, or because the consumer
+/// had started the message and then died or let its lease expire.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RetryPolicy {
     /// The message is dead-lettered when this many attempts have failed. `None` retries without limit.
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
     pub max_attempts: Option<u32>,
     /// The delay after the first failed attempt, in milliseconds. It doubles with each further one.
     pub backoff_ms: u64,
     /// The longest delay that the backoff reaches, in milliseconds.
     pub max_backoff_ms: u64,
-    /// The dead-letter queue, or `None` for [`default_dead_letter_queue`]. It is created if it is missing when needed.
+    /// The chosen dead-letter queue, or `None` for the default one. It is created if it is missing when needed.
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub dead_letter_queue: Option<Name>,
 }
 
@@ -92,12 +95,13 @@ pub fn default_dead_letter_queue(name: &Name, is_inbox: bool) -> Name {
 }
 
 /// The settings of a queue. A change applies to the messages that the queue already holds.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct QueueSettings {
     /// How long a lease lasts unless the consumer asks for another duration, in milliseconds.
     pub lease_ms: u64,
-    /// How long a consumer keeps its leases after its server has failed, in milliseconds. After its own connection
-    /// closes, it keeps them for at most [`limits::CLOSED_GRACE_MS`].
+    /// How long a native consumer keeps its leases after its server has failed, in milliseconds. If its own connection
+    /// closes, a short fixed limit applies too.
     pub grace_ms: u64,
     /// Attempts, backoff and the dead-letter queue.
     pub retry: RetryPolicy,
@@ -105,8 +109,8 @@ pub struct QueueSettings {
     pub ttl_ms: Option<u64>,
     /// Maximum number of messages, including leased and delayed ones, or `None` for the cluster's quota.
     pub max_messages: Option<u64>,
-    /// Maximum size of the messages in bytes, or `None` for the cluster's quota. Each message counts its content plus
-    /// [`limits::MESSAGE_OVERHEAD_BYTES`].
+    /// Maximum size of the messages in bytes, or `None` for the cluster's quota. Each message counts 256 bytes more
+    /// than its content.
     pub max_bytes: Option<u64>,
     /// What happens when the queue is full. Leased messages are never dropped.
     pub overflow: Overflow,
@@ -253,8 +257,10 @@ impl From<Tag> for Tags {
 }
 
 /// Whether a lease is running, or how it ended. A lease ends once, and its status never changes afterwards, except to
-/// [`Self::Forgotten`].
+/// `Forgotten`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
 pub enum LeaseStatus {
     /// The lease is running.
     #[error("the lease is running")]

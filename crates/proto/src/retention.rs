@@ -11,15 +11,21 @@ use crate::types::{Epoch, ErrorCode, Id, Offset};
 
 /// Which messages a retained topic keeps. The oldest are removed first. A change applies to the stored messages.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(examples(json!({"max_age_ms": 86400000}))))]
+#[serde(deny_unknown_fields)]
 pub struct Retention {
-    /// A message is removed this many milliseconds after it was published.
+    /// A message is removed this many milliseconds after it was published. `None` means no limit.
+    #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub max_age_ms: Option<u64>,
     /// Maximum number of messages, or `None` for the cluster's quota for inboxes.
+    #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub max_messages: Option<u64>,
-    /// Maximum size of the messages in bytes, or `None` for the cluster's quota for inboxes. Each message counts its
-    /// content plus [`crate::limits::MESSAGE_OVERHEAD_BYTES`].
+    /// Maximum size of the messages in bytes, or `None` for the cluster's quota for inboxes. Each message counts 256
+    /// bytes more than its content.
+    #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub max_bytes: Option<u64>,
-    /// Keep only the last message of each [key](crate::command::MESSAGE_KEY). Messages without a key are all kept.
+    /// Keep only the last message of each key. Messages without a key are all kept.
+    #[serde(default)]
     pub last_per_key: bool,
 }
 

@@ -383,6 +383,8 @@ pub enum ClientUpdate<'a> {
 /// What a publish does if a subscription's inbox or queue is full. If several subscriptions of one subscriber match,
 /// `Reject` wins.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
 pub enum WhenFull {
     /// The publish is rejected, and no subscriber gets it. A delayed publish that was accepted exceeds the limit instead.
     Reject,
@@ -419,6 +421,8 @@ pub struct InboxSettings {
 
 /// What happens to a message that is sent to a full inbox or queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "kebab-case")]
 pub enum Overflow {
     /// The send is rejected, so no accepted message is lost.
     #[default]

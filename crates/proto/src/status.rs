@@ -78,6 +78,7 @@ impl Status {
 
 /// What a server keeps in memory, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Memory))]
 pub struct MemoryStatus {
     /// The budget for caches and buffers.
     pub limit_bytes: u64,
@@ -133,6 +134,7 @@ impl DiskCondition {
 
 /// Damaged data that was moved to quarantine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = QuarantinedData))]
 pub struct QuarantineInfo {
     /// Name of the directory under `quarantine/`.
     pub directory: String,

@@ -351,11 +351,14 @@ pub struct ServerAddress {
 
 /// Limits that are part of the replicated state, because every server must enforce them identically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Quotas {
-    /// Maximum number of pending messages per inbox; `u64::MAX` for no limit.
+    /// Like `inbox_bytes`, as a number of messages. No limit is `u64::MAX`, which is null in JSON.
+    #[serde(with = "crate::json::limit")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
     pub inbox_messages: u64,
-    /// Maximum size of the pending messages of an inbox that has no limit of its own, in bytes. Each message counts its
-    /// content plus [`limits::MESSAGE_OVERHEAD_BYTES`].
+    /// Maximum size in bytes of an inbox, a queue or a retained topic that has no limit of its own. Each message counts
+    /// 256 bytes more than its content.
     pub inbox_bytes: u64,
     /// Maximum number of open producers per client.
     pub producers_per_client: u32,
@@ -369,10 +372,12 @@ pub struct Quotas {
     pub idempotency_window_ms: u64,
 }
 
-/// The part of the [`Quotas`] that limits an inbox.
+/// The part of the cluster's quotas that limits an inbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct InboxQuota {
-    /// See [`Quotas::inbox_bytes`]. At least 1.
+    /// Maximum size in bytes of the pending messages of an inbox that has no limit of its own. At least 1. Each message
+    /// counts 256 bytes more than its content.
     pub max_bytes: u64,
     /// Maximum number of pending messages per inbox, if there is one. At least 1.
     pub max_messages: Option<u64>,

@@ -1,7 +1,7 @@
 """Makes dataclasses of the dictionaries that the native module returns.
 
 A field is read from the key of its name, or from that followed by `_ms`, unless it is `Annotated` with a function that
-reads it from the whole dictionary. Durations and instants arrive in milliseconds.
+reads it from the whole dictionary. Durations arrive in milliseconds, and instants in milliseconds or RFC 3339.
 """
 
 import dataclasses
@@ -24,7 +24,7 @@ def decode(result_type: type[T], data: Any) -> T:
 
 
 def snake_case(variant: str) -> str:
-    return re.sub(r"(?<!^)(?=[A-Z])", "_", variant).lower()
+    return re.sub(r"(?<!^)(?=[A-Z])", "_", variant).lower().replace("-", "_")
 
 
 def variant(data: str | dict[str, Any]) -> tuple[str, Any]:
@@ -47,7 +47,7 @@ def _decoder(annotation: Any) -> Callable[[Any], Any]:
     if annotation is timedelta:
         return _duration
     if annotation is datetime:
-        return lambda milliseconds: _EPOCH + _duration(milliseconds)
+        return lambda data: datetime.fromisoformat(data) if isinstance(data, str) else _EPOCH + _duration(data)
     if origin is typing.Literal:
         return lambda data: variant(data)[0]
     if origin is list:

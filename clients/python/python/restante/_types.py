@@ -293,7 +293,7 @@ class Stats:
     oldest_age: timedelta | None
     consumers: int
     counters: Counters
-    rates: Rates
+    rates: Annotated[Rates, lambda data: data]
 
     @property
     def held(self) -> int:
@@ -326,7 +326,7 @@ class QueueSettings:
 
     lease: timedelta
     grace: timedelta
-    retry: RetryPolicy
+    retry: Annotated[RetryPolicy, lambda data: data]
     ttl: timedelta | None
     max_messages: int | None
     max_bytes: int | None

@@ -5,12 +5,11 @@ use std::fmt::Display;
 use axum::http::StatusCode;
 use restante_broker::RequestError;
 use restante_proto::client::SendFailure;
-use restante_proto::queue;
+use restante_proto::queue::LeaseStatus;
 use restante_proto::sharing::Recipients;
 use restante_proto::{BadName, ErrorCode, Name, NameKind, SendRejection, limits};
 use serde::{Serialize, Serializer};
 
-use super::model::LeaseStatus;
 use super::query::QueryError;
 use crate::auth::{self, AuthError, CredentialError};
 use crate::error_text::{code_of, truncate_detail};
@@ -158,8 +157,8 @@ impl Problem {
     }
 
     /// 409: the lease had already ended in another way than the request asks for.
-    pub fn stale_lease(status: queue::LeaseStatus) -> Self {
-        Self { lease_status: Some(status.into()), ..Self::conflict("stale_lease", status) }
+    pub fn stale_lease(status: LeaseStatus) -> Self {
+        Self { lease_status: Some(status), ..Self::conflict("stale_lease", status) }
     }
 
     /// 500: the broker's answer does not fit the request.

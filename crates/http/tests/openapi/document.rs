@@ -134,7 +134,22 @@ fn build() -> utoipa::openapi::OpenApi {
             remove_null_body(operation);
         }
     }
+    let schemas = &mut document.components.as_mut().unwrap().schemas;
+    let (rates, retry) = (schemas.remove("Rates").unwrap(), schemas["RetryPolicy"].clone());
+    flatten(schemas.get_mut("Stats").unwrap(), "rates", rates);
+    flatten(schemas.get_mut("QueueSettings").unwrap(), "retry", retry);
     document
+}
+
+/// Replaces the property `member` by the properties of its schema `inner`, as `restante_proto` does in JSON.
+fn flatten(outer: &mut RefOr<Schema>, member: &str, inner: RefOr<Schema>) {
+    let (RefOr::T(Schema::Object(outer)), RefOr::T(Schema::Object(inner))) = (outer, inner) else {
+        panic!("{member} is not an object in an object");
+    };
+    outer.properties.retain(|name, _| name != member);
+    outer.properties.extend(inner.properties);
+    outer.required.retain(|name| name != member);
+    outer.required.extend(inner.required);
 }
 
 /// utoipa describes an optional request body as one that may be `null`. openapi-python-client then fails to omit it.
@@ -193,7 +208,9 @@ fn to_text(document: &utoipa::openapi::OpenApi) -> String {
             text.extend([line, "\n"]);
         }
     }
-    text
+    // The descriptions of the types of `restante_proto` are written for Rust.
+    assert!(!text.contains("[`"), "a description has a rustdoc link");
+    text.replace("`None`", "`null`")
 }
 
 mod tests {

@@ -97,6 +97,8 @@ impl StateMachine {
                     namespace: namespace.record.name.clone(),
                     roles: roles.unwrap_or_default().to_vec(),
                     permissions: grants.describe().into_iter().take(QUERY_RESULTS_MAX).collect(),
+                    monitors_cluster: grants.monitors_cluster(),
+                    administers_cluster: grants.is_cluster_admin(),
                 })
             }
             AccessQuery::Check { user: None, permission } => AccessAnswer::Check(grants.includes(permission)),

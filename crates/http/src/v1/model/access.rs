@@ -1,6 +1,6 @@
 //! The JSON types of users, roles, tokens and namespaces.
 
-use restante_proto::access::{self, NamespaceQuota};
+use restante_proto::access::{self, NamespaceInfo, NamespaceQuota, RoleInfo, UserInfo};
 use restante_proto::auth::Secret;
 use restante_proto::permission::Permission;
 use restante_proto::{Name, Timestamp, limits};
@@ -9,42 +9,12 @@ use serde::{Deserialize, Serialize};
 use super::{name, present};
 use crate::v1::problem::Problem;
 
-/// A stored user.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct User {
-    /// The user's name.
-    pub name: String,
-    /// Its roles, in name order.
-    pub roles: Vec<String>,
-    /// Whether it is locked out.
-    pub disabled: bool,
-    /// Whether it has a password.
-    pub has_password: bool,
-    /// When it was created, in RFC 3339.
-    #[cfg_attr(test, schema(format = DateTime))]
-    pub created_at: String,
-}
-
-impl From<access::UserInfo> for User {
-    fn from(user: access::UserInfo) -> Self {
-        let access::UserInfo { name, roles, disabled, has_password, created_at } = user;
-        Self {
-            name: name.to_string(),
-            roles: texts(&roles),
-            disabled,
-            has_password,
-            created_at: created_at.to_string(),
-        }
-    }
-}
-
 /// A page of users.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Users {
     /// The users, in name order.
-    pub users: Vec<User>,
+    pub users: Vec<UserInfo>,
     /// Whether more follow. Pass the last name as `after` to get them.
     pub more: bool,
 }
@@ -112,30 +82,12 @@ impl PasswordRequest {
     }
 }
 
-/// A named set of permissions.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Role {
-    /// The role's name.
-    pub name: String,
-    /// Its permissions.
-    pub permissions: Vec<String>,
-    /// Whether every namespace has it. Such a role cannot be changed.
-    pub built_in: bool,
-}
-
-impl From<access::RoleInfo> for Role {
-    fn from(role: access::RoleInfo) -> Self {
-        Self { name: role.name.to_string(), permissions: texts(&role.permissions), built_in: role.built_in }
-    }
-}
-
 /// A page of roles.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Roles {
     /// The roles, in name order.
-    pub roles: Vec<Role>,
+    pub roles: Vec<RoleInfo>,
     /// Whether more follow. Pass the last name as `after` to get them.
     pub more: bool,
 }
@@ -294,25 +246,6 @@ pub struct Ticket {
     pub expires_at: String,
 }
 
-/// Who the caller is.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Identity {
-    /// The user's name, or null if authentication is off.
-    #[cfg_attr(test, schema(required))]
-    pub user: Option<String>,
-    /// The namespace that the request acts in.
-    pub namespace: String,
-    /// The user's roles.
-    pub roles: Vec<String>,
-    /// The permissions of those roles, with the user's name filled in.
-    pub permissions: Vec<String>,
-    /// Whether the caller may read the status and the metrics of the servers.
-    pub monitors_cluster: bool,
-    /// Whether the caller may administer servers, backups and all namespaces.
-    pub administers_cluster: bool,
-}
-
 /// The result of a permission check.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -321,11 +254,11 @@ pub struct PermissionCheck {
     pub allowed: bool,
 }
 
-/// The limits of a namespace. `null` means no limit. In a change, omitted fields keep their values.
-#[derive(Debug, Default, Serialize, Deserialize)]
+/// A change to the limits of a namespace. `null` means no limit. Omitted fields keep their values.
+#[derive(Debug, Default, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
-pub struct NamespaceQuotas {
+pub struct NamespaceQuotaChanges {
     /// Sends, registrations and new queues are rejected while `stored_bytes` is at least this.
     #[serde(default, deserialize_with = "present")]
     #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
@@ -340,7 +273,7 @@ pub struct NamespaceQuotas {
     messages_per_second: Option<Option<u64>>,
 }
 
-impl NamespaceQuotas {
+impl NamespaceQuotaChanges {
     pub fn changes(&self) -> Vec<NamespaceQuota> {
         let changes = [
             self.storage_bytes.map(NamespaceQuota::StorageBytes),
@@ -360,38 +293,7 @@ pub struct CreateNamespaceRequest {
     #[cfg_attr(test, schema(min_length = 1, max_length = 64, pattern = "^[A-Za-z0-9._-]{1,64}$", example = "shop"))]
     pub name: String,
     #[serde(default)]
-    pub quotas: NamespaceQuotas,
-}
-
-/// A tenant's own names, users and quotas.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Namespace {
-    /// The namespace's name.
-    pub name: String,
-    pub quotas: NamespaceQuotas,
-    /// What counts against its storage quota, in bytes.
-    pub stored_bytes: u64,
-    /// Number of clients.
-    pub clients: u64,
-    /// Number of queues.
-    pub queues: u64,
-    /// Number of topics.
-    pub topics: u64,
-    /// Number of stored users.
-    pub users: u64,
-}
-
-impl From<access::NamespaceInfo> for Namespace {
-    fn from(namespace: access::NamespaceInfo) -> Self {
-        let access::NamespaceInfo { name, quotas, stored_bytes, clients, queues, topics, users } = namespace;
-        let quotas = NamespaceQuotas {
-            storage_bytes: Some(quotas.storage_bytes),
-            connections: Some(quotas.connections),
-            messages_per_second: Some(quotas.messages_per_second),
-        };
-        Self { name: name.to_string(), quotas, stored_bytes, clients, queues, topics, users }
-    }
+    pub quotas: NamespaceQuotaChanges,
 }
 
 /// A page of namespaces.
@@ -399,14 +301,9 @@ impl From<access::NamespaceInfo> for Namespace {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Namespaces {
     /// The namespaces, in name order.
-    pub namespaces: Vec<Namespace>,
+    pub namespaces: Vec<NamespaceInfo>,
     /// Whether more follow. Pass the last name as `after` to get them.
     pub more: bool,
-}
-
-/// Displays each of `items`.
-pub fn texts(items: &[impl ToString]) -> Vec<String> {
-    items.iter().map(ToString::to_string).collect()
 }
 
 fn at_most(field: &str, count: usize, max: usize) -> Result<(), Problem> {
@@ -437,7 +334,7 @@ mod tests {
 
     #[test]
     fn null_removes_a_quota_and_omitting_keeps_it() {
-        let quotas: NamespaceQuotas = parse(r#"{"storage_bytes": null, "connections": 5}"#).unwrap();
+        let quotas: NamespaceQuotaChanges = parse(r#"{"storage_bytes": null, "connections": 5}"#).unwrap();
         assert_eq!(quotas.changes(), [NamespaceQuota::StorageBytes(None), NamespaceQuota::Connections(Some(5))]);
     }
 }

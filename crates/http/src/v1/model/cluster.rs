@@ -1,11 +1,9 @@
 //! The JSON types of `/v1/cluster`. `restante status --json` prints the same.
 
-use restante_proto::client::{DiskCondition, DiskStatus};
+use restante_proto::InboxQuota;
+use restante_proto::client::{DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo};
 use restante_proto::cluster::{self, ClusterView, ServerView};
 use serde::Serialize;
-
-use super::InboxQuota;
-use super::status::Memory;
 
 /// The state of the whole cluster, which the responding server has gathered from the others.
 #[derive(Debug, Serialize)]
@@ -18,7 +16,7 @@ pub struct Cluster {
     /// One sentence that explains the health.
     headline: String,
     /// Current problems, the most severe first.
-    problems: Vec<ClusterProblem>,
+    problems: Vec<cluster::Problem>,
     /// The responding server's name.
     answered_by: String,
     /// The cluster id, or null before bootstrap.
@@ -51,23 +49,6 @@ pub struct Cluster {
     servers: Vec<ClusterServer>,
     /// Up to 100 events that the reachable servers have recorded since they started, newest first.
     events: Vec<ClusterEvent>,
-}
-
-/// Something that is wrong now, and what to do about it.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct ClusterProblem {
-    /// `critical`, `warning` or `info`.
-    #[cfg_attr(test, schema(value_type = String))]
-    severity: &'static str,
-    /// The kind of problem, such as `server_unreachable`. Later versions may add codes.
-    code: String,
-    /// The server concerned, or null for the whole cluster.
-    server: Option<String>,
-    /// What is wrong.
-    message: String,
-    /// What an operator should do.
-    action: String,
 }
 
 /// Something notable that has happened, such as an election.
@@ -149,7 +130,7 @@ pub struct ClusterServer {
     /// The digest of its state in hexadecimal, if requested. Equal on servers with the same `applied_index`.
     digest: Option<String>,
     /// What it keeps in memory.
-    memory: Option<Memory>,
+    memory: Option<MemoryStatus>,
     /// The state of its disk.
     disk: Option<ClusterDisk>,
 }
@@ -174,34 +155,15 @@ pub struct ClusterDisk {
     /// Bytes of the message segments that are in use.
     segment_live_bytes: u64,
     /// Damaged data that was moved aside, oldest first.
-    quarantine: Vec<QuarantinedData>,
-}
-
-/// Damaged data that a server has moved aside.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct QuarantinedData {
-    /// Name of its directory under `quarantine/`.
-    directory: String,
-    /// When it was moved, in Unix milliseconds.
-    unix_ms: Option<u64>,
-    /// What was damaged.
-    reason: String,
+    quarantine: Vec<QuarantineInfo>,
 }
 
 impl From<&ClusterView> for Cluster {
     fn from(view: &ClusterView) -> Self {
-        let problem = |problem: &cluster::Problem| ClusterProblem {
-            severity: problem.severity.name(),
-            code: problem.code.clone(),
-            server: problem.server.as_ref().map(ToString::to_string),
-            message: problem.message.clone(),
-            action: problem.action.clone(),
-        };
         Self {
             health: view.health.name(),
             headline: view.headline.clone(),
-            problems: view.problems.iter().map(problem).collect(),
+            problems: view.problems.clone(),
             answered_by: view.answered_by.to_string(),
             cluster: view.cluster.map(|cluster| cluster.to_string()),
             leader: view.leader.as_ref().map(ToString::to_string),
@@ -215,9 +177,7 @@ impl From<&ClusterView> for Cluster {
             backlog: view.backlog,
             backlog_bytes: view.totals.map(|totals| totals.backlog_bytes),
             queue_backlog: view.totals.map(|totals| totals.queue_backlog),
-            inbox_quota: view
-                .inbox_quota
-                .map(|quota| InboxQuota { max_bytes: quota.max_bytes, max_messages: quota.max_messages }),
+            inbox_quota: view.inbox_quota,
             servers: view.servers.iter().map(ClusterServer::new).collect(),
             events: view.events.iter().map(|event| ClusterEvent::new(None, event.clone())).collect(),
         }
@@ -266,7 +226,7 @@ impl ClusterServer {
             checkpoint_index: own.map(|own| own.checkpoint_index),
             log_bytes: own.map(|own| own.log_bytes),
             digest: own.and_then(|own| own.digest).map(|digest| format!("{digest:016x}")),
-            memory: own.and_then(|own| own.memory).map(Memory::from),
+            memory: own.and_then(|own| own.memory),
             disk: own.and_then(|own| own.disk.as_ref()).map(ClusterDisk::new),
         }
     }
@@ -274,11 +234,6 @@ impl ClusterServer {
 
 impl ClusterDisk {
     fn new(disk: &DiskStatus) -> Self {
-        let quarantined = disk.quarantine.iter().map(|entry| QuarantinedData {
-            directory: entry.directory.clone(),
-            unix_ms: entry.unix_ms,
-            reason: entry.reason.clone(),
-        });
         Self {
             path: disk.path.clone(),
             condition: disk.condition.name(),
@@ -290,7 +245,7 @@ impl ClusterDisk {
             checkpoint_bytes: disk.checkpoint_bytes,
             segment_bytes: disk.segment_bytes,
             segment_live_bytes: disk.segment_live_bytes,
-            quarantine: quarantined.collect(),
+            quarantine: disk.quarantine.clone(),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use restante_proto::queue::{self, Nack};
+use restante_proto::queue::{LeaseStatus, Nack};
 use restante_proto::{ConsumerId, Id, Tag, limits};
 use serde::{Deserialize, Serialize};
 
@@ -88,44 +88,6 @@ pub struct LeasedMessages {
     pub messages: Vec<LeasedMessage>,
 }
 
-/// Whether a lease is running, or how a delivery ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum LeaseStatus {
-    /// The lease is running.
-    Leased,
-    /// The message was acked.
-    Acked,
-    /// The message was released.
-    Released,
-    /// The message was nacked, and will be retried.
-    Retrying,
-    /// A nack moved the message to the dead-letter queue.
-    DeadLettered,
-    /// The deadline passed, or the queue was deleted.
-    Expired,
-    /// This cluster never granted the lease.
-    NotGranted,
-    /// The lease ended too long ago to tell how.
-    Forgotten,
-}
-
-impl From<queue::LeaseStatus> for LeaseStatus {
-    fn from(status: queue::LeaseStatus) -> Self {
-        match status {
-            queue::LeaseStatus::Leased => Self::Leased,
-            queue::LeaseStatus::Acked => Self::Acked,
-            queue::LeaseStatus::Released => Self::Released,
-            queue::LeaseStatus::Retrying => Self::Retrying,
-            queue::LeaseStatus::DeadLettered => Self::DeadLettered,
-            queue::LeaseStatus::Expired => Self::Expired,
-            queue::LeaseStatus::NotGranted => Self::NotGranted,
-            queue::LeaseStatus::Forgotten => Self::Forgotten,
-        }
-    }
-}
-
 /// The results to send with the ack of one delivery.
 #[derive(Debug, Deserialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"send": []}))))]
@@ -157,9 +119,9 @@ pub struct Settled {
     pub duplicate: Option<bool>,
 }
 
-impl From<queue::LeaseStatus> for Settled {
-    fn from(status: queue::LeaseStatus) -> Self {
-        Self { status: status.into(), inboxes: None, full: None, duplicate: None }
+impl From<LeaseStatus> for Settled {
+    fn from(status: LeaseStatus) -> Self {
+        Self { status, inboxes: None, full: None, duplicate: None }
     }
 }
 

@@ -11,7 +11,6 @@ mod quotas;
 mod retained;
 mod sending;
 mod settings;
-mod stats;
 pub(super) mod status;
 mod topics;
 
@@ -30,7 +29,6 @@ pub use self::quotas::*;
 pub use self::retained::*;
 pub use self::sending::*;
 pub use self::settings::*;
-pub use self::stats::*;
 pub use self::topics::*;
 use super::problem::Problem;
 

@@ -3,9 +3,10 @@
 use restante_proto::Stamp;
 use restante_proto::history::{self, Counts, Point};
 use restante_proto::overview::{self, Details, Item};
+use restante_proto::query::{ConsumerInfo, Stats};
 use serde::Serialize;
 
-use super::{Cursor, QueueConsumer, Stats, instant};
+use super::{Cursor, instant};
 
 /// Which items an overview has found.
 #[derive(Debug, Serialize)]
@@ -75,7 +76,7 @@ pub struct QueueRow {
     /// The longest time for which a consumer has held leases without acking or nacking one, in milliseconds.
     pub stalled_ms: u64,
     /// That consumer. Null if no message is leased.
-    pub stalled_consumer: Option<QueueConsumer>,
+    pub stalled_consumer: Option<ConsumerInfo>,
     /// Its limit on messages, or else the cluster's. Null if there is none.
     pub max_messages: Option<u64>,
     /// Its limit on bytes, or else the cluster's. Null if there is none.
@@ -102,8 +103,8 @@ impl QueueRow {
             max_messages: limit(queue.max_messages),
             max_bytes: limit(queue.max_bytes),
             fullness: queue.fullness(),
-            stalled_consumer: queue.stalled_consumer.map(QueueConsumer::from),
-            stats: stats.into(),
+            stalled_consumer: queue.stalled_consumer,
+            stats,
         })
     }
 }
@@ -151,7 +152,7 @@ impl TopicRow {
             cursors: topic.cursors,
             lag: topic.lag(),
             slowest_cursor: topic.slowest_cursor.map(|cursor| Cursor::from(*cursor)),
-            stats: stats.into(),
+            stats,
         })
     }
 }
@@ -230,7 +231,7 @@ impl ClientRow {
             depth: stats.held(),
             dead_letter_queue: client.dead_letters.queue.to_string(),
             dead_letters: client.dead_letters.messages,
-            stats: stats.into(),
+            stats,
         })
     }
 }

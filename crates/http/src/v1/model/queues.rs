@@ -1,11 +1,12 @@
 //! Queues, their settings and retry policies.
 
-use restante_proto::query::{self, ConsumerInfo, InboxInfo, QueueInfo};
+use restante_proto::limits;
+use restante_proto::query::{self, ConsumerInfo, QueueInfo};
 use restante_proto::queue::{self, QueueSetting, RetrySetting};
-use restante_proto::{Name, limits};
+use restante_proto::sharing::Overflow;
 use serde::{Deserialize, Serialize};
 
-use super::{Destination, Message, Overflow, Stats, name, present, within};
+use super::{Destination, Message, name, present, within};
 use crate::v1::problem::Problem;
 use crate::v1::query::INTEGER_MAX;
 
@@ -64,7 +65,7 @@ impl QueueSettingsRequest {
             limit("ttl_ms", self.ttl_ms)?.map(QueueSetting::TtlMs),
             limit("max_messages", self.max_messages)?.map(QueueSetting::MaxMessages),
             limit("max_bytes", self.max_bytes)?.map(QueueSetting::MaxBytes),
-            self.overflow.map(|overflow| QueueSetting::Overflow(overflow.into())),
+            self.overflow.map(QueueSetting::Overflow),
             self.paused.map(QueueSetting::Paused),
         ];
         Ok(own.into_iter().flatten().chain(retry.into_iter().map(QueueSetting::Retry)).collect())
@@ -107,137 +108,14 @@ impl RetryPolicyRequest {
     }
 }
 
-/// What happens to a message after a failed attempt.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct RetryPolicy {
-    /// A message is dead-lettered when this many attempts have failed. Null if there is no limit.
-    #[cfg_attr(test, schema(value_type = Option<u64>))]
-    pub max_attempts: Option<u32>,
-    /// The delay after the first failed attempt in milliseconds. It doubles with each further one.
-    pub backoff_ms: u64,
-    /// The longest delay that the backoff reaches, in milliseconds.
-    pub max_backoff_ms: u64,
-    /// The chosen dead-letter queue, or null for the default one.
-    pub dead_letter_queue: Option<String>,
-}
-
-impl From<queue::RetryPolicy> for RetryPolicy {
-    fn from(policy: queue::RetryPolicy) -> Self {
-        let queue::RetryPolicy { max_attempts, backoff_ms, max_backoff_ms, dead_letter_queue } = policy;
-        let dead_letter_queue = dead_letter_queue.as_ref().map(Name::to_string);
-        Self { max_attempts, backoff_ms, max_backoff_ms, dead_letter_queue }
-    }
-}
-
-/// A queue's settings.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct QueueSettings {
-    /// How long a lease lasts unless the consumer asks for another duration, in milliseconds.
-    pub lease_ms: u64,
-    /// How long a native consumer keeps its leases after its server has failed, in milliseconds.
-    pub grace_ms: u64,
-    #[serde(flatten)]
-    pub retry: RetryPolicy,
-    /// A message expires this many milliseconds after it entered the queue. Null for never.
-    pub ttl_ms: Option<u64>,
-    /// Maximum number of messages, or null if the cluster's quota applies.
-    pub max_messages: Option<u64>,
-    /// Maximum size of the messages in bytes, or null if the cluster's quota applies.
-    pub max_bytes: Option<u64>,
-    /// What the queue does when it is full.
-    pub overflow: Overflow,
-    /// Whether the queue leases no messages.
-    pub paused: bool,
-}
-
-/// A queue.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Queue {
-    /// The queue's name.
-    pub name: String,
-    /// The queue's id. It changes if the queue is deleted and created again, or restored from a backup.
-    pub id: u64,
-    /// Its settings.
-    pub settings: QueueSettings,
-    /// The name of its dead-letter queue, which may not exist yet.
-    pub dead_letter_queue: String,
-    /// Its messages.
-    pub stats: Stats,
-}
-
-impl From<QueueInfo> for Queue {
-    fn from(info: QueueInfo) -> Self {
-        let queue::QueueSettings { lease_ms, grace_ms, retry, ttl_ms, max_messages, max_bytes, overflow, paused } =
-            info.settings;
-        let (retry, overflow) = (retry.into(), overflow.into());
-        Self {
-            name: info.name.to_string(),
-            id: info.id.0,
-            settings: QueueSettings { lease_ms, grace_ms, retry, ttl_ms, max_messages, max_bytes, overflow, paused },
-            dead_letter_queue: info.dead_letter_queue.to_string(),
-            stats: info.stats.into(),
-        }
-    }
-}
-
 /// A page of queues.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct Queues {
     /// The queues, in name order.
-    pub queues: Vec<Queue>,
+    pub queues: Vec<QueueInfo>,
     /// Whether another page follows.
     pub more: bool,
-}
-
-/// An inbox's retry policy and statistics.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct InboxDetails {
-    /// Its retry policy.
-    pub retry: RetryPolicy,
-    /// The name of its dead-letter queue, which may not exist yet.
-    pub dead_letter_queue: String,
-    /// Its messages.
-    pub stats: Stats,
-}
-
-impl From<InboxInfo> for InboxDetails {
-    fn from(info: InboxInfo) -> Self {
-        Self {
-            retry: info.retry.into(),
-            dead_letter_queue: info.dead_letter_queue.to_string(),
-            stats: info.stats.into(),
-        }
-    }
-}
-
-/// A consumer of a queue. A receive over HTTP counts as one while it holds leases.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct QueueConsumer {
-    /// The consumer's id.
-    pub id: u64,
-    /// The server that holds its connection. Null if it is disconnected or received over HTTP.
-    pub server: Option<String>,
-    /// Its limit of leases.
-    pub prefetch: u32,
-    /// Number of leases that it holds.
-    pub in_flight: u64,
-    /// Number of leases that it was granted in total.
-    pub delivered: u64,
-    /// How long it has held leases without acking or nacking one, in milliseconds.
-    pub stalled_ms: u64,
-}
-
-impl From<ConsumerInfo> for QueueConsumer {
-    fn from(info: ConsumerInfo) -> Self {
-        let ConsumerInfo { id, server, prefetch, in_flight, delivered, stalled_ms } = info;
-        Self { id: id.0, server: server.as_ref().map(Name::to_string), prefetch, in_flight, delivered, stalled_ms }
-    }
 }
 
 /// A page of a queue's consumers.
@@ -245,7 +123,7 @@ impl From<ConsumerInfo> for QueueConsumer {
 #[cfg_attr(test, derive(utoipa::ToSchema))]
 pub struct QueueConsumers {
     /// The consumers, oldest first.
-    pub consumers: Vec<QueueConsumer>,
+    pub consumers: Vec<ConsumerInfo>,
     /// Whether another page follows.
     pub more: bool,
 }

@@ -1,47 +1,12 @@
-//! The cluster's quotas.
+//! Changes to the cluster's quotas.
 
 use restante_proto::limits::PRODUCER_IN_FLIGHT_MAX;
 use restante_proto::quota::ClusterQuota;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::{present, within};
 use crate::v1::problem::Problem;
 use crate::v1::query::INTEGER_MAX;
-
-/// The limits that every server of the cluster enforces.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Quotas {
-    /// Maximum size in bytes of an inbox, a queue or a retained topic that has no limit of its own. Each message counts
-    /// 256 bytes more than its content.
-    inbox_bytes: u64,
-    /// The same as a number of messages, or null for no limit.
-    inbox_messages: Option<u64>,
-    /// Maximum number of registered clients.
-    clients: u64,
-    /// Maximum number of open producers per client.
-    producers_per_client: u32,
-    /// Maximum number of sends awaiting a publish ack, per producer.
-    producer_max_in_flight: u32,
-    /// Time after which an idle producer is closed, in milliseconds.
-    producer_idle_ms: u64,
-    /// How long an idempotency key is remembered after its first use, in milliseconds.
-    idempotency_window_ms: u64,
-}
-
-impl From<restante_proto::Quotas> for Quotas {
-    fn from(quotas: restante_proto::Quotas) -> Self {
-        Self {
-            inbox_bytes: quotas.inbox_bytes,
-            inbox_messages: quotas.inbox().max_messages,
-            clients: quotas.clients,
-            producers_per_client: quotas.producers_per_client,
-            producer_max_in_flight: quotas.producer_max_in_flight,
-            producer_idle_ms: quotas.producer_idle_ms,
-            idempotency_window_ms: quotas.idempotency_window_ms,
-        }
-    }
-}
 
 /// A change to the cluster's quotas. Omitted fields keep their values.
 #[derive(Debug, Deserialize)]

@@ -1,80 +1,22 @@
 //! Retained topics and their cursors.
 
-use restante_proto::query::{self, CursorInfo};
-use restante_proto::retention::{self, Bookmark, Start};
+use restante_proto::query::{CursorInfo, Stats};
+use restante_proto::retention::{Bookmark, Retention, Start};
 use restante_proto::{Id, Offset};
 use serde::{Deserialize, Serialize};
 
 #[cfg(test)]
 use super::PartSchema;
-use super::{Message, SendRequest, Stats, within};
+use super::{Message, SendRequest, within};
 use crate::v1::problem::Problem;
 use crate::v1::query::{INTEGER_MAX, Query, parse_pair};
 
-/// Which messages a retained topic keeps. The oldest are removed first.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema), schema(examples(json!({"max_age_ms": 86400000}))))]
-#[serde(deny_unknown_fields)]
-pub struct Retention {
-    /// A message is removed this many milliseconds after it was published. Null or omitted for no limit.
-    #[cfg_attr(test, schema(minimum = 1))]
-    pub max_age_ms: Option<u64>,
-    /// Maximum number of messages. Null or omitted for the cluster's quota.
-    #[cfg_attr(test, schema(minimum = 1))]
-    pub max_messages: Option<u64>,
-    /// Maximum size in bytes, each message counting 256 more than its content. Null or omitted for the cluster's quota.
-    #[cfg_attr(test, schema(minimum = 1))]
-    pub max_bytes: Option<u64>,
-    /// Keep only the last message of each key. Messages without a key are all kept.
-    #[serde(default)]
-    pub last_per_key: bool,
-}
-
-impl Retention {
-    /// Validates the limits.
-    pub fn retention(&self) -> Result<retention::Retention, Problem> {
-        Ok(retention::Retention {
-            max_age_ms: within("max_age_ms", self.max_age_ms, 1..=INTEGER_MAX)?,
-            max_messages: within("max_messages", self.max_messages, 1..=INTEGER_MAX)?,
-            max_bytes: within("max_bytes", self.max_bytes, 1..=INTEGER_MAX)?,
-            last_per_key: self.last_per_key,
-        })
-    }
-}
-
-/// A topic and its retained messages.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct TopicDetails {
-    /// The topic's name.
-    pub name: String,
-    /// Its log, or null if the topic is not retained.
-    pub log: Option<TopicLog>,
-}
-
-/// The log of a retained topic.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct TopicLog {
-    /// Which messages it keeps.
-    pub retention: Retention,
-    /// The offset of the oldest message, or one past `end` if there is none.
-    pub first: u64,
-    /// The last assigned offset.
-    pub end: u64,
-    /// Its messages, which all count as ready.
-    pub stats: Stats,
-}
-
-impl From<query::TopicDetails> for TopicDetails {
-    fn from(details: query::TopicDetails) -> Self {
-        let log = details.log.map(|log| {
-            let retention::Retention { max_age_ms, max_messages, max_bytes, last_per_key } = log.retention;
-            let retention = Retention { max_age_ms, max_messages, max_bytes, last_per_key };
-            TopicLog { retention, first: log.first.0, end: log.end.0, stats: log.stats.into() }
-        });
-        Self { name: details.name.to_string(), log }
-    }
+/// Validates the limits of a retention.
+pub fn check_retention(retention: Retention) -> Result<Retention, Problem> {
+    within("max_age_ms", retention.max_age_ms, 1..=INTEGER_MAX)?;
+    within("max_messages", retention.max_messages, 1..=INTEGER_MAX)?;
+    within("max_bytes", retention.max_bytes, 1..=INTEGER_MAX)?;
+    Ok(retention)
 }
 
 /// Writes a bookmark as `LOG:OFFSET`.
@@ -191,7 +133,7 @@ impl From<CursorInfo> for Cursor {
             lag: info.stats.ready,
             missed: info.missed,
             idle_ms: info.idle_ms,
-            stats: info.stats.into(),
+            stats: info.stats,
         }
     }
 }

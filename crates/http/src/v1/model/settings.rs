@@ -3,40 +3,11 @@
 use restante_proto::Stamp;
 use restante_proto::client::{PresenceChange, PresenceEvent};
 use restante_proto::limits::RETAINED_MESSAGES_MAX;
-use restante_proto::sharing::{self, InboxSettings};
+use restante_proto::sharing::{InboxSettings, Overflow};
 use serde::{Deserialize, Serialize};
 
 use super::{Client, Message};
 use crate::v1::problem::Problem;
-
-/// What a full inbox or queue does with a new message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "kebab-case")]
-pub enum Overflow {
-    /// Reject it, and tell the sender.
-    Reject,
-    /// Drop the oldest messages until it fits.
-    DropOldest,
-}
-
-impl From<Overflow> for sharing::Overflow {
-    fn from(overflow: Overflow) -> Self {
-        match overflow {
-            Overflow::Reject => Self::Reject,
-            Overflow::DropOldest => Self::DropOldest,
-        }
-    }
-}
-
-impl From<sharing::Overflow> for Overflow {
-    fn from(overflow: sharing::Overflow) -> Self {
-        match overflow {
-            sharing::Overflow::Reject => Self::Reject,
-            sharing::Overflow::DropOldest => Self::DropOldest,
-        }
-    }
-}
 
 /// New settings for an inbox. Omitted fields are reset to their defaults: the cluster's quota, reject, and
 /// retain nothing.
@@ -72,17 +43,6 @@ pub struct InboxSettingsResponse {
     pub max_bytes: Option<u64>,
     /// Number of messages currently retained.
     pub retained: u64,
-}
-
-/// The cluster's limits for inboxes.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct InboxQuota {
-    /// Maximum size in bytes of the pending messages of an inbox that has no limit of its own. Each message counts 256
-    /// bytes more than its content.
-    pub max_bytes: u64,
-    /// Maximum number of pending messages per inbox. Null for no limit.
-    pub max_messages: Option<u64>,
 }
 
 /// A page of retained messages.
@@ -150,7 +110,7 @@ impl InboxSettingsRequest {
             Problem::invalid_field("retain_messages", format!("must be between 0 and {RETAINED_MESSAGES_MAX}"))
         })?;
         let retain_ms = self.retain_ms.unwrap_or(0);
-        let overflow = self.overflow.map(sharing::Overflow::from).unwrap_or_default();
+        let overflow = self.overflow.unwrap_or_default();
         Ok(InboxSettings { overflow, retain_messages, retain_ms, max_bytes: self.max_bytes })
     }
 }
@@ -158,7 +118,7 @@ impl InboxSettingsRequest {
 impl InboxSettingsResponse {
     pub fn new(settings: InboxSettings, retained: u64) -> Self {
         let InboxSettings { overflow, retain_messages, retain_ms, max_bytes } = settings;
-        Self { overflow: overflow.into(), retain_messages, retain_ms, max_bytes, retained }
+        Self { overflow, retain_messages, retain_ms, max_bytes, retained }
     }
 }
 

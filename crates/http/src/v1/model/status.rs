@@ -1,10 +1,11 @@
-//! The JSON types of `/v1/status` and `/v1/events`.
+//! The JSON types of `/v1/status`, `/v1/totals` and `/v1/events`.
 
 use restante_broker::Broker;
-use restante_proto::client;
+use restante_proto::client::{self, MemoryStatus};
+use restante_proto::{InboxQuota, query};
 use serde::Serialize;
 
-use super::{InboxQuota, instant};
+use super::instant;
 
 /// What the responding server itself knows about the cluster, and its counters.
 #[derive(Debug, Serialize)]
@@ -55,7 +56,7 @@ pub struct Status {
     /// The cluster's limits for inboxes, or null before the server has loaded its state.
     pub inbox_quota: Option<InboxQuota>,
     /// What it keeps in memory, or null before it has loaded its state.
-    pub memory: Option<Memory>,
+    pub memory: Option<MemoryStatus>,
     /// The state of its disk, if it was checked.
     pub disk: Option<Disk>,
     /// The cluster's servers, in name order.
@@ -64,24 +65,6 @@ pub struct Status {
     pub problems: Vec<String>,
     /// Counters since the server started.
     pub counts: Counters,
-}
-
-/// What a server keeps in memory.
-#[derive(Debug, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-pub struct Memory {
-    /// The budget for caches and buffers in bytes.
-    pub limit_bytes: u64,
-    /// Size of the changes since the last checkpoint in bytes. They are part of the budget.
-    pub unflushed_bytes: u64,
-    /// Estimated size of the clients, producers and topics in bytes. They are not part of the budget.
-    pub catalog_bytes: u64,
-}
-
-impl From<client::MemoryStatus> for Memory {
-    fn from(client::MemoryStatus { limit_bytes, unflushed_bytes, catalog_bytes }: client::MemoryStatus) -> Self {
-        Self { limit_bytes, unflushed_bytes, catalog_bytes }
-    }
 }
 
 /// The state of a server's disk.
@@ -202,10 +185,8 @@ impl Status {
             backlog_bytes: counts.totals.backlog_bytes,
             sessions: status.sessions,
             log_bytes: status.log_bytes,
-            inbox_quota: status
-                .inbox_quota
-                .map(|quota| InboxQuota { max_bytes: quota.max_bytes, max_messages: quota.max_messages }),
-            memory: status.memory.map(Memory::from),
+            inbox_quota: status.inbox_quota,
+            memory: status.memory,
             disk,
             servers,
             problems: status.problems,
@@ -236,4 +217,16 @@ pub struct TrafficSample {
     pub server: String,
     /// Approximate size in bytes.
     pub bytes: usize,
+}
+
+/// The counters of the whole cluster.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(utoipa::ToSchema))]
+pub struct Totals {
+    /// The sums over all inboxes and queues, including deleted ones.
+    pub counters: query::Counters,
+    /// Number of stored idempotency keys.
+    pub idempotency_keys: u64,
+    /// How long an idempotency key is remembered, in milliseconds.
+    pub idempotency_window_ms: u64,
 }

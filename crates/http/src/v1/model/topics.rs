@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use restante_proto::sharing::{self, Address, Recipients};
+use restante_proto::sharing::{self, Address, Recipients, WhenFull};
 use restante_proto::{NameKind, limits, query};
 use serde::{Deserialize, Serialize};
 
@@ -206,26 +206,6 @@ pub struct Subscriptions {
     pub when_full: BTreeMap<String, WhenFull>,
 }
 
-/// What a publish does if a subscriber is full.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[cfg_attr(test, derive(utoipa::ToSchema))]
-#[serde(rename_all = "snake_case")]
-pub enum WhenFull {
-    /// The publish is rejected, and no subscriber gets it.
-    Reject,
-    /// This subscriber misses the message, which the publish ack and its counters show.
-    Skip,
-}
-
-impl From<sharing::WhenFull> for WhenFull {
-    fn from(policy: sharing::WhenFull) -> Self {
-        match policy {
-            sharing::WhenFull::Reject => Self::Reject,
-            sharing::WhenFull::Skip => Self::Skip,
-        }
-    }
-}
-
 /// A subscription of an inbox or a queue.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -258,7 +238,7 @@ impl From<query::Page<query::Subscription>> for SubscriptionPage {
         let subscription = |item: &query::Subscription| Subscription {
             subscriber: (&item.subscriber).into(),
             filter: item.filter.to_string(),
-            when_full: item.when_full.into(),
+            when_full: item.when_full,
             suspended: item.suspended,
         };
         Self { subscriptions: page.items.iter().map(subscription).collect(), next }

@@ -14,7 +14,8 @@ use restante_runtime as runtime;
 use serde::Deserialize;
 
 use crate::v1::extract::{Json, ServerPath};
-use crate::v1::model::{QuotaChanges, Quotas, Totals, name_of};
+use crate::v1::model::status::Totals;
+use crate::v1::model::{QuotaChanges, name_of};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
@@ -149,12 +150,12 @@ pub(super) async fn transfer_leadership(
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/quotas", tag = "cluster", operation_id = "getQuotas",
     responses(
-        (status = 200, description = "The quotas.", body = Quotas),
+        (status = 200, description = "The quotas.", body = restante_proto::Quotas),
     ),
 ))]
 pub(super) async fn quotas(Extension(caller): Extension<Caller>) -> Result<Reply, Problem> {
     match caller.connect()?.query(&query::Query::Quotas, Duration::ZERO).await?.answer {
-        Answer::Quotas(quotas) => Ok(Reply::json(StatusCode::OK, &Quotas::from(quotas))),
+        Answer::Quotas(quotas) => Ok(Reply::json(StatusCode::OK, &quotas)),
         _ => Err(Problem::unexpected_answer()),
     }
 }
@@ -167,7 +168,7 @@ pub(super) async fn quotas(Extension(caller): Extension<Caller>) -> Result<Reply
     patch, path = "/v1/quotas", tag = "cluster", operation_id = "updateQuotas",
     request_body(content = QuotaChanges, content_type = "application/json"),
     responses(
-        (status = 200, description = "The quotas that are now in force.", body = Quotas),
+        (status = 200, description = "The quotas that are now in force.", body = restante_proto::Quotas),
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`feature_level`: not all servers have been upgraded.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
@@ -195,7 +196,7 @@ pub(super) async fn totals(Extension(caller): Extension<Caller>) -> Result<Reply
     let Answer::Totals { counters, idempotency_keys, idempotency_window_ms } = answer else {
         return Err(Problem::unexpected_answer());
     };
-    Ok(Reply::json(StatusCode::OK, &Totals { counters: counters.into(), idempotency_keys, idempotency_window_ms }))
+    Ok(Reply::json(StatusCode::OK, &Totals { counters, idempotency_keys, idempotency_window_ms }))
 }
 
 async fn administer(caller: &Caller, request: AdminRequest) -> Result<Reply, Problem> {

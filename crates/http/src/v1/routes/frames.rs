@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use restante_proto::limits;
+use restante_proto::queue::LeaseStatus;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::v1::extract::has_few_values;
-use crate::v1::model::{Inbox, LeaseStatus, Message, NackRequest, PublishAck, Range, SendRequest};
+use crate::v1::model::{Inbox, Message, NackRequest, PublishAck, Range, SendRequest};
 #[cfg(test)]
 use crate::v1::model::{NackAction, SendFrame};
 use crate::v1::problem::Problem;

@@ -187,7 +187,7 @@ pub(super) async fn ack_many(
     let statuses: Option<Vec<LeaseStatus>> = leases.iter().map(|lease| statuses.get(lease).copied()).collect();
     let statuses = statuses.ok_or_else(Problem::unexpected_answer)?;
     let acked = statuses.iter().filter(|status| **status == LeaseStatus::Acked).count();
-    Ok(Reply::json(StatusCode::OK, &AckedLeases { acked, statuses: statuses.into_iter().map(Into::into).collect() }))
+    Ok(Reply::json(StatusCode::OK, &AckedLeases { acked, statuses }))
 }
 
 /// Acks `tags` in as few ranges as possible.

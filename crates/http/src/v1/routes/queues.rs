@@ -6,7 +6,7 @@ use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::{Caller, Session};
 use restante_proto::operation::{Operation, Outcome};
-use restante_proto::query::{self, Answer};
+use restante_proto::query::{self, Answer, QueueInfo};
 use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, Id, Name, Offset};
 
@@ -15,8 +15,8 @@ use crate::v1::extract::{Json, OffsetPath, OptionalJson, QueuePath};
 #[cfg(test)]
 use crate::v1::model::Removed;
 use crate::v1::model::{
-    Message, Queue, QueueConsumer, QueueConsumers, QueueSettingsRequest, QueuedMessage, QueuedMessages, Queues,
-    RedriveRequest, Redriven, name,
+    Message, QueueConsumers, QueueSettingsRequest, QueuedMessage, QueuedMessages, Queues, RedriveRequest, Redriven,
+    name,
 };
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
@@ -38,8 +38,7 @@ use crate::v1::reply::Reply;
 pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> Result<Reply, Problem> {
     let (session, after, limit) = (caller.connect()?, query.name("after")?, query.listing_limit()?);
     let page = ask!(session, Queues, query::Query::Queues { after, limit })?;
-    let queues = page.items.into_iter().map(Queue::from).collect();
-    Ok(Reply::json(StatusCode::OK, &Queues { queues, more: page.more }))
+    Ok(Reply::json(StatusCode::OK, &Queues { queues: page.items, more: page.more }))
 }
 
 /// Creates a queue. Idempotent: it also succeeds if the queue exists and already has the given settings.
@@ -48,8 +47,8 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
     params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = Option<QueueSettingsRequest>, content_type = "application/json"),
     responses(
-        (status = 200, description = "The queue already existed.", body = Queue),
-        (status = 201, description = "The queue was created.", body = Queue),
+        (status = 200, description = "The queue already existed.", body = QueueInfo),
+        (status = 201, description = "The queue was created.", body = QueueInfo),
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`invalid`: the queue's name is invalid; `no_such_queue`: it was deleted at once.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`queue_exists`: it has other settings; `no_such_dead_letter_queue`; `dead_letter_cycle`.", body = Problem, content_type = "application/problem+json"),
@@ -74,7 +73,7 @@ pub(super) async fn create(
     get, path = "/v1/queues/{queue}", tag = "queues", operation_id = "getQueue",
     params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
-        (status = 200, description = "The queue.", body = Queue),
+        (status = 200, description = "The queue.", body = QueueInfo),
         (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
@@ -82,8 +81,8 @@ pub(super) async fn get(Extension(caller): Extension<Caller>, QueuePath(queue): 
     Ok(Reply::json(StatusCode::OK, &describe(&caller.connect()?, queue).await?))
 }
 
-async fn describe(session: &Session, queue: Name) -> Result<Queue, Problem> {
-    ask!(session, Queue, query::Query::Queue(queue)).map(|info| Queue::from(*info))
+async fn describe(session: &Session, queue: Name) -> Result<QueueInfo, Problem> {
+    ask!(session, Queue, query::Query::Queue(queue)).map(|info| *info)
 }
 
 /// Changes some of a queue's settings, or pauses or resumes it. The changes apply to the messages that it already
@@ -93,7 +92,7 @@ async fn describe(session: &Session, queue: Name) -> Result<Queue, Problem> {
     params(("queue" = String, Path, description = "The queue's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = QueueSettingsRequest, content_type = "application/json"),
     responses(
-        (status = 200, description = "The changed queue.", body = Queue),
+        (status = 200, description = "The changed queue.", body = QueueInfo),
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`no_such_queue`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`no_such_dead_letter_queue`, `dead_letter_cycle`", body = Problem, content_type = "application/problem+json"),
@@ -270,6 +269,5 @@ pub(super) async fn consumers(
 ) -> Result<Reply, Problem> {
     let (session, after, limit) = (caller.connect()?, query.integer("after")?.map(Id), query.listing_limit()?);
     let page = ask!(session, Consumers, query::Query::Consumers { queue, after, limit })?;
-    let consumers = page.items.into_iter().map(QueueConsumer::from).collect();
-    Ok(Reply::json(StatusCode::OK, &QueueConsumers { consumers, more: page.more }))
+    Ok(Reply::json(StatusCode::OK, &QueueConsumers { consumers: page.items, more: page.more }))
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use restante_broker::{Caller, PushPermit};
 use restante_proto::operation::Operation;
 use restante_proto::query::{self, Answer};
-use restante_proto::retention::{Bookmark, OpenCursor, Start};
+use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
 use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, Name, Offset, limits};
 use restante_runtime::WatchReceiver;
@@ -21,7 +21,7 @@ use crate::transport::budget::BufferPermit;
 use crate::v1::extract::{OptionalJson, TopicPath};
 #[cfg(test)]
 use crate::v1::model::Removed;
-use crate::v1::model::{Message, Retention, StartRequest, TopicDetails, TopicMessages, bookmark_text, parse_bookmark};
+use crate::v1::model::{Message, StartRequest, TopicMessages, bookmark_text, check_retention, parse_bookmark};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
@@ -54,7 +54,7 @@ struct StartParams {
     params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
     request_body(content = Option<Retention>, content_type = "application/json"),
     responses(
-        (status = 200, description = "The retained topic.", body = TopicDetails),
+        (status = 200, description = "The retained topic.", body = query::TopicDetails),
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`invalid`: the topic's name is invalid; `no_such_topic`: it was deleted at once.", body = Problem, content_type = "application/problem+json"),
         (status = 413, description = "The request body is too large.", body = Problem, content_type = "application/problem+json"),
@@ -68,9 +68,9 @@ pub(super) async fn retain(
     OptionalJson(body, _permit): OptionalJson<Retention>,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    session.operate(Operation::SetRetention { topic: topic.clone(), retention: Some(body.retention()?) }).await?;
+    session.operate(Operation::SetRetention { topic: topic.clone(), retention: Some(check_retention(body)?) }).await?;
     let details = ask!(session, Topic, query::Query::Topic(topic)).map_err(Problem::after_partial_success)?;
-    Ok(Reply::json(StatusCode::OK, &TopicDetails::from(*details)))
+    Ok(Reply::json(StatusCode::OK, &details))
 }
 
 /// Ends a topic's retention, and deletes its retained messages and its cursors. Idempotent.

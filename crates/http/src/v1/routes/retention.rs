@@ -11,9 +11,7 @@ use restante_proto::{ErrorCode, Offset, query};
 
 use super::answers::ask;
 use crate::v1::extract::{ClientPath, Json};
-use crate::v1::model::{
-    InboxDetails, InboxSettingsRequest, InboxSettingsResponse, Message, RetainedMessages, RetryPolicyRequest,
-};
+use crate::v1::model::{InboxSettingsRequest, InboxSettingsResponse, Message, RetainedMessages, RetryPolicyRequest};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 use crate::v1::reply::Reply;
@@ -65,7 +63,7 @@ pub(super) async fn set(
     get, path = "/v1/clients/{name}/inbox/stats", tag = "inbox", operation_id = "getInboxStats",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
-        (status = 200, description = "The statistics and the policy.", body = InboxDetails),
+        (status = 200, description = "The statistics and the policy.", body = query::InboxInfo),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
@@ -74,7 +72,7 @@ pub(super) async fn stats(
     ClientPath(name): ClientPath,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    Ok(Reply::json(StatusCode::OK, &InboxDetails::from(*ask!(session, Inbox, query::Query::Inbox(name))?)))
+    Ok(Reply::json(StatusCode::OK, &ask!(session, Inbox, query::Query::Inbox(name))?))
 }
 
 /// Changes an inbox's retry policy. By default an inbox retries without limit. Idempotent.
@@ -83,7 +81,7 @@ pub(super) async fn stats(
     params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     request_body(content = RetryPolicyRequest, content_type = "application/json"),
     responses(
-        (status = 200, description = "The new policy.", body = InboxDetails),
+        (status = 200, description = "The new policy.", body = query::InboxInfo),
         (status = 400, description = "Invalid request body.", body = Problem, content_type = "application/problem+json"),
         (status = 404, description = "`not_registered`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`no_such_dead_letter_queue`", body = Problem, content_type = "application/problem+json"),
@@ -99,7 +97,7 @@ pub(super) async fn set_retry(
     let session = caller.connect()?;
     session.operate(Operation::UpdateInboxRetry { client: name.clone(), settings: body.changes()? }).await?;
     let info = ask!(session, Inbox, query::Query::Inbox(name)).map_err(Problem::after_partial_success)?;
-    Ok(Reply::json(StatusCode::OK, &InboxDetails::from(*info)))
+    Ok(Reply::json(StatusCode::OK, &info))
 }
 
 /// Returns acked messages that the inbox retains, in offset order. Does not affect the consumer.

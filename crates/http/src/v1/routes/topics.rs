@@ -12,8 +12,8 @@ use restante_proto::{Id, Name, NameKind, limits, query};
 use super::answers::ask;
 use crate::v1::extract::{ClientPath, FilterPath, Json, QueuePath, TopicPath};
 use crate::v1::model::{
-    CreateTopicRequest, CreateTopicResponse, Subscriber, Subscribers, SubscriptionPage, Subscriptions, Topic,
-    TopicDetails, Topics, name_of,
+    CreateTopicRequest, CreateTopicResponse, Subscriber, Subscribers, SubscriptionPage, Subscriptions, Topic, Topics,
+    name_of,
 };
 use crate::v1::problem::Problem;
 use crate::v1::query::{Query, parse_digits};
@@ -72,13 +72,13 @@ pub(super) async fn create(
     get, path = "/v1/topics/{topic}", tag = "topics", operation_id = "getTopic",
     params(("topic" = String, Path, description = "The topic's name.", pattern = "^[^.*>\\x00-\\x1f\\x7f-\\x9f]*([.][^.*>\\x00-\\x1f\\x7f-\\x9f]*){0,11}$", min_length = 1, max_length = 255)),
     responses(
-        (status = 200, description = "The topic.", body = TopicDetails),
+        (status = 200, description = "The topic.", body = query::TopicDetails),
         (status = 404, description = "`no_such_topic`", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn get(Extension(caller): Extension<Caller>, TopicPath(topic): TopicPath) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    Ok(Reply::json(StatusCode::OK, &TopicDetails::from(*ask!(session, Topic, query::Query::Topic(topic))?)))
+    Ok(Reply::json(StatusCode::OK, &ask!(session, Topic, query::Query::Topic(topic))?))
 }
 
 /// Deletes a topic with its retained messages and cursors. Copies in the subscribers' inboxes and queues stay.
@@ -207,7 +207,7 @@ pub(super) async fn subscriptions(
     loop {
         let (of, limit) = (Address::Inbox(client.clone()), limits::QUERY_RESULTS_MAX as u32);
         let page = ask!(session, Subscriptions, query::Query::Subscriptions { of, after, limit })?;
-        when_full.extend(page.items.iter().map(|item| (item.filter.to_string(), item.when_full.into())));
+        when_full.extend(page.items.iter().map(|item| (item.filter.to_string(), item.when_full)));
         after = page.items.last().filter(|_| page.more).map(|last| (last.subscriber_id, last.filter.clone()));
         if after.is_none() {
             return Ok(Reply::json(StatusCode::OK, &Subscriptions { topics, filters, when_full }));

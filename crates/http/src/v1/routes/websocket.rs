@@ -321,7 +321,7 @@ async fn handle_frame(caller: &Caller, name: &Name, consumer: (RegistrationId, E
             }
             ClientFrame::Nack { offset, nack } => {
                 let status = submit_nack(caller, name, consumer, Offset(offset), &nack).await?;
-                ServerFrame::Nacked { id, offset, status: status.into() }
+                ServerFrame::Nacked { id, offset, status }
             }
             ClientFrame::Send { idempotency_key: key, receipt, message } => {
                 key.iter().try_for_each(|key| check_key("idempotency_key", key))?;

@@ -14,7 +14,7 @@ use crate::auth::cookie::set_cookie;
 use crate::auth::{AuthError, CredentialError};
 use crate::transport::context::Context;
 use crate::transport::guard::{self, Site};
-use crate::v1::model::access::{Identity, PermissionCheck, Ticket, permission, texts};
+use crate::v1::model::access::{PermissionCheck, Ticket, permission};
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
 use crate::v1::query::QueryError;
@@ -29,21 +29,12 @@ const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/auth/identity", tag = "auth", operation_id = "getIdentity",
     responses(
-        (status = 200, description = "The caller.", body = Identity),
+        (status = 200, description = "The caller.", body = restante_proto::access::Identity),
     ),
 ))]
 pub(super) async fn identity(Extension(caller): Extension<Caller>) -> Result<Reply, Problem> {
     let AccessAnswer::Identity(identity) = read(&caller.connect()?, AccessQuery::Identity).await? else {
         return Err(Problem::unexpected_answer());
-    };
-    let grants = caller.grants();
-    let identity = Identity {
-        user: identity.user.map(|user| user.to_string()),
-        namespace: identity.namespace.to_string(),
-        roles: texts(&identity.roles),
-        permissions: identity.permissions,
-        monitors_cluster: grants.monitors_cluster(),
-        administers_cluster: grants.is_cluster_admin(),
     };
     Ok(Reply::json(StatusCode::OK, &identity))
 }

@@ -3,12 +3,12 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::{Caller, Session};
-use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery};
+use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, NamespaceInfo};
 use restante_proto::{Name, NameKind};
 
 use super::{change, read};
 use crate::v1::extract::{Json, NamespacePath};
-use crate::v1::model::access::{CreateNamespaceRequest, Namespace, NamespaceQuotas, Namespaces};
+use crate::v1::model::access::{CreateNamespaceRequest, NamespaceQuotaChanges, Namespaces};
 use crate::v1::model::name_of;
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
@@ -30,8 +30,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
     let AccessAnswer::Namespaces(page) = read(&caller.connect()?, query).await? else {
         return Err(Problem::unexpected_answer());
     };
-    let namespaces = page.items.into_iter().map(Namespace::from).collect();
-    Ok(Reply::json(StatusCode::OK, &Namespaces { namespaces, more: page.more }))
+    Ok(Reply::json(StatusCode::OK, &Namespaces { namespaces: page.items, more: page.more }))
 }
 
 /// Creates a namespace. Needs `admin` in the default namespace.
@@ -41,7 +40,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
     post, path = "/v1/namespaces", tag = "namespaces", operation_id = "createNamespace",
     request_body(content = CreateNamespaceRequest, content_type = "application/json"),
     responses(
-        (status = 201, description = "The namespace was created.", body = Namespace),
+        (status = 201, description = "The namespace was created.", body = NamespaceInfo),
         (status = 409, description = "`already_exists`", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
@@ -60,7 +59,7 @@ pub(super) async fn create(
     get, path = "/v1/namespaces/{namespace}", tag = "namespaces", operation_id = "getNamespace",
     params(("namespace" = String, Path, description = "The namespace's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
     responses(
-        (status = 200, description = "The namespace.", body = Namespace),
+        (status = 200, description = "The namespace.", body = NamespaceInfo),
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
@@ -71,9 +70,9 @@ pub(super) async fn get(
     Ok(Reply::json(StatusCode::OK, &describe(&caller.connect()?, namespace).await?))
 }
 
-async fn describe(session: &Session, namespace: Name) -> Result<Namespace, Problem> {
+async fn describe(session: &Session, namespace: Name) -> Result<NamespaceInfo, Problem> {
     match read(session, AccessQuery::Namespace(namespace)).await? {
-        AccessAnswer::Namespace(namespace) => Ok(namespace.into()),
+        AccessAnswer::Namespace(namespace) => Ok(namespace),
         _ => Err(Problem::unexpected_answer()),
     }
 }
@@ -82,7 +81,7 @@ async fn describe(session: &Session, namespace: Name) -> Result<Namespace, Probl
 #[cfg_attr(test, utoipa::path(
     patch, path = "/v1/namespaces/{namespace}/quotas", tag = "namespaces", operation_id = "setNamespaceQuotas",
     params(("namespace" = String, Path, description = "The namespace's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
-    request_body(content = NamespaceQuotas, content_type = "application/json"),
+    request_body(content = NamespaceQuotaChanges, content_type = "application/json"),
     responses(
         (status = 204, description = "The quotas are in force."),
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
@@ -91,7 +90,7 @@ async fn describe(session: &Session, namespace: Name) -> Result<Namespace, Probl
 pub(super) async fn set_quotas(
     Extension(caller): Extension<Caller>,
     NamespacePath(namespace): NamespacePath,
-    Json(body, _permit): Json<NamespaceQuotas>,
+    Json(body, _permit): Json<NamespaceQuotaChanges>,
 ) -> Result<Reply, Problem> {
     change(&caller.connect()?, AccessChange::UpdateNamespace { namespace, quotas: body.changes() }).await?;
     Ok(Reply::no_content())

@@ -3,13 +3,13 @@
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::{Caller, RequestError, Session};
-use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, ListChange};
+use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, ListChange, RoleInfo};
 use restante_proto::permission::Permission;
 use restante_proto::{ErrorCode, Name};
 
 use super::{change, read};
 use crate::v1::extract::{Json, RolePath};
-use crate::v1::model::access::{CreateRoleRequest, PermissionsRequest, Role, Roles, permissions};
+use crate::v1::model::access::{CreateRoleRequest, PermissionsRequest, Roles, permissions};
 use crate::v1::model::name;
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
@@ -31,8 +31,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
     let AccessAnswer::Roles(page) = read(&caller.connect()?, query).await? else {
         return Err(Problem::unexpected_answer());
     };
-    let roles = page.items.into_iter().map(Role::from).collect();
-    Ok(Reply::json(StatusCode::OK, &Roles { roles, more: page.more }))
+    Ok(Reply::json(StatusCode::OK, &Roles { roles: page.items, more: page.more }))
 }
 
 /// Creates a role. Needs `admin`.
@@ -40,7 +39,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
     post, path = "/v1/roles", tag = "roles", operation_id = "createRole",
     request_body(content = CreateRoleRequest, content_type = "application/json"),
     responses(
-        (status = 201, description = "The role was created.", body = Role),
+        (status = 201, description = "The role was created.", body = RoleInfo),
         (status = 409, description = "`already_exists`", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
@@ -58,7 +57,7 @@ pub(super) async fn create(
     get, path = "/v1/roles/{role}", tag = "roles", operation_id = "getRole",
     params(("role" = String, Path, description = "The role's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
-        (status = 200, description = "The role.", body = Role),
+        (status = 200, description = "The role.", body = RoleInfo),
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
@@ -66,9 +65,9 @@ pub(super) async fn get(Extension(caller): Extension<Caller>, RolePath(role): Ro
     Ok(Reply::json(StatusCode::OK, &describe(&caller.connect()?, role).await?))
 }
 
-async fn describe(session: &Session, role: Name) -> Result<Role, Problem> {
+async fn describe(session: &Session, role: Name) -> Result<RoleInfo, Problem> {
     match read(session, AccessQuery::Role(role)).await? {
-        AccessAnswer::Role(role) => Ok(role.into()),
+        AccessAnswer::Role(role) => Ok(role),
         _ => Err(Problem::unexpected_answer()),
     }
 }

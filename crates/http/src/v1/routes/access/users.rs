@@ -4,11 +4,11 @@ use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::{Caller, Session};
 use restante_proto::Name;
-use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, ListChange};
+use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, ListChange, UserInfo};
 
 use super::{change, new_request_id, read};
 use crate::v1::extract::{Json, UserPath};
-use crate::v1::model::access::{CreateUserRequest, PasswordRequest, UpdateUserRequest, User, Users, role_names};
+use crate::v1::model::access::{CreateUserRequest, PasswordRequest, UpdateUserRequest, Users, role_names};
 use crate::v1::model::name;
 use crate::v1::problem::Problem;
 use crate::v1::query::Query;
@@ -30,8 +30,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
     let AccessAnswer::Users(page) = read(&caller.connect()?, query).await? else {
         return Err(Problem::unexpected_answer());
     };
-    let users = page.items.into_iter().map(User::from).collect();
-    Ok(Reply::json(StatusCode::OK, &Users { users, more: page.more }))
+    Ok(Reply::json(StatusCode::OK, &Users { users: page.items, more: page.more }))
 }
 
 /// Creates a user, who has no password and no token yet. Needs `admin`.
@@ -39,7 +38,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
     post, path = "/v1/users", tag = "users", operation_id = "createUser",
     request_body(content = CreateUserRequest, content_type = "application/json"),
     responses(
-        (status = 201, description = "The user was created.", body = User),
+        (status = 201, description = "The user was created.", body = UserInfo),
         (status = 404, description = "`not_found`: a role does not exist.", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "`already_exists`", body = Problem, content_type = "application/problem+json"),
     ),
@@ -58,7 +57,7 @@ pub(super) async fn create(
     get, path = "/v1/users/{user}", tag = "users", operation_id = "getUser",
     params(("user" = String, Path, description = "The user's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),
     responses(
-        (status = 200, description = "The user.", body = User),
+        (status = 200, description = "The user.", body = UserInfo),
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
@@ -66,9 +65,9 @@ pub(super) async fn get(Extension(caller): Extension<Caller>, UserPath(user): Us
     Ok(Reply::json(StatusCode::OK, &describe(&caller.connect()?, user).await?))
 }
 
-async fn describe(session: &Session, user: Name) -> Result<User, Problem> {
+async fn describe(session: &Session, user: Name) -> Result<UserInfo, Problem> {
     match read(session, AccessQuery::User(user)).await? {
-        AccessAnswer::User(user) => Ok(user.into()),
+        AccessAnswer::User(user) => Ok(user),
         _ => Err(Problem::unexpected_answer()),
     }
 }
