@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand};
 use restante_client::{Access, Identity, Permission};
+use restante_http::json;
 use restante_proto::Name;
-use serde_json::json;
 
 use crate::commands::recover::Recover;
 use crate::common::connection::ConnectArgs;
@@ -69,8 +69,7 @@ impl CanI {
             None => access.can(&permission).await,
         };
         let allowed = allowed.context("cannot check the permission")?;
-        let answer = json!({ "permission": permission, "allowed": allowed });
-        self.output.print(&answer, |_| if allowed { "yes" } else { "no" }.to_owned())?;
+        self.output.print(&json::PermissionCheck { allowed }, |_| if allowed { "yes" } else { "no" }.to_owned())?;
         match allowed {
             true => Ok(()),
             false => Err(Failure::new(Exit::PermissionDenied, format!("no role of the user permits `{permission}`"))),

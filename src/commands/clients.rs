@@ -7,8 +7,9 @@ use std::time::Duration;
 use clap::Args;
 use restante_client::overview::{Details, Listing, OverviewQuery, Sort};
 use restante_client::{Client, Error, ErrorCode, Presence, PresenceChange};
+use restante_http::json;
 use restante_proto::client::ClientInfo;
-use restante_proto::{Name, Time, limits};
+use restante_proto::{Name, Stamp, Time, Timestamp, limits};
 use restante_runtime as runtime;
 use serde::Serialize;
 
@@ -43,28 +44,6 @@ pub struct Clients {
     output: Output,
 }
 
-#[derive(Serialize)]
-struct ClientList {
-    clients: Vec<Row>,
-}
-
-#[derive(Serialize)]
-struct Row {
-    name: String,
-    /// A string, because ids exceed JavaScript's safe integer range.
-    registration: String,
-    server: String,
-    online: bool,
-    last_seen_ms: u64,
-    /// Time since `last_seen_ms`, by the cluster's clock.
-    idle_ms: u64,
-    /// The recent rate of its sends. `None` if the server is too old to tell.
-    sent_per_minute: Option<u64>,
-    backlog: u64,
-    backlog_bytes: u64,
-    producers: u32,
-}
-
 impl Clients {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let client = connection.connect(None).await?;
@@ -72,26 +51,28 @@ impl Clients {
             return self.watch(&client).await;
         }
         let mut rows = client.clients().await?;
-        // The status needs no log entry, so it works even on full disks. But it needs a permission.
-        let now = match client.admin().status().await {
-            Err(Error::Rejected(ErrorCode::PermissionDenied { .. })) => client.elapsed_time().await?,
-            status => status?.time,
-        };
-        let rates = send_rates(&client).await?;
+        let now = now(&client).await?;
+        let rates = if self.output.json { None } else { send_rates(&client).await? };
         client.close().await;
         if self.backlog {
             keep_backlogged(&mut rows);
         }
-        let row = |row: ClientInfo| {
-            let sent_per_minute = rates.as_ref().map(|rates| rates.get(&row.name).copied().unwrap_or(0));
-            Row::new(row, now, sent_per_minute)
-        };
-        let clients = ClientList { clients: rows.into_iter().map(row).collect() };
-        self.output.print(&clients, |clients| match self.backlog && clients.clients.is_empty() {
+        let clients = rows.iter().map(|row| json::Client::new(row.clone(), now)).collect();
+        self.output.print(&json::Clients { clients, more: false }, |_| match self.backlog && rows.is_empty() {
             true => "no client has pending messages\n".to_owned(),
-            false => text(clients),
+            false => text(&rows, now.elapsed, rates.as_ref()),
         })
     }
+}
+
+/// The cluster's elapsed time, with UTC by this machine's clock.
+async fn now(client: &Client) -> Result<Stamp, Error> {
+    // The status needs no log entry, so it works even on full disks. But it needs a permission.
+    let elapsed = match client.admin().status().await {
+        Err(Error::Rejected(ErrorCode::PermissionDenied { .. })) => client.elapsed_time().await?,
+        status => status?.time,
+    };
+    Ok(Stamp { elapsed, utc: Timestamp(runtime::unix_millis()), utc_error_ms: 0 })
 }
 
 /// The messages per minute that each active client sends, or `None` if the server is too old to tell.
@@ -116,18 +97,19 @@ async fn send_rates(client: &Client) -> Result<Option<BTreeMap<Name, u64>>, Erro
     Ok(Some(rates))
 }
 
-/// A presence change, as printed by `--json`.
+/// A presence change as in `/v1/presence`, without the cursor `index`, which the client keeps to itself.
 #[derive(Serialize)]
 struct Changed<'a> {
-    change: &'static str,
-    name: &'a str,
-    server: &'a str,
-    online: bool,
-    last_seen_ms: u64,
+    change: json::Change,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    from: Option<&'a Name>,
+    client: json::Client,
 }
 
 impl Clients {
     async fn watch(&self, client: &Client) -> Result<(), Failure> {
+        // Only JSON shows a time.
+        let now = if self.output.json { now(client).await? } else { Stamp::default() };
         let mut interrupt = Interrupt::new()?;
         let mut presence = client.presence();
         loop {
@@ -136,25 +118,21 @@ impl Clients {
                 _ = interrupt.next() => return Ok(()),
                 change = next_change(&mut presence) => change?,
             };
-            let (what, row, from) = match &change {
-                PresenceChange::Registered(row) => ("registered", row, None),
-                PresenceChange::Online(row) => ("online", row, None),
-                PresenceChange::Offline(row) => ("offline", row, None),
-                PresenceChange::Reassigned { client: row, from } => ("moved", row, Some(from)),
-                PresenceChange::Deregistered(row) => ("deregistered", row, None),
+            let (change, row, from, what) = match &change {
+                PresenceChange::Registered(row) => (json::Change::Registered, row, None, "is registered".to_owned()),
+                PresenceChange::Online(row) => {
+                    (json::Change::Online, row, None, format!("is online at server {}", row.server))
+                }
+                PresenceChange::Offline(row) => (json::Change::Offline, row, None, "is offline".to_owned()),
+                PresenceChange::Reassigned { client: row, from } => {
+                    (json::Change::Moved, row, Some(from), format!("moved from server {from} to {}", row.server))
+                }
+                PresenceChange::Deregistered(row) => {
+                    (json::Change::Deregistered, row, None, "is deregistered".to_owned())
+                }
             };
-            let changed = Changed {
-                change: what,
-                name: &row.name,
-                server: &row.server,
-                online: row.online,
-                last_seen_ms: row.last_seen.0,
-            };
-            self.output.print(&changed, |changed| match from {
-                Some(from) => format!("{} moved from server {from} to {}", changed.name, changed.server),
-                None if what == "online" => format!("{} is online at server {}", changed.name, changed.server),
-                None => format!("{} is {what}", changed.name),
-            })?;
+            let changed = Changed { change, from, client: json::Client::new(row.clone(), now) };
+            self.output.print(&changed, |_| format!("{} {what}", row.name))?;
         }
     }
 }
@@ -172,45 +150,29 @@ async fn next_change(presence: &mut Presence) -> Result<PresenceChange, Error> {
     }
 }
 
-impl Row {
-    fn new(row: ClientInfo, now: Time, sent_per_minute: Option<u64>) -> Self {
-        Self {
-            name: row.name.to_string(),
-            registration: row.registration.to_string(),
-            server: row.server.to_string(),
-            online: row.online,
-            last_seen_ms: row.last_seen.0,
-            idle_ms: now.0.saturating_sub(row.last_seen.0),
-            sent_per_minute,
-            backlog: row.backlog,
-            backlog_bytes: row.backlog_bytes,
-            producers: row.producers,
-        }
-    }
-}
-
 /// Keeps the clients with pending messages, sorted by backlog size in descending order.
 fn keep_backlogged(rows: &mut Vec<ClientInfo>) {
     rows.retain(|row| row.backlog > 0);
     rows.sort_by_key(|row| Reverse((row.backlog_bytes, row.backlog)));
 }
 
-fn text(clients: &ClientList) -> String {
-    if clients.clients.is_empty() {
+fn text(clients: &[ClientInfo], now: Time, rates: Option<&BTreeMap<Name, u64>>) -> String {
+    if clients.is_empty() {
         return "no clients; register one with `restante register NAME`\n".to_owned();
     }
     let rows: Vec<_> = clients
-        .clients
         .iter()
         .map(|row| {
+            let sent_per_minute = rates.map(|rates| rates.get(&row.name).copied().unwrap_or(0));
+            let idle_ms = now.0.saturating_sub(row.last_seen.0);
             let seen = match row.online {
                 true => "online".to_owned(),
-                false if row.sent_per_minute > Some(0) => "sending".to_owned(),
-                false => format!("seen {} ago", human_duration(Duration::from_millis(row.idle_ms))),
+                false if sent_per_minute > Some(0) => "sending".to_owned(),
+                false => format!("seen {} ago", human_duration(Duration::from_millis(idle_ms))),
             };
             let (backlog, bytes) = (grouped(row.backlog), human_size(row.backlog_bytes));
-            let sent = row.sent_per_minute.map_or_else(|| "-".to_owned(), per_second);
-            [row.name.clone(), row.server.clone(), seen, backlog, bytes, row.producers.to_string(), sent]
+            let sent = sent_per_minute.map_or_else(|| "-".to_owned(), per_second);
+            [row.name.to_string(), row.server.to_string(), seen, backlog, bytes, row.producers.to_string(), sent]
         })
         .collect();
     let columns = [
@@ -254,8 +216,8 @@ mod tests {
 
     #[test]
     fn shows_online_or_last_seen() {
-        let shown = |row| text(&ClientList { clients: vec![Row::new(row, Time(10_000), Some(0))] });
-        let sender = text(&ClientList { clients: vec![Row::new(row(false, 0), Time(40), Some(1500))] });
+        let shown = |row| text(&[row], Time(10_000), None);
+        let sender = text(&[row(false, 0)], Time(40), Some(&[(row(false, 0).name, 1500)].into()));
         assert!(sender.contains("  sending  ") && sender.ends_with(" 25\n"), "{sender}");
         assert!(
             shown(row(true, 0)).contains("alice   a       online    1,500  2.0 KiB          1"),
@@ -264,6 +226,6 @@ mod tests {
         );
         assert!(shown(row(false, 7_000)).contains("seen 3.00 s ago"));
         assert!(shown(row(false, 12_000)).contains("seen 0.00 s ago"), "a clock that is behind must not underflow");
-        assert!(text(&ClientList { clients: vec![] }).contains("no clients"));
+        assert!(text(&[], Time(0), None).contains("no clients"));
     }
 }

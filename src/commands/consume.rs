@@ -2,16 +2,16 @@
 
 use clap::Args;
 use restante_client::{Client, Consumer, Cursor, Delivery};
+use restante_http::json;
 use restante_proto::queue::DeadLetter;
-use restante_proto::sharing::Address;
-use restante_proto::{Id, Name, Offset, Timestamp, limits};
-use serde::Serialize;
+use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt};
+use restante_proto::{Id, Name, Offset, client, limits};
 
 use crate::commands::queue::suggest_if_queue;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::interrupt::Interrupt;
-use crate::common::output::{self, Output, Payload, counted, grouped, printable};
+use crate::common::output::{self, Output, counted, grouped, payload_text, printable};
 
 /// Maximum number of messages taken from the consumer at once.
 const PRINT_BATCH: u64 = 256;
@@ -46,81 +46,6 @@ pub struct Consume {
     no_ack: bool,
     #[command(flatten)]
     output: Output,
-}
-
-/// A message, as printed by `--json`. Ids are strings because they exceed JavaScript's safe integer range.
-#[derive(Serialize)]
-pub struct MessageView<'a> {
-    /// `None` for a scheduled message, which gets its offset when it is due.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    offset: Option<u64>,
-    message_id: String,
-    from: &'a str,
-    producer: String,
-    sequence: u64,
-    timestamp: String,
-    redelivered: bool,
-    delivery_count: u32,
-    attempt: u32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    last_error: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    dead_letter: Option<DeadLetterView<'a>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    priority: Option<u8>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    topic: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    receipt: Option<Receipt>,
-    headers: &'a [(String, String)],
-    #[serde(flatten)]
-    payload: Payload,
-}
-
-/// A delivery receipt, as printed by `--json`: the outcome of a message that this client sent earlier.
-#[derive(Serialize)]
-struct Receipt {
-    producer: String,
-    sequence: u64,
-    acked: u32,
-    ended: u32,
-    expired: u32,
-    dropped: u32,
-    dead_lettered: u32,
-}
-
-/// Where a dead-lettered message came from and why, as printed by `--json`.
-#[derive(Serialize)]
-struct DeadLetterView<'a> {
-    origin: AddressView<'a>,
-    attempts: u32,
-    error: Option<&'a str>,
-    at: String,
-}
-
-/// A destination, as printed by `--json`.
-#[derive(Serialize)]
-pub struct AddressView<'a> {
-    /// `inbox`, `queue`, `topic` or `broadcast`.
-    kind: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    name: Option<&'a Name>,
-    #[serde(skip)]
-    address: &'a Address,
-}
-
-impl<'a> From<&'a Address> for AddressView<'a> {
-    fn from(address: &'a Address) -> Self {
-        let kind = match address {
-            Address::Inbox(_) => "inbox",
-            Address::Queue(_) => "queue",
-            Address::Topic(_) => "topic",
-            Address::Broadcast => "broadcast",
-        };
-        Self { kind, name: address.name(), address }
-    }
 }
 
 impl Consume {
@@ -186,8 +111,8 @@ impl Consume {
 
 /// Formats a delivery as text or JSON, without a trailing newline.
 pub fn line(delivery: &Delivery, output: Output) -> String {
-    let shown = message_view(delivery);
-    if output.json { output::json(&shown) } else { text(&shown, delivery.payload.len()) }
+    let shown = MessageView::new(delivery);
+    if output.json { output::json(&shown.json()) } else { shown.text() }
 }
 
 /// Show an inbox's pending messages without consuming them.
@@ -265,83 +190,79 @@ impl Peek {
     }
 }
 
-/// The fields that `--json` prints for a message.
-pub fn message_view(delivery: &Delivery) -> MessageView<'_> {
-    MessageView {
-        offset: Some(delivery.offset.0).filter(|offset| *offset > 0),
-        message_id: delivery.message_id.to_string(),
-        from: &delivery.from,
-        producer: delivery.producer.to_string(),
-        sequence: delivery.sequence.0,
-        timestamp: Timestamp::from(delivery.timestamp).to_string(),
-        redelivered: delivery.redelivered,
-        delivery_count: delivery.delivery_count(),
-        attempt: delivery.attempt(),
-        last_error: delivery.last_error(),
-        dead_letter: delivery.dead_letter_info().map(|DeadLetter { origin, attempts, error, at }| DeadLetterView {
-            origin: origin.into(),
-            attempts: *attempts,
-            error: error.as_deref(),
-            at: at.to_string(),
-        }),
-        key: delivery.key(),
-        priority: Some(delivery.priority).filter(|priority| *priority > 0),
-        topic: delivery.topic.as_deref(),
-        receipt: delivery.receipt.map(|receipt| Receipt {
-            producer: receipt.producer.to_string(),
-            sequence: receipt.sequence.0,
-            acked: receipt.outcome.acked,
-            ended: receipt.outcome.ended,
-            expired: receipt.outcome.expired,
-            dropped: receipt.outcome.dropped,
-            dead_lettered: receipt.outcome.dead_lettered,
-        }),
-        headers: &delivery.headers,
-        payload: Payload::new(&delivery.payload),
-    }
+/// A message to print.
+pub struct MessageView<'a> {
+    delivery: client::Delivery,
+    headers: &'a [(String, String)],
+    payload: &'a [u8],
 }
 
-fn text(shown: &MessageView<'_>, bytes: usize) -> String {
-    if let Some(Receipt { producer, sequence, acked, ended, expired, dropped, dead_lettered }) = &shown.receipt {
-        let mut lost = if *ended > 0 { format!(", {ended} deregistered") } else { String::new() };
-        if *expired > 0 {
-            lost.push_str(&format!(", {expired} expired"));
-        }
-        if *dropped > 0 {
-            lost.push_str(&format!(", {dropped} dropped"));
-        }
-        if *dead_lettered > 0 {
-            lost.push_str(&format!(", {dead_lettered} dead-lettered"));
-        }
-        let of = format!("sequence {sequence} of producer {producer}");
-        return format!("{:>6}  receipt for {of}: {acked} acked{lost}", shown.offset.unwrap_or_default());
+impl<'a> MessageView<'a> {
+    pub fn new(message: &'a Delivery) -> Self {
+        let delivery = client::Delivery {
+            offset: message.offset,
+            message: message.message_id,
+            from: message.from.clone(),
+            producer: message.producer,
+            sequence: message.sequence,
+            timestamp: message.timestamp.into(),
+            redelivered: message.redelivered,
+            // The content is already decoded.
+            content_bytes: 0,
+            topic: message.topic.clone(),
+            receipt: message.receipt,
+            ttl_ms: message.ttl.map(|ttl| ttl.as_millis() as u64),
+            priority: message.priority,
+            history: message.history.clone(),
+        };
+        Self { delivery, headers: &message.headers, payload: &message.payload }
     }
-    format!("{:>6}  {}{}", shown.offset.unwrap_or_default(), shown.summary(bytes), shown.failures())
-}
 
-impl MessageView<'_> {
-    /// Formats the sender, the headers and the payload, which is `bytes` long.
-    pub fn summary(&self, bytes: usize) -> String {
-        let topic = self.topic.map_or(String::new(), |topic| format!(" on {topic}"));
-        let priority = self.priority.map_or(String::new(), |priority| format!(" (priority {priority})"));
-        let redelivered = if self.redelivered { " (redelivered)" } else { "" };
+    pub fn json(&self) -> json::Message {
+        json::Message::decoded(&self.delivery, self.headers.to_vec(), self.payload)
+    }
+
+    fn text(&self) -> String {
+        let offset = self.delivery.offset.0;
+        let Some(DeliveryReceipt { producer, sequence, outcome }) = self.delivery.receipt else {
+            return format!("{offset:>6}  {}{}", self.summary(), self.failures());
+        };
+        let DeliveryOutcome { acked, ended, expired, dropped, dead_lettered } = outcome;
+        let mut text = format!("{offset:>6}  receipt for sequence {sequence} of producer {producer}: {acked} acked");
+        for (count, how) in
+            [(ended, "deregistered"), (expired, "expired"), (dropped, "dropped"), (dead_lettered, "dead-lettered")]
+        {
+            if count > 0 {
+                text.push_str(&format!(", {count} {how}"));
+            }
+        }
+        text
+    }
+
+    /// Formats the sender, the headers and the payload.
+    pub fn summary(&self) -> String {
+        let client::Delivery { from, topic, priority, redelivered, .. } = &self.delivery;
+        let topic = topic.as_ref().map_or(String::new(), |topic| format!(" on {topic}"));
+        let priority = if *priority > 0 { format!(" (priority {priority})") } else { String::new() };
+        let redelivered = if *redelivered { " (redelivered)" } else { "" };
         let mut headers = String::new();
         for (name, value) in self.headers {
             headers.push_str(&format!(" [{}={}]", printable(name), printable(value)));
         }
-        format!("{}{topic}{priority}{redelivered}:{headers} {}", self.from, self.payload.display_text(bytes))
+        format!("{from}{topic}{priority}{redelivered}:{headers} {}", payload_text(self.payload))
     }
 
     /// Formats why the message was dead-lettered and why its last attempt failed, each as a further line.
     pub fn failures(&self) -> String {
-        let cause = |error: Option<&str>| error.map_or(String::new(), |error| format!(": {}", printable(error)));
         let mut text = String::new();
-        if let Some(DeadLetterView { origin, attempts, error, at }) = &self.dead_letter {
-            let (origin, attempts) = (origin.address, counted((*attempts).into(), "attempt"));
-            text.push_str(&format!("\n        dead-lettered from {origin} at {at} after {attempts}{}", cause(*error)));
+        let Some(history) = &self.delivery.history else { return text };
+        if let Some(DeadLetter { origin, attempts, error, at }) = &history.dead_letter {
+            let attempts = counted((*attempts).into(), "attempt");
+            let cause = error.as_ref().map_or(String::new(), |error| format!(": {}", printable(error)));
+            text.push_str(&format!("\n        dead-lettered from {origin} at {at} after {attempts}{cause}"));
         }
-        if self.last_error.is_some() {
-            text.push_str(&format!("\n        attempt {}{}", self.attempt - 1, cause(self.last_error)));
+        if let Some(error) = &history.last_error {
+            text.push_str(&format!("\n        attempt {}: {}", self.delivery.attempt() - 1, printable(error)));
         }
         text
     }
@@ -349,53 +270,45 @@ impl MessageView<'_> {
 
 #[cfg(test)]
 mod tests {
+    use restante_proto::{Sequence, Timestamp};
+
     use super::*;
 
-    fn sample(payload: &[u8], redelivered: bool) -> MessageView<'static> {
-        MessageView {
-            offset: Some(12),
-            message_id: "65536".into(),
-            from: "alice",
-            producer: "131072".into(),
-            sequence: 3,
-            timestamp: Timestamp(5).to_string(),
+    fn sample(payload: &[u8], redelivered: bool) -> MessageView<'_> {
+        let delivery = client::Delivery {
+            offset: Offset(12),
+            message: Id(65536),
+            from: Name::new("alice").unwrap(),
+            producer: Id(131_072),
+            sequence: Sequence(3),
+            timestamp: Timestamp(5),
             redelivered,
-            delivery_count: 1,
-            attempt: 1,
-            last_error: None,
-            dead_letter: None,
-            key: None,
-            priority: None,
+            content_bytes: 0,
             topic: None,
             receipt: None,
-            headers: &[],
-            payload: Payload::new(payload),
-        }
+            ttl_ms: None,
+            priority: 0,
+            history: None,
+        };
+        MessageView { delivery, headers: &[], payload }
     }
 
     #[test]
     fn text_is_one_line_and_marks_redeliveries() {
-        assert_eq!(text(&sample(b"hello\n", false), 6), "    12  alice: hello");
-        assert_eq!(text(&sample(b"hello", true), 5), "    12  alice (redelivered): hello");
-        let in_topic = MessageView { topic: Some("orders"), ..sample(b"hello", false) };
-        assert_eq!(text(&in_topic, 5), "    12  alice on orders: hello");
-        let receipt = Some(Receipt {
-            producer: "7".into(),
-            sequence: 3,
-            acked: 1,
-            ended: 0,
-            expired: 0,
-            dropped: 0,
-            dead_lettered: 0,
-        });
-        let receipt = MessageView { receipt, ..sample(b"", false) };
-        assert_eq!(text(&receipt, 0), "    12  receipt for sequence 3 of producer 7: 1 acked");
+        assert_eq!(sample(b"hello\n", false).text(), "    12  alice: hello");
+        assert_eq!(sample(b"hello", true).text(), "    12  alice (redelivered): hello");
+        let mut message = sample(b"hello", false);
+        message.delivery.topic = Name::topic("orders").ok();
+        assert_eq!(message.text(), "    12  alice on orders: hello");
+        let outcome = DeliveryOutcome { acked: 1, ..DeliveryOutcome::default() };
+        message.delivery.receipt = Some(DeliveryReceipt { producer: Id(7), sequence: Sequence(3), outcome });
+        assert_eq!(message.text(), "    12  receipt for sequence 3 of producer 7: 1 acked");
     }
 
     #[test]
     fn json_payload_is_text_or_base64() {
-        let json = output::json(&sample(b"hello", false));
+        let json = output::json(&sample(b"hello", false).json());
         assert!(json.contains(r#""offset":12"#) && json.contains(r#""payload":"hello""#), "{json}");
-        assert!(output::json(&sample(&[0xff], false)).contains(r#""payload_base64":"/w==""#));
+        assert!(output::json(&sample(&[0xff], false).json()).contains(r#""payload_base64":"/w==""#));
     }
 }

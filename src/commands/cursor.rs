@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use restante_client::{Client, Error, ErrorCode};
+use restante_http::json;
 use restante_proto::Name;
-use restante_proto::query::{CursorInfo, Stats};
+use restante_proto::query::CursorInfo;
 use restante_proto::retention::Start;
-use serde::Serialize;
 use serde_json::json;
 
 use crate::commands::topic::offset_before;
@@ -77,23 +77,6 @@ struct Target {
     output: Output,
 }
 
-/// A cursor, as printed by `--json`.
-#[derive(Serialize)]
-struct CursorView {
-    name: Name,
-    next_offset: u64,
-    lag: u64,
-    missed: u64,
-    idle_ms: u64,
-    stats: Stats,
-}
-
-impl From<CursorInfo> for CursorView {
-    fn from(CursorInfo { name, bookmark, missed, idle_ms, stats }: CursorInfo) -> Self {
-        Self { name, next_offset: bookmark.after.0.saturating_add(1), lag: stats.ready, missed, idle_ms, stats }
-    }
-}
-
 impl Cursor {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         connection.with_client(async |client| self.command.execute(client).await).await
@@ -106,8 +89,8 @@ impl Command {
             Self::List { topic, output } => {
                 let rows = client.topic(topic).cursors().await;
                 let rows = rows.context(format_args!("cannot list the cursors of {topic}"))?;
-                let rows: Vec<_> = rows.into_iter().map(CursorView::from).collect();
-                output.print(&json!({ "cursors": rows }), |_| list(topic, &rows))
+                let cursors = rows.into_iter().map(json::Cursor::from).collect();
+                output.print(&json::Cursors { cursors, more: false }, |all| list(topic, &all.cursors))
             }
             Self::Show(target) => {
                 target.output.print(&target.view(client).await?, |cursor| show(&target.topic, cursor))
@@ -128,7 +111,7 @@ impl Command {
                 confirm.ask(format!("moving cursor {name} of {topic}"), effect).await?;
                 client.topic(topic).move_cursor(name, *to).await.context(target.cannot("move"))?;
                 output.print(&target.view(client).await?, |cursor| {
-                    let (offset, lag) = (grouped(cursor.next_offset), counted(cursor.lag, "message"));
+                    let (offset, lag) = (next_offset(cursor), counted(cursor.lag, "message"));
                     format!("{action} cursor {name} {preposition} offset {offset} of {topic}; {lag} to read")
                 })
             }
@@ -151,7 +134,7 @@ impl Target {
         format!("cannot {verb} cursor {} of {}", self.name, self.topic)
     }
 
-    async fn view(&self, client: &Client) -> Result<CursorView, Failure> {
+    async fn view(&self, client: &Client) -> Result<json::Cursor, Failure> {
         Ok(client.topic(&self.topic).cursor_info(&self.name).await.context(self.cannot("read"))?.into())
     }
 }
@@ -170,9 +153,13 @@ async fn skipped(client: &Client, topic: &Name, cursor: &CursorInfo, to: Start) 
     (count > 0).then(|| if after.is_some() { Loss::exactly(count) } else { Loss::up_to(count) })
 }
 
-fn show(topic: &Name, cursor: &CursorView) -> String {
+fn next_offset(cursor: &json::Cursor) -> String {
+    grouped(cursor.committed.saturating_add(1))
+}
+
+fn show(topic: &Name, cursor: &json::Cursor) -> String {
     let lines = [
-        ("next offset", grouped(cursor.next_offset)),
+        ("next offset", next_offset(cursor)),
         ("lag", grouped(cursor.lag)),
         ("oldest", stats::age(cursor.stats.oldest_age_ms)),
         ("missed", grouped(cursor.missed)),
@@ -183,14 +170,14 @@ fn show(topic: &Name, cursor: &CursorView) -> String {
     stats::describe(&format!("cursor {} of topic {topic}", cursor.name), &lines)
 }
 
-fn list(topic: &Name, cursors: &[CursorView]) -> String {
+fn list(topic: &Name, cursors: &[json::Cursor]) -> String {
     if cursors.is_empty() {
         return format!("{topic} has no cursors; create one with `restante topic read {topic} --cursor NAME`\n");
     }
-    let row = |cursor: &CursorView| {
+    let row = |cursor: &json::Cursor| {
         [
-            cursor.name.to_string(),
-            grouped(cursor.next_offset),
+            cursor.name.clone(),
+            next_offset(cursor),
             grouped(cursor.lag),
             stats::age(cursor.stats.oldest_age_ms),
             grouped(cursor.missed),

@@ -5,16 +5,14 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use restante_client::{Client, Delivery, InboxSettings, Overflow};
-use restante_proto::query::Stats;
 use restante_proto::{Name, limits};
-use serde::Serialize;
 
 use crate::commands::{consume, topic};
 use crate::common::confirm::{self, Confirm, Loss};
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
 use crate::common::output::{self, Output, grouped, human_duration, human_size};
-use crate::common::settings::{self, Optional, OverflowPolicy, RetryArgs, RetryView};
+use crate::common::settings::{self, Optional, OverflowPolicy, RetryArgs};
 use crate::common::stats;
 use crate::common::values;
 
@@ -94,29 +92,6 @@ enum Command {
     },
 }
 
-/// An inbox, as printed by `--json`.
-#[derive(Serialize)]
-struct InboxView<'a> {
-    #[serde(flatten)]
-    settings: Settings<'a>,
-    #[serde(flatten)]
-    retry: RetryView,
-    stats: Stats,
-}
-
-/// An inbox's settings, as printed by `--json`.
-#[derive(Serialize)]
-struct Settings<'a> {
-    name: &'a str,
-    overflow: &'static str,
-    retain_messages: u32,
-    retain_ms: u64,
-    /// `None` if the cluster's quota applies.
-    max_bytes: Option<u64>,
-    /// Number of messages currently retained.
-    retained: u64,
-}
-
 /// Parses `--retain-for`. Zero encodes `forever`, so other durations are raised to at least 1 ms.
 fn retain_for(text: &str) -> Result<Duration, String> {
     if text == "forever" { Ok(Duration::ZERO) } else { Ok(values::duration(text)?.max(Duration::from_millis(1))) }
@@ -150,13 +125,10 @@ impl Command {
                 return topic::print_subscriptions(&rows, *output);
             }
         };
-        let fetch = async || {
-            let result = client.inbox_settings(name).await;
-            result.context(format_args!("cannot read the inbox settings of {name}"))
-        };
-        let (mut settings, mut retained) = fetch().await?;
+        let fetch = async || client.inbox_info(name).await.context(format_args!("cannot read the inbox of {name}"));
+        let mut info = fetch().await?;
         if let Self::Set { overflow, retain, retain_for, max_bytes, retry, confirm, .. } = self {
-            let old = (settings, retained);
+            let (old, mut settings) = ((info.settings, info.retained), info.settings);
             settings.overflow = overflow.map_or(settings.overflow, Into::into);
             settings.retain_messages = retain.unwrap_or(settings.retain_messages);
             if let Some(time) = retain_for {
@@ -172,19 +144,14 @@ impl Command {
             }
             let set = client.set_inbox(name, settings).await;
             set.context(format_args!("cannot change the inbox settings of {name}"))?;
-            (settings, retained) = fetch().await?;
+            info = fetch().await?;
         }
-        let InboxSettings { overflow, retain_messages, retain_ms, max_bytes } = settings;
-        let settings = Settings { name, overflow: overflow.name(), retain_messages, retain_ms, max_bytes, retained };
-        let info = client.inbox_info(name).await.context(format_args!("cannot read the inbox of {name}"))?;
-        let shown =
-            InboxView { settings, retry: RetryView::new(&info.retry, info.dead_letter_queue), stats: info.stats };
-        output.print(&shown, |shown| {
-            let mut lines = vec![("retries", shown.retry.text())];
+        output.print(&info, |info| {
+            let mut lines = vec![("retries", settings::retry_text(&info.retry, &info.dead_letter_queue))];
             if matches!(self, Self::Show { .. }) {
-                lines.extend(stats::lines(&shown.stats));
+                lines.extend(stats::lines(&info.stats));
             }
-            stats::describe(&text(&shown.settings), &lines)
+            stats::describe(&text(name, &info.settings, info.retained), &lines)
         })
     }
 }
@@ -208,10 +175,10 @@ async fn loss(
     Ok(acked.and(Loss::beyond(&info.stats, confirm::limit(client, None, new.max_bytes).await)))
 }
 
-fn text(settings: &Settings<'_>) -> String {
+fn text(name: &str, settings: &InboxSettings, retained: u64) -> String {
     let full = match settings.overflow {
-        "reject" => "rejects new messages when full",
-        _ => "drops its oldest messages when full",
+        Overflow::Reject => "rejects new messages when full",
+        Overflow::DropOldest => "drops its oldest messages when full",
     };
     let retention = match (settings.retain_messages, settings.retain_ms) {
         (0, _) => "retains no acked messages".to_owned(),
@@ -225,13 +192,10 @@ fn text(settings: &Settings<'_>) -> String {
             format!("retains {last}{time}")
         }
     };
-    let now = if settings.retain_messages > 0 {
-        format!(" ({} retained now)", grouped(settings.retained))
-    } else {
-        String::new()
-    };
+    let now =
+        if settings.retain_messages > 0 { format!(" ({} retained now)", grouped(retained)) } else { String::new() };
     let limit = settings.max_bytes.map_or(String::new(), |bytes| format!("holds {}, ", human_size(bytes)));
-    format!("{}'s inbox {limit}{full}, and {retention}{now}", settings.name)
+    format!("{name}'s inbox {limit}{full}, and {retention}{now}")
 }
 
 /// Print the acked messages that an inbox has retained.
@@ -319,19 +283,15 @@ mod tests {
 
     #[test]
     fn settings_are_described_in_one_sentence() {
-        let settings = Settings {
-            name: "bob",
-            overflow: "reject",
-            retain_messages: 0,
-            retain_ms: 5,
-            max_bytes: None,
-            retained: 0,
-        };
-        assert_eq!(text(&settings), "bob's inbox rejects new messages when full, and retains no acked messages");
-        let settings =
-            Settings { overflow: "drop-oldest", retain_messages: 1000, retain_ms: 3_600_000, retained: 7, ..settings };
+        let settings = InboxSettings { overflow: Overflow::Reject, retain_messages: 0, retain_ms: 5, max_bytes: None };
         assert_eq!(
-            text(&settings),
+            text("bob", &settings, 0),
+            "bob's inbox rejects new messages when full, and retains no acked messages"
+        );
+        let settings =
+            InboxSettings { overflow: Overflow::DropOldest, retain_messages: 1000, retain_ms: 3_600_000, ..settings };
+        assert_eq!(
+            text("bob", &settings, 7),
             "bob's inbox drops its oldest messages when full, and retains the last 1,000 acked \
                  messages, for 60 min (7 retained now)"
         );

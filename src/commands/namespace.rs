@@ -2,6 +2,7 @@
 
 use clap::{ArgGroup, Args, Subcommand};
 use restante_client::{Access, NamespaceInfo, NamespaceQuota};
+use restante_http::json;
 use restante_proto::Name;
 use serde_json::json;
 
@@ -92,7 +93,7 @@ impl Namespace {
         let (title, name) = match &self.command {
             Command::List => {
                 let namespaces = access.namespaces().await.context("cannot list the namespaces")?;
-                return output.print(&json!({ "namespaces": namespaces }), |_| list(&namespaces));
+                return output.print(&json::Namespaces { namespaces, more: false }, |all| list(&all.namespaces));
             }
             Command::Delete { name, confirm } => {
                 let effect = async {

@@ -2,7 +2,6 @@
 
 use clap::{Args, Subcommand};
 use restante_client::{Client, ClusterQuota, Error, ErrorCode, Overflow, Quotas};
-use serde::Serialize;
 
 use crate::common::confirm::{Confirm, Loss, own_or};
 use crate::common::connection::Connection;
@@ -90,18 +89,6 @@ impl Changes {
     }
 }
 
-/// The quotas, as printed by `--json`.
-#[derive(Serialize)]
-struct View {
-    inbox_bytes: u64,
-    inbox_messages: Option<u64>,
-    clients: u64,
-    producers_per_client: u32,
-    producer_max_in_flight: u32,
-    producer_idle_ms: u64,
-    idempotency_window_ms: u64,
-}
-
 impl Quota {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         connection.with_client(async |client| self.command.execute(client).await).await
@@ -119,16 +106,7 @@ impl Command {
             client.admin().update_quotas(&changes).await.map_err(explain).context(cannot)?;
         }
         let quotas = client.admin().quotas().await.map_err(explain).context("cannot read the quotas")?;
-        let view = View {
-            inbox_bytes: quotas.inbox_bytes,
-            inbox_messages: quotas.inbox().max_messages,
-            clients: quotas.clients,
-            producers_per_client: quotas.producers_per_client,
-            producer_max_in_flight: quotas.producer_max_in_flight,
-            producer_idle_ms: quotas.producer_idle_ms,
-            idempotency_window_ms: quotas.idempotency_window_ms,
-        };
-        output.print(&view, |_| text(&quotas))
+        output.print(&quotas, text)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use restante_client::Error;
-use restante_proto::{ErrorCode, Name};
+use restante_proto::{ErrorCode, Name, RegistrationId};
 use serde::Serialize;
 
 use crate::common::connection::Connection;
@@ -34,12 +34,11 @@ pub struct Register {
     output: Output,
 }
 
-/// A registration, as printed by `--json`.
+/// The fields of [`restante_http::json::Client`] that a registration returns.
 #[derive(Serialize)]
 struct Registered<'a> {
     name: &'a str,
-    /// A string, because ids exceed JavaScript's safe integer range.
-    registration: String,
+    registration: RegistrationId,
     /// The assigned server. `None` if the client was already registered.
     #[serde(skip_serializing_if = "Option::is_none")]
     server: Option<&'a str>,
@@ -64,7 +63,7 @@ impl Register {
                     (new.id, Some(new.server))
                 }
             };
-            let registered = Registered { name, registration: id.to_string(), server: server.as_deref() };
+            let registered = Registered { name, registration: id, server: server.as_deref() };
             self.output.print(&registered, |r| match r.server {
                 Some(server) => format!("registered {} at server {server}", r.name),
                 None => format!("{} is already registered", r.name),

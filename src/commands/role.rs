@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use restante_client::{Access, Permission, RoleInfo};
+use restante_http::json;
 use restante_proto::Name;
 use serde_json::json;
 
@@ -90,18 +91,16 @@ impl Role {
         let (action, name, text) = match &self.command {
             Command::List => {
                 let roles = access.roles().await.context("cannot list the roles")?;
-                return output.print(&json!({ "roles": roles }), |_| list(&roles));
+                return output.print(&json::Roles { roles, more: false }, |all| list(&all.roles));
             }
             Command::Show { name } => {
                 return output.print(&access.role(name).await.context(cannot("read", name))?, show);
             }
             Command::Create { name, permissions } => {
                 access.create_role(name, &strs(&texts(permissions))).await.context(cannot("create", name))?;
-                (
-                    "created",
-                    name,
-                    format!("created role {name} with {}", counted(permissions.len() as u64, "permission")),
-                )
+                let role = access.role(name).await.context(cannot("read", name))?;
+                let count = counted(permissions.len() as u64, "permission");
+                return output.print(&role, |_| format!("created role {name} with {count}"));
             }
             Command::Grant(Change { name, permissions }) => {
                 access.grant(name, &strs(&texts(permissions))).await.context(cannot("change", name))?;

@@ -3,10 +3,10 @@
 use clap::{Args, Subcommand};
 use futures::TryStreamExt as _;
 use restante_client::{Address, Client, Error, ErrorCode};
+use restante_http::json;
 use restante_proto::{Id, Name, Timestamp};
-use serde::Serialize;
 
-use crate::commands::consume::{self, AddressView, MessageView};
+use crate::commands::consume::MessageView;
 use crate::common::confirm::{Confirm, Loss};
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Failure};
@@ -83,17 +83,6 @@ impl Destination {
     }
 }
 
-/// A scheduled message, as printed by `--json`.
-#[derive(Serialize)]
-struct ScheduledView<'a> {
-    /// A string, because ids exceed JavaScript's safe integer range.
-    id: String,
-    to: AddressView<'a>,
-    deliver_at: String,
-    #[serde(flatten)]
-    message: MessageView<'a>,
-}
-
 impl Scheduled {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         connection.with_client(async |client| self.command.execute(client).await).await
@@ -141,14 +130,15 @@ async fn list(client: &Client, to: Option<Address>, count: u64, output: Output) 
             output::print_stderr("more messages follow; raise --count to see them");
             break;
         }
-        let shown = ScheduledView {
-            id: found.id.to_string(),
+        let message = MessageView::new(&found.message);
+        let shown = json::ScheduledMessage {
+            id: found.id.0,
             to: (&found.to).into(),
             deliver_at: Timestamp::from(found.due).to_string(),
-            message: consume::message_view(&found.message),
+            message: message.json(),
         };
-        output.print(&shown, |ScheduledView { id, deliver_at, message, .. }| {
-            format!("{id}  {deliver_at}  {}  {}", found.to, message.summary(found.message.payload.len()))
+        output.print(&shown, |json::ScheduledMessage { id, deliver_at, .. }| {
+            format!("{id}  {deliver_at}  {}  {}", found.to, message.summary())
         })?;
         printed += 1;
     }

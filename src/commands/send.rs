@@ -6,9 +6,11 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use clap::{ArgGroup, Args};
+use restante_broker::Placement;
 use restante_client::{
     DeliveryOutcome, Error, Message, Producer, PublishAck, PublishAckFuture, Recipients, SendError, TrackedSend,
 };
+use restante_http::json;
 use restante_proto::Timestamp;
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::limits;
@@ -129,40 +131,12 @@ enum WaitFor {
     Delivered,
 }
 
-/// A publish ack, as printed by `--json`.
-#[derive(Serialize)]
-struct Accepted<'a> {
-    from: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    to: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    queue: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    topic: Option<&'a str>,
-    sequence: u64,
-    /// The offset in the single inbox, the queue or the retained topic.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    offset: Option<u64>,
-    /// For a fan-out, the number of inboxes and queues reached; `full` counts those skipped.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    inboxes: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    full: Option<u32>,
-    /// When a delayed message is due, in RFC 3339.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    deliver_at: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    delivered: Option<Delivered>,
-}
-
-/// A delivery receipt, as printed by `--json`.
+/// A publish ack with the outcome of its delivery receipt.
 #[derive(Serialize)]
 struct Delivered {
-    acked: u32,
-    ended: u32,
-    expired: u32,
-    dropped: u32,
-    dead_lettered: u32,
+    #[serde(flatten)]
+    ack: json::PublishAck,
+    outcome: json::DeliveryOutcome,
 }
 
 type Input = Box<dyn AsyncRead + core::marker::Send + Unpin>;
@@ -248,7 +222,7 @@ impl Sender<'_> {
         let sent = producer.send_with_receipt(self.to.clone(), message).await;
         let TrackedSend { ack: accepted, receipt: delivered } = sent.map_err(|error| self.add_context(error.into()))?;
         let ack = accepted.await.map_err(|error| self.rejection_failure(error))?;
-        let mut accepted = self.accepted(ack);
+        let accepted = self.accepted(ack);
         if !self.args.output.json {
             output::print(&(self.text(&accepted) + "\n"))?;
         }
@@ -270,8 +244,8 @@ impl Sender<'_> {
         };
         let outcome = outcome?;
         let DeliveryOutcome { acked, ended, expired, dropped, dead_lettered } = outcome;
-        accepted.delivered = Some(Delivered { acked, ended, expired, dropped, dead_lettered });
-        self.args.output.print(&accepted, |_| match (acked, ended + expired + dropped + dead_lettered) {
+        let delivered = Delivered { ack: accepted, outcome: outcome.into() };
+        self.args.output.print(&delivered, |_| match (acked, ended + expired + dropped + dead_lettered) {
             (1, 0) => "delivered: acked by its recipient".to_owned(),
             (acked, 0) => format!("delivered: acked by {} recipients", grouped(acked.into())),
             (acked, lost) => format!(
@@ -314,7 +288,7 @@ impl Sender<'_> {
         }
     }
 
-    fn text(&self, accepted: &Accepted<'_>) -> String {
+    fn text(&self, accepted: &json::PublishAck) -> String {
         if let Some(after) = self.args.delay.filter(|_| accepted.deliver_at.is_some()) {
             return format!(
                 "accepted: will be delivered to {} in {}",
@@ -326,7 +300,7 @@ impl Sender<'_> {
             return format!("accepted: will be delivered to {} at {instant}", self.recipients_text());
         }
         let stored = accepted.offset.map(|offset| format!("offset {} in {}", grouped(offset), self.log_text()));
-        let reached = accepted.inboxes.map(|count| format!("reached {}", self.reached_text(count)));
+        let reached = accepted.matched.map(|_| format!("reached {}", self.reached_text(accepted.inboxes)));
         let full =
             accepted.full.filter(|full| *full > 0).map(|full| format!("skipped {} as full", grouped(full.into())));
         format!("accepted: {}", [stored, reached, full].into_iter().flatten().collect::<Vec<_>>().join("; "))
@@ -478,26 +452,16 @@ impl Sender<'_> {
         self.args.headers.iter().fold(message, |message, (name, value)| message.header(name, value))
     }
 
-    fn accepted(&self, ack: PublishAck) -> Accepted<'_> {
-        let (to, queue, topic) = match &self.to {
-            Recipients::Client(name) => (Some(name.as_str()), None, None),
-            Recipients::Queue(name) => (None, Some(name.as_str()), None),
-            Recipients::Topic(name) => (None, None, Some(name.as_str())),
-            _ => (None, None, None),
+    fn accepted(&self, ack: PublishAck) -> json::PublishAck {
+        let PublishAck { sequence, offset, retained, inboxes, skipped_full: full, scheduled } = ack;
+        let placement = match (scheduled, &self.to) {
+            (Some(due), _) => Placement::Delayed(due.into()),
+            (None, Recipients::Client(_) | Recipients::Queue(_)) => Placement::At(offset),
+            (None, _) if retained => Placement::Retained { offset, inboxes, full },
+            (None, _) => Placement::In { inboxes, full },
         };
-        let many = to.or(queue).is_none() && ack.scheduled.is_none();
-        Accepted {
-            from: &self.args.from,
-            to,
-            queue,
-            topic,
-            sequence: ack.sequence.0,
-            offset: Some(ack.offset.0).filter(|offset| *offset > 0),
-            inboxes: many.then_some(ack.inboxes),
-            full: many.then_some(ack.skipped_full),
-            deliver_at: ack.scheduled.map(|time| Timestamp::from(time).to_string()),
-            delivered: None,
-        }
+        // With `--lines`, the sequence is the number of the line.
+        json::PublishAck { sequence: Some(sequence.0), ..placement.into() }
     }
 
     /// Converts a send error. For a multi-recipient send, names the recipients that caused the rejection.

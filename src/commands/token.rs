@@ -3,10 +3,10 @@
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use restante_client::{Access, Timestamp, TokenId, TokenInfo};
+use restante_client::{Access, Timestamp, TokenId};
+use restante_http::json;
 use restante_proto::Name;
 use restante_runtime as runtime;
-use serde::Serialize;
 use serde_json::json;
 
 use crate::common::connection::Connection;
@@ -92,23 +92,6 @@ impl ExpiryArg {
     }
 }
 
-/// A token, as printed by `--json`.
-#[derive(Serialize)]
-struct View {
-    id: String,
-    user: Name,
-    description: String,
-    created_at: String,
-    expires_at: Option<String>,
-}
-
-impl From<TokenInfo> for View {
-    fn from(TokenInfo { id, user, description, created_at, expires_at }: TokenInfo) -> Self {
-        let (created_at, expires_at) = (created_at.to_string(), expires_at.map(|at| at.to_string()));
-        Self { id: id.to_string(), user, description, created_at, expires_at }
-    }
-}
-
 impl Token {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         connection.with_client(async |client| self.execute(&client.access()).await).await
@@ -128,13 +111,18 @@ impl Token {
                         expires_at.as_ref().map_or("never expires".to_owned(), |at| format!("expires at {at}"));
                     print_stderr(&format!("created token {id} for {user}; it {expiry}, and cannot be shown again"));
                 }
-                let view = json!({ "id": id.to_string(), "user": user, "token": token, "expires_at": expires_at });
+                let view = json::CreatedToken {
+                    token: token.to_owned(),
+                    id: id.to_string(),
+                    user: user.to_string(),
+                    expires_at,
+                };
                 output.print(&view, |_| token.to_owned())
             }
             Command::List { user } => {
                 let tokens = access.tokens(user.as_deref()).await.context("cannot list the tokens")?;
-                let tokens: Vec<View> = tokens.into_iter().map(View::from).collect();
-                output.print(&json!({ "tokens": tokens }), |_| list(&tokens))
+                let tokens = tokens.into_iter().map(json::Token::from).collect();
+                output.print(&json::Tokens { tokens, next: None }, |all| list(&all.tokens))
             }
             Command::Revoke { id } => {
                 let id: TokenId = id.parse().map_err(|error| {
@@ -148,13 +136,13 @@ impl Token {
     }
 }
 
-fn list(tokens: &[View]) -> String {
+fn list(tokens: &[json::Token]) -> String {
     if tokens.is_empty() {
         return "no tokens; create one with `restante token create USER`".to_owned();
     }
-    let row = |token: &View| {
+    let row = |token: &json::Token| {
         let expires = token.expires_at.clone().unwrap_or_else(|| "never".to_owned());
-        [token.id.clone(), token.user.to_string(), token.created_at.clone(), expires, printable(&token.description)]
+        [token.id.clone(), token.user.clone(), token.created_at.clone(), expires, printable(&token.description)]
     };
     let columns = ["ID", "USER", "CREATED", "EXPIRES", "DESCRIPTION"].map(|title| (title, Align::Left));
     render(columns, &tokens.iter().map(row).collect::<Vec<_>>())

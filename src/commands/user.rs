@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand};
 use restante_client::{Access, Client, Credentials, Error, UserInfo};
+use restante_http::json;
 use restante_proto::{Name, limits};
-use serde::Serialize;
 use serde_json::json;
 
 use crate::common::confirm::Confirm;
@@ -98,29 +98,11 @@ struct Roles {
     roles: Vec<Name>,
 }
 
-/// A user, as printed by `--json`.
-#[derive(Serialize)]
-struct View {
-    name: Name,
-    roles: Vec<Name>,
-    disabled: bool,
-    has_password: bool,
-    created_at: String,
-}
-
-impl From<UserInfo> for View {
-    fn from(UserInfo { name, roles, disabled, has_password, created_at }: UserInfo) -> Self {
-        Self { name, roles, disabled, has_password, created_at: created_at.to_string() }
-    }
-}
-
-impl View {
-    /// The roles, the state, whether there is a password, and the creation time.
-    fn cells(&self) -> [String; 4] {
-        let state = if self.disabled { "disabled" } else { "enabled" };
-        let password = if self.has_password { "yes" } else { "no" };
-        [joined(&self.roles), state.to_owned(), password.to_owned(), self.created_at.clone()]
-    }
+/// The roles, the state, whether there is a password, and the creation time.
+fn cells(user: &UserInfo) -> [String; 4] {
+    let state = if user.disabled { "disabled" } else { "enabled" };
+    let password = if user.has_password { "yes" } else { "no" };
+    [joined(&user.roles), state.to_owned(), password.to_owned(), user.created_at.to_string()]
 }
 
 /// Rejects `NAMESPACE/USER`, which is how a user logs in, as the name of a new user. A name may still have a slash if
@@ -172,16 +154,16 @@ impl User {
                     let set = access.set_password(name, password).await;
                     set.context(format_args!("created user {name}, but cannot set its password"))?;
                 }
-                self.report("created", name, format!("created user {name}; roles: {}", joined(roles)))
+                let user = access.user(name).await.context(cannot("read", name))?;
+                output.print(&user, |_| format!("created user {name}; roles: {}", joined(roles)))
             }
             Command::List => {
                 let users = access.users().await.context("cannot list the users")?;
-                let users: Vec<View> = users.into_iter().map(View::from).collect();
-                output.print(&json!({ "users": users }), |_| list(&users))
+                output.print(&json::Users { users, more: false }, |all| list(&all.users))
             }
             Command::Show(Target { name }) => {
-                let user = View::from(access.user(name).await.context(cannot("read", name))?);
-                let lines: Vec<_> = ["roles", "state", "password", "created"].into_iter().zip(user.cells()).collect();
+                let user = access.user(name).await.context(cannot("read", name))?;
+                let lines: Vec<_> = ["roles", "state", "password", "created"].into_iter().zip(cells(&user)).collect();
                 output.print(&user, |_| stats::describe(&format!("user {name}"), &lines))
             }
             Command::Grant(Roles { name, roles }) => {
@@ -267,12 +249,12 @@ async fn change_own_password(connection: &Connection, from_stdin: bool) -> Resul
     Ok(user)
 }
 
-fn list(users: &[View]) -> String {
+fn list(users: &[UserInfo]) -> String {
     if users.is_empty() {
         return "no users; create one with `restante user create NAME`".to_owned();
     }
-    let row = |user: &View| {
-        let [roles, state, password, created] = user.cells();
+    let row = |user: &UserInfo| {
+        let [roles, state, password, created] = cells(user);
         [user.name.to_string(), roles, state, password, created]
     };
     let columns = ["USER", "ROLES", "STATE", "PASSWORD", "CREATED"].map(|title| (title, Align::Left));

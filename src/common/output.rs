@@ -3,7 +3,6 @@
 use std::io::{self, Write as _};
 use std::time::{Duration, UNIX_EPOCH};
 
-use base64::Engine as _;
 use clap::Args;
 use serde::Serialize;
 
@@ -20,12 +19,15 @@ pub struct Output {
 impl Output {
     /// Prints `value` as one line of JSON, or formatted by `text`, and flushes stdout.
     pub fn print<T: Serialize>(self, value: &T, text: impl FnOnce(&T) -> String) -> Result<(), Failure> {
-        let mut line = if self.json { json(value) } else { text(value) };
-        if !line.ends_with('\n') {
-            line.push('\n');
-        }
-        print(&line)
+        print_line(if self.json { json(value) } else { text(value) })
     }
+}
+
+fn print_line(mut line: String) -> Result<(), Failure> {
+    if !line.ends_with('\n') {
+        line.push('\n');
+    }
+    print(&line)
 }
 
 /// Writes `text` to stdout and flushes it.
@@ -39,37 +41,23 @@ pub fn print_stderr(text: &str) {
     drop(writeln!(io::stderr(), "{text}"));
 }
 
-/// Serializes one of the CLI's output types.
+/// Serializes one of the CLI's output types as one line.
 pub fn json<T: Serialize>(value: &T) -> String {
+    one_line(serde_json::to_string(value))
+}
+
+fn one_line(json: serde_json::Result<String>) -> String {
     // Serialization cannot fail, because all output types use string keys.
-    serde_json::to_string(value)
-        .unwrap_or_else(|error| unreachable!("output type cannot be serialized as JSON: {error}"))
+    let json = json.unwrap_or_else(|error| unreachable!("output type cannot be serialized as JSON: {error}"));
+    // `payload_json` keeps the whitespace that its sender wrote.
+    if json.contains('\n') || json.contains('\r') { json.replace(['\n', '\r'], " ") } else { json }
 }
 
-/// A payload in JSON output: a string if it is valid UTF-8, otherwise base64.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub enum Payload {
-    #[serde(rename = "payload")]
-    Text(String),
-    #[serde(rename = "payload_base64")]
-    Base64(String),
-}
-
-impl Payload {
-    pub fn new(bytes: &[u8]) -> Self {
-        match std::str::from_utf8(bytes) {
-            Ok(text) => Self::Text(text.to_owned()),
-            Err(_) => Self::Base64(base64::engine::general_purpose::STANDARD.encode(bytes)),
-        }
-    }
-
-    /// Formats the payload for a terminal, escaping control characters so a message cannot inject escape sequences.
-    /// `bytes` is the decoded length.
-    pub fn display_text(&self, bytes: usize) -> String {
-        match self {
-            Self::Text(text) => printable(text.strip_suffix('\n').unwrap_or(text)),
-            Self::Base64(_) => format!("({} of binary data; use --json to see them)", counted(bytes as u64, "byte")),
-        }
+/// Formats a payload for a terminal, escaping control characters so a message cannot inject escape sequences.
+pub fn payload_text(payload: &[u8]) -> String {
+    match std::str::from_utf8(payload) {
+        Ok(text) => printable(text.strip_suffix('\n').unwrap_or(text)),
+        Err(_) => format!("({} of binary data; use --json to see them)", counted(payload.len() as u64, "byte")),
     }
 }
 
@@ -155,7 +143,7 @@ pub fn exact_duration(millis: u64) -> String {
 
 /// Prints how many messages a command has removed. `text` receives their number with its noun.
 pub fn print_removed(output: Output, removed: u64, text: impl FnOnce(String) -> String) -> Result<(), Failure> {
-    output.print(&serde_json::json!({ "removed": removed }), |_| text(counted(removed, "message")))
+    output.print(&restante_http::json::Removed { removed }, |_| text(counted(removed, "message")))
 }
 
 #[cfg(test)]
@@ -163,18 +151,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn payloads_are_text_or_base64() {
-        assert_eq!(json(&Payload::new("grüß".as_bytes())), r#"{"payload":"grüß"}"#);
-        assert_eq!(json(&Payload::new(&[0xff, 0, 1])), r#"{"payload_base64":"/wAB"}"#);
-        assert_eq!(
-            Payload::new(&[0xff; 2000]).display_text(2000),
-            "(2,000 bytes of binary data; use --json to see them)"
-        );
+    fn binary_payload_is_not_printed() {
+        assert_eq!(payload_text(&[0xff; 2000]), "(2,000 bytes of binary data; use --json to see them)");
     }
 
     #[test]
     fn control_characters_are_escaped() {
-        assert_eq!(Payload::new(b"red \x1b[31m\r\n").display_text(10), "red \\u{1b}[31m\\r");
+        assert_eq!(payload_text(b"red \x1b[31m\r\n"), "red \\u{1b}[31m\\r");
         assert_eq!(printable("one\ntwo\tthree"), "one\n    two\tthree");
         assert_eq!(printable("\u{9b}31m"), "\\u{9b}31m");
     }

@@ -6,7 +6,6 @@ use clap::{Args, ValueEnum};
 use restante_proto::Name;
 use restante_proto::queue::{RetryPolicy, RetrySetting};
 use restante_proto::sharing::{Overflow, WhenFull};
-use serde::Serialize;
 
 use crate::common::output::{counted, exact_duration, human_size};
 use crate::common::values::{self, Size};
@@ -133,26 +132,11 @@ impl RetryArgs {
     }
 }
 
-/// A retry policy, as printed by `--json`.
-#[derive(Debug, Serialize)]
-pub struct RetryView {
-    max_attempts: Option<u32>,
-    backoff_ms: u64,
-    max_backoff_ms: u64,
-    dead_letter_queue: Name,
-}
-
-impl RetryView {
-    pub fn new(policy: &RetryPolicy, dead_letter_queue: Name) -> Self {
-        let RetryPolicy { max_attempts, backoff_ms, max_backoff_ms, .. } = *policy;
-        Self { max_attempts, backoff_ms, max_backoff_ms, dead_letter_queue }
-    }
-
-    pub fn text(&self) -> String {
-        let attempts = self.max_attempts.map_or("unlimited attempts".to_owned(), |max| counted(max.into(), "attempt"));
-        let (first, longest) = (exact_duration(self.backoff_ms), exact_duration(self.max_backoff_ms));
-        format!("{attempts}, backoff from {first} to {longest}, dead-letter queue {}", self.dead_letter_queue)
-    }
+/// Formats the retry policy of a queue or an inbox.
+pub fn retry_text(policy: &RetryPolicy, dead_letter_queue: &Name) -> String {
+    let attempts = policy.max_attempts.map_or("unlimited attempts".to_owned(), |max| counted(max.into(), "attempt"));
+    let (first, longest) = (exact_duration(policy.backoff_ms), exact_duration(policy.max_backoff_ms));
+    format!("{attempts}, backoff from {first} to {longest}, dead-letter queue {dead_letter_queue}")
 }
 
 /// Formats the size limits of a queue or a retained topic.

@@ -107,7 +107,7 @@ fn binary_payloads_and_headers_round_trip(cluster: &Cluster) {
     run_with_input(cluster, &arguments, &[0xff, 0, b'\n']).ok();
     let got = json_lines(cluster.run(&["consume", "bob", "--count", "1", "--json"]));
     assert_eq!(got[0]["payload_base64"], "/wAK");
-    assert_eq!(got[0]["headers"], serde_json::json!([["kind", "raw"], ["kind", "again"]]));
+    assert_eq!(got[0]["headers"], serde_json::json!({ "kind": "raw, again" }));
 
     let file = cluster.directory().join("payload");
     fs::write(&file, vec![b'x'; 1 << 20]).unwrap();

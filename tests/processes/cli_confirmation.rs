@@ -51,7 +51,8 @@ fn without_a_terminal_a_destructive_command_states_its_loss_and_needs_yes() {
         cli(&cluster, line).fails(2, loss).fails(2, "Pass --yes");
     }
     for line in ["queue show jobs --json", "inbox show bob --json", "topic show news --json"] {
-        assert_eq!(cli(&cluster, line).json()["stats"]["ready"], 3, "{line}");
+        let shown = cli(&cluster, line).json();
+        assert_eq!(shown.get("log").unwrap_or(&shown)["stats"]["ready"], 3, "{line}");
     }
 
     // These drop nothing.

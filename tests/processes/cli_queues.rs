@@ -80,7 +80,7 @@ fn queues_are_created_changed_inspected_and_deleted() {
     assert_eq!(cli(&cluster, "queue create jobs --max-messages 4").ok(), "queue jobs already exists\n");
     cli(&cluster, "queue create jobs --max-messages 5").fails(3, "restante queue set");
     cli(&cluster, "queue set jobs --dead-letter-queue jobs").fails(3, "would return to this queue");
-    let set = cli(&cluster, "queue set jobs --lease 5s --max-attempts none --json").json();
+    let set = &cli(&cluster, "queue set jobs --lease 5s --max-attempts none --json").json()["settings"];
     assert_eq!([&set["lease_ms"], &set["max_attempts"], &set["max_messages"]], [&json!(5000), &json!(null), &json!(4)]);
 
     let sent = send_lines(&cluster, "queue send jobs --key k", "a\nb\n").ok();
@@ -93,7 +93,7 @@ fn queues_are_created_changed_inspected_and_deleted() {
     let peeked = objects(&cluster, "queue peek jobs");
     assert_eq!(peeked.iter().map(|message| &message["state"]).collect::<Vec<_>>(), ["ready", "blocked", "ready"]);
     assert_eq!((&peeked[0]["key"], &peeked[2]["priority"]), (&json!("k"), &json!(2)));
-    let id = peeked[0]["queue_id"].as_str().expect("an id");
+    let id = peeked[0]["queue_id"].as_u64().expect("an id");
     assert_eq!(payloads(&cluster, &format!("queue peek jobs --after 2 --queue-id {id}")), ["c"]);
 
     assert_eq!(cli(&cluster, "queue remove jobs 1").ok(), "removed 1 message from queue jobs\n");
@@ -126,7 +126,7 @@ fn exit_code_decides_between_ack_retry_and_dead_letter() {
     for (code, attempts) in [("1", 2), ("65", 1)] {
         let info =
             &dead.iter().find(|message| message["payload"] == code).expect("it was dead-lettered")["dead_letter"];
-        assert_eq!(info["origin"], json!({ "kind": "queue", "name": "jobs" }));
+        assert_eq!(info["origin"], json!({ "queue": "jobs" }));
         assert_eq!(info["attempts"], attempts);
         assert_eq!(info["error"], format!("failed with exit code {code}: oops {code}"));
     }
@@ -250,8 +250,8 @@ fn subscriptions_feed_queues_and_choose_what_happens_when_full() {
     assert_eq!(cli(&cluster, "send --topic orders.new b").ok(), "accepted: reached 0 subscribers; skipped 1 as full\n");
     cli(&cluster, "queue subscribe billing orders.> --when-full reject").ok();
     cli(&cluster, "send --topic orders.new c").fails(3, "is full and rejects publishes");
-    let subscriber = json!({ "kind": "queue", "name": "billing" });
-    let expected = json!({ "subscriptions": [{ "subscriber": subscriber, "topic": "orders.>", "when_full": "reject", "suspended": false }] });
+    let subscriber = json!({ "queue": "billing" });
+    let expected = json!({ "subscriptions": [{ "subscriber": subscriber, "filter": "orders.>", "when_full": "reject", "suspended": false }] });
     assert_eq!(cli(&cluster, "topic subscriptions orders.new --json").json(), expected);
     assert_eq!(cli(&cluster, "queue subscriptions billing --json").json(), expected);
     cli(&cluster, "queue unsubscribe billing orders.>").ok();
@@ -287,14 +287,14 @@ fn retained_topic_is_read_from_any_start_and_through_cursors() {
     assert_eq!(following.line(), "     6  anonymous on events: f");
     signal(following.0.id(), "INT");
     assert_eq!(following.exit_code(), Some(0));
-    assert_eq!(cli(&cluster, "cursor show events billing --json").json()["next_offset"], 7);
+    assert_eq!(cli(&cluster, "cursor show events billing --json").json()["committed"], 6);
     cli(&cluster, "cursor delete events billing --yes").ok();
     assert!(cli(&cluster, "cursor move events audit 5").ok().starts_with("created cursor audit at offset 5"));
     cli(&cluster, "cursor delete events audit --yes").ok();
 
     let changed = cli(&cluster, "topic retain events --last-per-key --yes --json").json();
     assert_eq!(
-        (&changed["retention"]["max_messages"], &changed["retention"]["last_per_key"]),
+        (&changed["log"]["retention"]["max_messages"], &changed["log"]["retention"]["last_per_key"]),
         (&json!(3), &json!(true))
     );
     assert_eq!(cli(&cluster, "topic purge events --yes").ok(), "purged 3 messages from topic events\n");
@@ -312,12 +312,12 @@ fn scheduled_messages_are_listed_and_cancelled() {
     cli(&cluster, "send --topic news --delay 1h d").ok();
     assert_eq!(objects(&cluster, "scheduled list").len(), 4);
     let first = objects(&cluster, "scheduled list --queue jobs").remove(0);
-    assert_eq!(first.get("offset"), None);
-    let cancel = format!("scheduled cancel --queue jobs {}", first["id"].as_str().expect("an id"));
+    assert_eq!(first["message"]["offset"], 0);
+    let cancel = format!("scheduled cancel --queue jobs {}", first["id"].as_u64().expect("an id"));
     assert_eq!(cli(&cluster, &cancel).ok(), "cancelled 1 message for queue jobs\n");
     cli(&cluster, &cancel).fails(3, "no such message");
     assert_eq!(cli(&cluster, "scheduled cancel --queue jobs --all --yes --json").json()["removed"], 2);
-    assert_eq!(payloads(&cluster, "scheduled list"), ["d"]);
+    assert_eq!(cli(&cluster, "scheduled list --json").json()["message"]["payload"], "d");
 }
 
 #[test]

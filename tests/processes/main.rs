@@ -11,6 +11,7 @@ mod cli_access;
 mod cli_chat;
 mod cli_cluster;
 mod cli_confirmation;
+mod cli_json;
 mod cli_long_running;
 mod cli_operations;
 mod cli_queues;

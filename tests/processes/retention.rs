@@ -193,12 +193,11 @@ fn cli_delays_configures_inboxes_and_replays() {
     let shown = cluster.run(&["inbox", "show", "bob"]).ok();
     assert!(shown.contains("rejects new messages when full") && shown.contains("retains no acked messages"), "{shown}");
     let set = cluster.run(&["inbox", "set", "bob", "--retain", "2", "--retain-for", "24h", "--json"]).json();
-    let expected = json!({ "name": "bob", "overflow": "reject", "retain_messages": 2, "retain_ms": 86_400_000, "max_bytes": null, "retained": 0 });
-    for (field, value) in expected.as_object().expect("an object") {
-        assert_eq!(set.get(field), Some(value), "{field}");
-    }
+    let expected = json!({ "overflow": "reject", "retain_messages": 2, "retain_ms": 86_400_000, "max_bytes": null });
+    assert_eq!((&set["settings"], &set["retained"]), (&expected, &0.into()));
     let set =
         cluster.run(&["inbox", "set", "bob", "--overflow", "drop-oldest", "--retain-for", "forever", "--json"]).json();
+    let set = &set["settings"];
     assert_eq!(
         (&set["overflow"], &set["retain_messages"], &set["retain_ms"]),
         (&"drop-oldest".into(), &2.into(), &0.into())
@@ -209,7 +208,7 @@ fn cli_delays_configures_inboxes_and_replays() {
     let sent = cluster.run(&["send", "--from", "alice", "--to", "bob", "--delay", "300ms", "later"]).ok();
     assert_eq!(sent, "accepted: will be delivered to bob in 0.30 s\n");
     let sent = cluster.run(&["send", "--from", "alice", "--to", "bob", "--delay", "300ms", "--json", "also"]).json();
-    assert!(sent["deliver_at"].is_string() && sent["to"] == "bob" && sent["inboxes"].is_null(), "{sent}");
+    assert!(sent["deliver_at"].is_string() && sent["inboxes"] == 0, "{sent}");
     for body in ["one", "two"] {
         cluster.run(&["send", "--from", "alice", "--to", "bob", body]).ok();
     }
@@ -223,7 +222,7 @@ fn cli_delays_configures_inboxes_and_replays() {
     let last = cluster.run(&["replay", "bob", "--last", "1", "--json"]).json();
     assert_eq!(last["offset"], 4);
     let bob = cluster.run(&["register", "bob", "--if-not-exists", "--json"]).json();
-    let registration = bob["registration"].as_str().expect("an id");
+    let registration = &bob["registration"].to_string();
     assert_eq!(cluster.run(&["replay", "bob", "--after", "4", "--registration", registration]).ok(), "");
     cluster.run(&["replay", "missing"]).fails(3, "no client of that name is registered");
 }

@@ -104,7 +104,8 @@ async fn limits_of_inboxes_can_be_changed_on_a_running_cluster() {
     let settings = InboxSettings { max_bytes: Some(bytes_for(8)), ..InboxSettings::default() };
     client.set_inbox("bob", settings).await.unwrap();
     assert_eq!(count_accepted(3).await, 1, "the inbox's own limit replaces the quota");
-    assert!(cluster.run(&["inbox", "set", "bob", "--max-bytes", "default", "--json"]).json()["max_bytes"].is_null());
+    let inbox = cluster.run(&["inbox", "set", "bob", "--max-bytes", "default", "--json"]).json();
+    assert_eq!(inbox["settings"].get("max_bytes"), Some(&serde_json::Value::Null));
     assert_eq!(count_accepted(1).await, 0);
     assert_eq!(cluster.status().unwrap()["backlog"], 8, "a lower limit removes nothing");
 

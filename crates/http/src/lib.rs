@@ -7,6 +7,7 @@
 //! * `connection`: serves one connection and assembles the router.
 //! * [`auth`]: reads the credentials of a request.
 //! * `v1`: the JSON API, documented in `docs/reference/http-api.md`.
+//! * [`json`]: the responses of `/v1` that the CLI prints too.
 //! * [`legacy`]: the unversioned routes, documented in `docs/reference/legacy-http.md`.
 //! * `mqtt`: the WebSocket handshake of MQTT clients.
 //! * `pages`: the console, `/metrics` and `/health`.
@@ -24,4 +25,4 @@ mod transport;
 mod v1;
 
 pub use self::connection::serve;
-pub use self::v1::{Cluster as ClusterJson, OPENAPI_DOCUMENT};
+pub use self::v1::{OPENAPI_DOCUMENT, json};

@@ -399,11 +399,12 @@ pub struct QueueInfo {
     pub stats: Stats,
 }
 
-/// An inbox's retry policy and statistics.
+/// An inbox's settings and statistics.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = InboxDetails))]
 pub struct InboxInfo {
     /// The registration of the inbox's client.
+    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
     pub registration: RegistrationId,
     /// The inbox's settings.
     pub settings: InboxSettings,

@@ -405,17 +405,17 @@ impl WhenFull {
 
 /// An inbox's size limit, overflow policy and retention, chosen by its owner.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct InboxSettings {
     /// What happens when the inbox is full.
     pub overflow: Overflow,
-    /// Number of acked messages to retain, highest offsets first; at most [`limits::RETAINED_MESSAGES_MAX`]. Retained
-    /// messages do not count against the inbox's quotas, but their total size is separately capped at the same byte
-    /// limit.
+    /// Number of acked messages to retain, highest offsets first; at most 100,000. Retained messages do not count
+    /// against the inbox's quotas, but their total size is separately capped at the same byte limit.
     pub retain_messages: u32,
     /// How long to retain a message after its ack, in milliseconds. 0 means no time limit.
     pub retain_ms: u64,
-    /// Maximum size of the pending messages in bytes, or `None` for the cluster's quota. Each message counts its content
-    /// plus [`limits::MESSAGE_OVERHEAD_BYTES`]. Lowering it removes no pending message by itself.
+    /// Maximum size of the pending messages in bytes, or `None` for the cluster's quota. Each message counts 256 bytes
+    /// more than its content. Lowering it removes no pending message by itself.
     pub max_bytes: Option<u64>,
 }
 

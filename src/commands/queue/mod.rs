@@ -4,6 +4,8 @@ mod view;
 
 use clap::{Args, Subcommand};
 use restante_client::{Client, Error, ErrorCode, Overflow, Recipients};
+use restante_http::json;
+use restante_proto::query::QueueInfo;
 use restante_proto::queue::QueueSetting;
 use restante_proto::retention::Bookmark;
 use restante_proto::{Id, Name, Offset};
@@ -17,7 +19,6 @@ use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::output::{self, Output, counted};
 use crate::common::settings::{self, Optional, OverflowPolicy, RetryArgs, WhenFullPolicy};
 use crate::common::values;
-use view::QueueView;
 
 /// Manage work queues, and send to them.
 ///
@@ -239,23 +240,21 @@ impl Command {
             Self::Send { .. } => unreachable!("a send manages its own connection"),
             Self::List { output } => {
                 let queues = client.queues().await.context("cannot list the queues")?;
-                let queues: Vec<_> = queues.into_iter().map(QueueView::from).collect();
-                output.print(&json!({ "queues": queues }), |_| view::list(&queues))
+                output.print(&json::Queues { queues, more: false }, |all| view::list(&all.queues))
             }
             Self::Create { target, settings } => {
                 let created = target.of(client).create(settings.changes()).await;
-                match created.context(target.cannot("create"))? {
-                    true => target.print_action("created"),
-                    false => target.output.print(&json!({ "action": "exists", "queue": target.queue }), |_| {
-                        format!("queue {} already exists", target.queue)
-                    }),
-                }
+                let text = match created.context(target.cannot("create"))? {
+                    true => format!("created queue {}", target.queue),
+                    false => format!("queue {} already exists", target.queue),
+                };
+                target.output.print(&target.info(client).await?, |_| text)
             }
-            Self::Show(target) => target.output.print(&target.view(client).await?, QueueView::text),
+            Self::Show(target) => target.output.print(&target.info(client).await?, view::show),
             Self::Set { target, settings, confirm } => {
                 confirm.dropping(format!("changing queue {}", target.queue), settings.loss(client, target)).await?;
                 target.of(client).update(settings.changes()).await.context(target.cannot("change"))?;
-                target.output.print(&target.view(client).await?, QueueView::settings_text)
+                target.output.print(&target.info(client).await?, view::show_settings)
             }
             Self::Delete { target: target @ Target { queue, output }, confirm } => {
                 let loss = async {
@@ -315,8 +314,9 @@ impl Command {
             }
             Self::Consumers(target) => {
                 let rows = target.of(client).consumers().await.context(target.cannot("list the consumers of"))?;
-                let rows: Vec<_> = rows.into_iter().map(view::ConsumerView::from).collect();
-                target.output.print(&json!({ "consumers": rows }), |_| view::consumers(&target.queue, &rows))
+                target.output.print(&json::QueueConsumers { consumers: rows, more: false }, |all| {
+                    view::consumers(&target.queue, &all.consumers)
+                })
             }
         }
     }
@@ -351,8 +351,8 @@ impl Target {
         self.output.print(&json!({ "action": action, "queue": queue }), |_| format!("{action} queue {queue}"))
     }
 
-    async fn view(&self, client: &Client) -> Result<QueueView, Failure> {
-        Ok(self.of(client).info().await.context(self.cannot("read"))?.into())
+    async fn info(&self, client: &Client) -> Result<QueueInfo, Failure> {
+        self.of(client).info().await.context(self.cannot("read"))
     }
 
     /// Replaces the advice to create this queue if it is a dead-letter queue, which is created when it is needed.
@@ -385,7 +385,7 @@ impl Target {
             let page = self.of(client).peek(after, u32::try_from(remaining).unwrap_or(u32::MAX)).await;
             let page = self.explain_missing(client, page).await.context(self.cannot("peek at"))?;
             for queued in &page.messages {
-                self.output.print(&view::Peeked::new(queued), |shown| shown.text(&queued.message))?;
+                view::print_peeked(queued, self.output)?;
             }
             remaining = remaining.saturating_sub(page.messages.len() as u64);
             match page.next {
@@ -406,7 +406,7 @@ impl Target {
         let redriven = self.of(client).redrive(to).await;
         let redriven = self.explain_missing(client, redriven).await.context(self.cannot("redrive"))?;
         let (moved, skipped) = (redriven.moved, redriven.skipped);
-        self.output.print(&json!({ "moved": moved, "skipped": skipped }), |_| {
+        self.output.print(&json::Redriven { moved, skipped }, |_| {
             let to = to.map_or(String::new(), |to| format!(" to queue {to}"));
             format!("redrove {} from queue {}{to}", counted(moved, "message"), self.queue)
         })?;

@@ -1,74 +1,48 @@
-//! The output of `restante queue`. Ids are strings because they exceed JavaScript's safe integer range.
+//! The output of `restante queue`.
 
-use restante_client::{Delivery, QueuedMessage};
-use restante_proto::Name;
+use restante_client::QueuedMessage;
+use restante_http::json;
 use restante_proto::query::{ConsumerInfo, MessageState, QueueInfo, Stats};
 use restante_proto::queue::QueueSettings;
+use restante_proto::{Id, Name};
 use serde::Serialize;
 
-use crate::commands::consume::{self, MessageView};
-use crate::common::output::{exact_duration, grouped};
-use crate::common::settings::{self, RetryView};
-use crate::common::stats;
+use crate::commands::consume::MessageView;
+use crate::common::failure::Failure;
+use crate::common::output::{Output, exact_duration, grouped};
 use crate::common::table::{Align, render};
+use crate::common::{settings, stats};
 
-/// A queue, as printed by `--json`.
-#[derive(Debug, Serialize)]
-pub struct QueueView {
-    name: Name,
-    id: String,
-    paused: bool,
-    lease_ms: u64,
-    grace_ms: u64,
-    #[serde(flatten)]
-    retry: RetryView,
-    ttl_ms: Option<u64>,
-    max_messages: Option<u64>,
-    max_bytes: Option<u64>,
-    overflow: &'static str,
-    stats: Stats,
+pub fn show(queue: &QueueInfo) -> String {
+    stats::describe(&format!("queue {}", title(queue)), &[setting_lines(queue), stats::lines(&queue.stats)].concat())
 }
 
-impl From<QueueInfo> for QueueView {
-    fn from(QueueInfo { name, id, settings, dead_letter_queue, stats }: QueueInfo) -> Self {
-        let QueueSettings { lease_ms, grace_ms, retry, ttl_ms, max_messages, max_bytes, overflow, paused } = settings;
-        let (id, retry, overflow) = (id.to_string(), RetryView::new(&retry, dead_letter_queue), overflow.name());
-        Self { name, id, paused, lease_ms, grace_ms, retry, ttl_ms, max_messages, max_bytes, overflow, stats }
-    }
+pub fn show_settings(queue: &QueueInfo) -> String {
+    stats::describe(&format!("queue {}", title(queue)), &setting_lines(queue))
 }
 
-impl QueueView {
-    pub fn text(&self) -> String {
-        stats::describe(&format!("queue {}", self.title()), &[self.settings(), stats::lines(&self.stats)].concat())
-    }
-
-    pub fn settings_text(&self) -> String {
-        stats::describe(&format!("queue {}", self.title()), &self.settings())
-    }
-
-    fn title(&self) -> String {
-        format!("{}{}", self.name, if self.paused { " (paused)" } else { "" })
-    }
-
-    fn settings(&self) -> Vec<(&'static str, String)> {
-        let limit = settings::limit_text(self.max_messages, self.max_bytes);
-        vec![
-            ("lease", format!("{}, grace period {}", exact_duration(self.lease_ms), exact_duration(self.grace_ms))),
-            ("retries", self.retry.text()),
-            ("TTL", self.ttl_ms.map_or("none".to_owned(), exact_duration)),
-            ("limit", format!("{limit}, then {}", self.overflow)),
-        ]
-    }
+fn title(queue: &QueueInfo) -> String {
+    format!("{}{}", queue.name, if queue.settings.paused { " (paused)" } else { "" })
 }
 
-pub fn list(queues: &[QueueView]) -> String {
+fn setting_lines(queue: &QueueInfo) -> Vec<(&'static str, String)> {
+    let QueueSettings { lease_ms, grace_ms, ttl_ms, max_messages, max_bytes, overflow, .. } = queue.settings;
+    vec![
+        ("lease", format!("{}, grace period {}", exact_duration(lease_ms), exact_duration(grace_ms))),
+        ("retries", settings::retry_text(&queue.settings.retry, &queue.dead_letter_queue)),
+        ("TTL", ttl_ms.map_or("none".to_owned(), exact_duration)),
+        ("limit", format!("{}, then {}", settings::limit_text(max_messages, max_bytes), overflow.name())),
+    ]
+}
+
+pub fn list(queues: &[QueueInfo]) -> String {
     if queues.is_empty() {
         return "no queues; create one with `restante queue create NAME`\n".to_owned();
     }
-    let row = |queue: &QueueView| {
+    let row = |queue: &QueueInfo| {
         let Stats { ready, in_flight, blocked, retrying, delayed, oldest_age_ms, consumers, rates, .. } = queue.stats;
         [
-            queue.title(),
+            title(queue),
             grouped(ready),
             grouped(in_flight),
             grouped(blocked),
@@ -86,30 +60,13 @@ pub fn list(queues: &[QueueView]) -> String {
     render(columns, &queues.iter().map(row).collect::<Vec<_>>())
 }
 
-/// A consumer, as printed by `--json`.
-#[derive(Debug, Serialize)]
-pub struct ConsumerView {
-    id: String,
-    server: Option<Name>,
-    prefetch: u32,
-    in_flight: u64,
-    delivered: u64,
-    stalled_ms: u64,
-}
-
-impl From<ConsumerInfo> for ConsumerView {
-    fn from(ConsumerInfo { id, server, prefetch, in_flight, delivered, stalled_ms }: ConsumerInfo) -> Self {
-        Self { id: id.to_string(), server, prefetch, in_flight, delivered, stalled_ms }
-    }
-}
-
-pub fn consumers(queue: &Name, consumers: &[ConsumerView]) -> String {
+pub fn consumers(queue: &Name, consumers: &[ConsumerInfo]) -> String {
     if consumers.is_empty() {
         return format!("queue {queue} has no consumers\n");
     }
-    let row = |consumer: &ConsumerView| {
+    let row = |consumer: &ConsumerInfo| {
         [
-            consumer.id.clone(),
+            consumer.id.to_string(),
             consumer.server.as_deref().unwrap_or("-").to_owned(),
             grouped(consumer.prefetch.into()),
             grouped(consumer.in_flight),
@@ -128,31 +85,23 @@ pub fn consumers(queue: &Name, consumers: &[ConsumerView]) -> String {
     render(columns, &consumers.iter().map(row).collect::<Vec<_>>())
 }
 
-/// A message in a queue, as printed by `--json`.
+/// A message in a queue, with the `queue_id` that HTTP gives once per page.
 #[derive(Serialize)]
-pub struct Peeked<'a> {
-    queue_id: String,
-    state: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    retry_at: Option<String>,
+struct Peeked {
+    queue_id: Id,
     #[serde(flatten)]
-    message: MessageView<'a>,
+    message: json::QueuedMessage,
 }
 
-impl<'a> Peeked<'a> {
-    pub fn new(QueuedMessage { message, state, bookmark }: &'a QueuedMessage) -> Self {
-        let (state, retry_at) = match state {
-            MessageState::Ready => ("ready", None),
-            MessageState::InFlight => ("in_flight", None),
-            MessageState::Blocked => ("blocked", None),
-            MessageState::Retrying { at } => ("retrying", Some(at.to_string())),
+pub fn print_peeked(QueuedMessage { message, state, bookmark }: &QueuedMessage, output: Output) -> Result<(), Failure> {
+    let view = MessageView::new(message);
+    output.print(&Peeked { queue_id: bookmark.log, message: json::QueuedMessage::new(*state, view.json()) }, |_| {
+        let (state, next) = match state {
+            MessageState::Ready => ("ready", String::new()),
+            MessageState::InFlight => ("in flight", String::new()),
+            MessageState::Blocked => ("blocked", String::new()),
+            MessageState::Retrying { at } => ("retrying", format!("\n        next attempt at {at}")),
         };
-        Self { queue_id: bookmark.log.to_string(), state, retry_at, message: consume::message_view(message) }
-    }
-
-    pub fn text(&self, message: &Delivery) -> String {
-        let (state, summary) = (self.state.replace('_', " "), self.message.summary(message.payload.len()));
-        let next = self.retry_at.as_ref().map_or(String::new(), |at| format!("\n        next attempt at {at}"));
-        format!("{:>6}  {state:<9}  {summary}{}{next}", message.offset.0, self.message.failures())
-    }
+        format!("{:>6}  {state:<9}  {}{}{next}", message.offset.0, view.summary(), view.failures())
+    })
 }

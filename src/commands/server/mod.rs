@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use restante_client::cluster::{ClusterView, ServerState, ServerView};
 use restante_client::{Client, Error};
+use restante_http::json;
 use restante_proto::{ErrorCode, Name, ServerAddress};
 use restante_runtime as runtime;
 use serde::Serialize;
@@ -127,26 +128,6 @@ struct Outcome<'a> {
     state: &'static str,
 }
 
-#[derive(Serialize)]
-struct Servers<'a> {
-    leader: Option<&'a str>,
-    servers: Vec<ListRow<'a>>,
-}
-
-#[derive(Serialize)]
-struct ListRow<'a> {
-    name: &'a str,
-    address: &'a str,
-    role: Option<&'a str>,
-    state: &'static str,
-    voter: bool,
-    drained: bool,
-    ready: Option<bool>,
-    sessions: Option<u64>,
-    lag: Option<u64>,
-    replica_id: Option<u64>,
-}
-
 impl Server {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         // The phrase of `--force` is a confirmation already.
@@ -249,20 +230,7 @@ async fn list(connection: &Connection, output: Output) -> Result<(), Failure> {
         ("CLIENTS", Align::Right),
         ("LAG", Align::Right),
     ];
-    let listed = view.servers.iter().map(|row| ListRow {
-        name: &row.name,
-        address: &row.address,
-        role: row.details.as_ref().map(|own| own.role.as_str()),
-        state: row.state.name(),
-        voter: row.voter,
-        drained: row.drained,
-        ready: row.details.as_ref().map(|own| own.ready),
-        sessions: row.details.as_ref().map(|own| own.sessions),
-        lag: row.lag,
-        replica_id: row.replica_id,
-    });
-    let servers = Servers { leader: view.leader.as_deref(), servers: listed.collect() };
-    output.print(&servers, |_| render(columns, &view.servers.iter().map(row).collect::<Vec<_>>()))
+    output.print(&json::Cluster::from(&view), |_| render(columns, &view.servers.iter().map(row).collect::<Vec<_>>()))
 }
 
 async fn add(connection: &Connection, server: &ServerAddress, wait: bool, output: Output) -> Result<(), Failure> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use restante_client::cluster::{ClusterView, Health};
-use restante_http::ClusterJson;
+use restante_http::json;
 
 use self::text::Layout;
 use crate::common::connection::Connection;
@@ -75,7 +75,7 @@ impl Status {
 
     fn render(&self, view: &ClusterView) -> String {
         match self.output.json {
-            true => output::json(&ClusterJson::from(view)) + "\n",
+            true => output::json(&json::Cluster::from(view)) + "\n",
             false => text::text(view, Layout { is_wide: self.wide, lists_all_events: self.events }),
         }
     }

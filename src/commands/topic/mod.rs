@@ -6,14 +6,13 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use restante_client::{Address, Client, Error, ErrorCode};
-use restante_proto::query::{Answer, Query, Stats, Subscription, TopicDetails};
+use restante_http::json;
+use restante_proto::query::{Answer, Page, Query, Subscription, TopicDetails, TopicLog};
 use restante_proto::retention::{Retention, Start};
 use restante_proto::{Name, Timestamp};
 use restante_runtime as runtime;
-use serde::Serialize;
 use serde_json::json;
 
-use crate::commands::consume::AddressView;
 use crate::commands::queue::suggest_if_queue;
 use crate::commands::scheduled;
 use crate::common::confirm::{self, Confirm, Loss};
@@ -133,31 +132,6 @@ struct Retain {
     confirm: Confirm,
 }
 
-/// A topic, as printed by `--json`.
-#[derive(Serialize)]
-struct TopicView {
-    name: Name,
-    retained: bool,
-    #[serde(flatten)]
-    log: Option<LogView>,
-}
-
-#[derive(Serialize)]
-struct LogView {
-    retention: Retention,
-    first_offset: u64,
-    last_offset: u64,
-    stats: Stats,
-}
-
-#[derive(Serialize)]
-struct TopicRow {
-    name: Name,
-    subscribers: u64,
-    /// The number of retained messages, or `None` if the topic is not retained.
-    retained: Option<u64>,
-}
-
 impl Topic {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         connection.with_client(async |client| self.command.execute(client).await).await
@@ -169,7 +143,8 @@ impl Command {
         match self {
             Self::Create(target @ Target { topic, output }) => {
                 client.topic(topic).create().await.context(target.cannot("create"))?;
-                output.print(&json!({ "action": "created", "topic": topic }), |_| format!("created topic {topic}"))
+                let created = json::CreateTopicResponse { name: topic.to_string(), created: true };
+                output.print(&created, |_| format!("created topic {topic}"))
             }
             Self::Delete { target: target @ Target { topic, output }, confirm } => {
                 let loss = async {
@@ -203,18 +178,15 @@ impl Command {
                 output.print(&done, |_| format!("unsubscribed {name} from {topic}"))
             }
             Self::List { output } => {
-                let rows = client.topics().await?.into_iter();
-                let rows: Vec<_> = rows
-                    .map(|row| TopicRow { name: row.name, subscribers: row.subscribers, retained: row.retained })
-                    .collect();
-                output.print(&json!({ "topics": rows }), |_| list(&rows))
+                let topics = client.topics().await?.into_iter().map(json::Topic::from).collect();
+                output.print(&json::Topics { topics, more: false }, |all| list(&all.topics))
             }
             Self::Subscriptions(target) => {
                 let rows = client.topic(&target.topic).subscriptions().await;
                 print_subscriptions(&rows.context(target.cannot("list the subscriptions of"))?, target.output)
             }
             Self::Retain(retain) => retain.execute(client).await,
-            Self::Show(target) => target.output.print(&target.view(client).await?, TopicView::text),
+            Self::Show(target) => target.output.print(&target.info(client).await?, show),
             Self::Read(read) => read.execute(client).await,
             Self::Purge { target: target @ Target { topic, output }, confirm } => {
                 confirm.dropping(format!("purging topic {topic}"), target.all_retained(client)).await?;
@@ -230,15 +202,15 @@ impl Target {
         format!("cannot {verb} topic {}", self.topic)
     }
 
-    async fn view(&self, client: &Client) -> Result<TopicView, Failure> {
-        Ok(client.topic(&self.topic).info().await.context(self.cannot("read"))?.into())
+    async fn info(&self, client: &Client) -> Result<TopicDetails, Failure> {
+        client.topic(&self.topic).info().await.context(self.cannot("read"))
     }
 
     /// The topic's log, or `None` if the topic is missing or not retained.
-    async fn log(&self, client: &Client) -> Result<Option<LogView>, Failure> {
+    async fn log(&self, client: &Client) -> Result<Option<TopicLog>, Failure> {
         match client.topic(&self.topic).info().await {
             Err(Error::Rejected(ErrorCode::NoSuchTopic)) => Ok(None),
-            details => Ok(TopicView::from(details.context(self.cannot("read"))?).log),
+            details => Ok(details.context(self.cannot("read"))?.log),
         }
     }
 
@@ -272,38 +244,36 @@ impl Retain {
             last_per_key: self.last_per_key.unwrap_or(old.last_per_key),
         };
         if let Some(log) = &log {
-            let loss = async { Ok(log.loss(client, topic, retention).await) };
+            let loss = async { Ok(loss(log, client, topic, retention).await) };
             self.confirm.dropping(format!("changing the retention of topic {topic}"), loss).await?;
         }
         client.topic(topic).retain(retention).await.context(target.cannot("retain"))?;
-        output.print(&target.view(client).await?, TopicView::title)
+        output.print(&target.info(client).await?, title)
     }
 }
 
-impl LogView {
-    /// What this log of `topic` loses when its retention changes to `new`.
-    async fn loss(&self, client: &Client, topic: &Name, new: Retention) -> Loss {
-        let (old, stats, mut loss) = (self.retention, &self.stats, Loss::default());
-        if (new.max_messages, new.max_bytes) != (old.max_messages, old.max_bytes) {
-            loss = Loss::beyond(stats, confirm::limit(client, new.max_messages, new.max_bytes).await);
-        }
-        if let Some(age) =
-            new.max_age_ms.filter(|age| new.max_age_ms != old.max_age_ms && stats.oldest_age_ms >= Some(*age))
-        {
-            let cutoff = Timestamp(runtime::unix_millis().saturating_sub(age));
-            let before = offset_before(client, topic, Start::Time(cutoff)).await;
-            let expired = before.map(|last| (last + 1).saturating_sub(self.first_offset));
-            loss = loss.max(match expired {
-                // Replaced messages leave gaps in the offsets.
-                Some(expired) if !old.last_per_key => Loss::exactly(expired.min(stats.ready)),
-                _ => Loss::up_to(expired.unwrap_or(u64::MAX).min(stats.ready)),
-            });
-        }
-        if new.last_per_key && !old.last_per_key {
-            loss = loss.max(Loss::up_to(stats.ready.saturating_sub(1)));
-        }
-        loss
+/// What the `log` of `topic` loses when its retention changes to `new`.
+async fn loss(log: &TopicLog, client: &Client, topic: &Name, new: Retention) -> Loss {
+    let (old, stats, mut loss) = (log.retention, &log.stats, Loss::default());
+    if (new.max_messages, new.max_bytes) != (old.max_messages, old.max_bytes) {
+        loss = Loss::beyond(stats, confirm::limit(client, new.max_messages, new.max_bytes).await);
     }
+    if let Some(age) =
+        new.max_age_ms.filter(|age| new.max_age_ms != old.max_age_ms && stats.oldest_age_ms >= Some(*age))
+    {
+        let cutoff = Timestamp(runtime::unix_millis().saturating_sub(age));
+        let before = offset_before(client, topic, Start::Time(cutoff)).await;
+        let expired = before.map(|last| (last + 1).saturating_sub(log.first.0));
+        loss = loss.max(match expired {
+            // Replaced messages leave gaps in the offsets.
+            Some(expired) if !old.last_per_key => Loss::exactly(expired.min(stats.ready)),
+            _ => Loss::up_to(expired.unwrap_or(u64::MAX).min(stats.ready)),
+        });
+    }
+    if new.last_per_key && !old.last_per_key {
+        loss = loss.max(Loss::up_to(stats.ready.saturating_sub(1)));
+    }
+    loss
 }
 
 /// The offset after which a read of `topic` from `start` begins, or `None` if that read fails.
@@ -317,61 +287,44 @@ pub async fn offset_before(client: &Client, topic: &Name, start: Start) -> Optio
     }
 }
 
-impl From<TopicDetails> for TopicView {
-    fn from(TopicDetails { name, log }: TopicDetails) -> Self {
-        let log = log.map(|log| LogView {
-            retention: log.retention,
-            first_offset: log.first.0,
-            last_offset: log.end.0,
-            stats: log.stats,
-        });
-        Self { name, retained: log.is_some(), log }
-    }
+fn title(topic: &TopicDetails) -> String {
+    let Some(TopicLog { retention, .. }) = &topic.log else { return format!("topic {} is not retained", topic.name) };
+    let which = if retention.last_per_key { "the last message of each key" } else { "its messages" };
+    let age = retention.max_age_ms.map_or(String::new(), |age| format!(" for {}", exact_duration(age)));
+    let limit = settings::limit_text(retention.max_messages, retention.max_bytes);
+    format!("topic {} retains {which}{age}, up to {limit}", topic.name)
 }
 
-impl TopicView {
-    fn title(&self) -> String {
-        let Some(LogView { retention, .. }) = &self.log else { return format!("topic {} is not retained", self.name) };
-        let which = if retention.last_per_key { "the last message of each key" } else { "its messages" };
-        let age = retention.max_age_ms.map_or(String::new(), |age| format!(" for {}", exact_duration(age)));
-        let limit = settings::limit_text(retention.max_messages, retention.max_bytes);
-        format!("topic {} retains {which}{age}, up to {limit}", self.name)
-    }
-
-    fn text(&self) -> String {
-        let Some(LogView { first_offset, last_offset, stats, .. }) = &self.log else { return self.title() };
-        let offsets = match stats.ready {
-            0 => format!("the next is {}", grouped(*first_offset)),
-            _ => format!("{} to {}", grouped(*first_offset), grouped(*last_offset)),
-        };
-        let lines = [
-            ("messages", grouped(stats.ready)),
-            ("offsets", offsets),
-            ("size", human_size(stats.bytes)),
-            ("oldest", stats::age(stats.oldest_age_ms)),
-            ("rate", format!("{}/s received", stats::per_second(stats.rates.received_per_minute))),
-            ("totals", stats::totals(&stats.counters)),
-        ];
-        stats::describe(&self.title(), &lines)
-    }
+fn show(topic: &TopicDetails) -> String {
+    let Some(TopicLog { first, end, stats, .. }) = &topic.log else { return title(topic) };
+    let offsets = match stats.ready {
+        0 => format!("the next is {}", grouped(first.0)),
+        _ => format!("{} to {}", grouped(first.0), grouped(end.0)),
+    };
+    let lines = [
+        ("messages", grouped(stats.ready)),
+        ("offsets", offsets),
+        ("size", human_size(stats.bytes)),
+        ("oldest", stats::age(stats.oldest_age_ms)),
+        ("rate", format!("{}/s received", stats::per_second(stats.rates.received_per_minute))),
+        ("totals", stats::totals(&stats.counters)),
+    ];
+    stats::describe(&title(topic), &lines)
 }
 
-fn list(topics: &[TopicRow]) -> String {
+fn list(topics: &[json::Topic]) -> String {
     if topics.is_empty() {
         return "no topics; subscribing to one or retaining it creates it\n".to_owned();
     }
     let row =
-        |row: &TopicRow| [row.name.to_string(), grouped(row.subscribers), row.retained.map_or("-".to_owned(), grouped)];
+        |row: &json::Topic| [row.name.clone(), grouped(row.subscribers), row.retained.map_or("-".to_owned(), grouped)];
     let columns = [("TOPIC", Align::Left), ("SUBSCRIBERS", Align::Right), ("RETAINED", Align::Right)];
     render(columns, &topics.iter().map(row).collect::<Vec<_>>())
 }
 
 /// Prints the subscriptions of a topic, an inbox or a queue.
 pub fn print_subscriptions(subscriptions: &[Subscription], output: Output) -> Result<(), Failure> {
-    let rows = subscriptions.iter().map(|row| {
-        json!({ "subscriber": AddressView::from(&row.subscriber), "topic": row.filter, "when_full": row.when_full.name(), "suspended": row.suspended })
-    });
-    output.print(&json!({ "subscriptions": rows.collect::<Vec<_>>() }), |_| {
+    output.print(&json::SubscriptionPage::from(Page { items: subscriptions.to_vec(), more: false }), |_| {
         if subscriptions.is_empty() {
             return "no subscriptions".to_owned();
         }
@@ -390,7 +343,7 @@ mod tests {
 
     #[test]
     fn formats_empty_and_non_empty_lists() {
-        let rows = [TopicRow { name: Name::topic("orders.new").unwrap(), subscribers: 10_000, retained: None }];
+        let rows = [json::Topic { name: "orders.new".to_owned(), subscribers: 10_000, retained: None }];
         assert_eq!(list(&rows), "TOPIC       SUBSCRIBERS  RETAINED\norders.new       10,000         -\n");
         assert!(list(&[]).contains("no topics"));
     }

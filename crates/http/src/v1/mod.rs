@@ -16,6 +16,15 @@ mod routes;
 mod strict;
 
 pub(crate) use self::middleware::with_middleware;
-pub use self::model::cluster::Cluster;
 pub use self::routes::OPENAPI_DOCUMENT;
 pub(crate) use self::routes::routes;
+
+/// The responses that the CLI prints with `--json`, apart from those that are types of [`restante_proto`].
+pub mod json {
+    pub use super::model::access::{CreatedToken, Namespaces, PermissionCheck, Roles, Token, Tokens, Users};
+    pub use super::model::cluster::Cluster;
+    pub use super::model::{
+        Change, Client, Clients, CreateTopicResponse, Cursor, Cursors, DeliveryOutcome, Message, PublishAck,
+        QueueConsumers, QueuedMessage, Queues, Redriven, Removed, ScheduledMessage, SubscriptionPage, Topic, Topics,
+    };
+}

@@ -51,6 +51,8 @@ pub struct Client {
     pub backlog: u64,
     /// Size of those messages in bytes.
     pub backlog_bytes: u64,
+    /// Number of producers that it has open.
+    pub producers: u32,
 }
 
 /// A page of clients.
@@ -159,12 +161,18 @@ pub struct Message {
 }
 
 impl Message {
+    /// Converts a delivery and its encoded content.
     pub fn new(delivery: &Delivery, content: &Bytes) -> Self {
         // Content is validated on admission, so decoding does not fail in practice.
         let (headers, body) = decode_content(content).unwrap_or_else(|_| (Vec::new(), content.clone()));
+        Self::decoded(delivery, headers, &body)
+    }
+
+    /// Converts a delivery whose content is already decoded.
+    pub fn decoded(delivery: &Delivery, headers: Headers, body: &[u8]) -> Self {
         let is_message = delivery.receipt.is_none();
-        let text = std::str::from_utf8(&body).ok().filter(|_| is_message).map(str::to_owned);
-        let base64 = (is_message && text.is_none()).then(|| STANDARD.encode(&body));
+        let text = std::str::from_utf8(body).ok().filter(|_| is_message).map(str::to_owned);
+        let base64 = (is_message && text.is_none()).then(|| STANDARD.encode(body));
         let content_type = headers.iter().find(|(name, _)| name.eq_ignore_ascii_case(CONTENT_TYPE));
         let json = text.as_deref().filter(|_| content_type.is_some_and(|(_, kind)| is_json(kind))).and_then(embeddable);
         let history = delivery.history.as_deref();
@@ -316,6 +324,7 @@ pub struct AttachResponse {
 }
 
 impl Client {
+    /// Converts a client. `now` relates the cluster's elapsed time to UTC.
     pub fn new(row: ClientInfo, now: Stamp) -> Self {
         Self {
             name: row.name.to_string(),
@@ -325,6 +334,7 @@ impl Client {
             last_seen: instant(row.last_seen, now),
             backlog: row.backlog,
             backlog_bytes: row.backlog_bytes,
+            producers: row.producers,
         }
     }
 }

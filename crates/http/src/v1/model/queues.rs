@@ -153,11 +153,13 @@ pub struct QueuedMessage {
     #[cfg_attr(test, schema(format = DateTime))]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_at: Option<String>,
+    /// The message.
     #[serde(flatten)]
     pub message: Message,
 }
 
 impl QueuedMessage {
+    /// Adds its state to a message.
     pub fn new(state: query::MessageState, message: Message) -> Self {
         let (state, retry_at) = match state {
             query::MessageState::Ready => (MessageState::Ready, None),

@@ -116,6 +116,7 @@ impl InboxSettingsRequest {
 }
 
 impl InboxSettingsResponse {
+    /// Converts the settings of an inbox that currently retains `retained` messages.
     pub fn new(settings: InboxSettings, retained: u64) -> Self {
         let InboxSettings { overflow, retain_messages, retain_ms, max_bytes } = settings;
         Self { overflow, retain_messages, retain_ms, max_bytes, retained }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use restante_proto::client::TopicInfo;
 use restante_proto::sharing::{self, Address, Recipients, WhenFull};
 use restante_proto::{NameKind, limits, query};
 use serde::{Deserialize, Serialize};
@@ -162,6 +163,12 @@ pub struct Topic {
     /// Number of retained messages, if the topic is retained.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retained: Option<u64>,
+}
+
+impl From<TopicInfo> for Topic {
+    fn from(TopicInfo { name, subscribers, retained }: TopicInfo) -> Self {
+        Self { name: name.to_string(), subscribers, retained }
+    }
 }
 
 /// A page of topics.

@@ -58,7 +58,7 @@ pub(super) async fn set(
     Ok(Reply::json(StatusCode::OK, &InboxSettingsResponse::new(inbox.settings, inbox.retained)))
 }
 
-/// Returns an inbox's statistics and retry policy.
+/// Returns an inbox's statistics, settings and retry policy.
 #[cfg_attr(test, utoipa::path(
     get, path = "/v1/clients/{name}/inbox/stats", tag = "inbox", operation_id = "getInboxStats",
     params(("name" = String, Path, description = "The client's name.", pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]+$", min_length = 1, max_length = 255)),

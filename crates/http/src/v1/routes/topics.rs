@@ -37,10 +37,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
     let after = query.name("after")?;
     let limit = query.limit()? as u32;
     let query::Page { items: rows, more } = ask!(session, Topics, query::Query::Topics { after, limit })?;
-    let topics = rows
-        .into_iter()
-        .map(|row| Topic { name: row.name.to_string(), subscribers: row.subscribers, retained: row.retained })
-        .collect();
+    let topics = rows.into_iter().map(Topic::from).collect();
     Ok(Reply::json(StatusCode::OK, &Topics { topics, more }))
 }
 
