@@ -102,7 +102,7 @@ impl Command {
             let (changes, cannot) = (changes.given(), "cannot change the quotas");
             changes.iter().try_for_each(|change| change.check()).map_err(Error::Rejected).context(cannot)?;
             let loss = async { loss(client, &changes).await.map_err(explain).context(cannot) };
-            confirm.dropping("lowering the quota of retained topics and drop-oldest queues", loss).await?;
+            confirm.dropping("lowering the quota of retained topics and drop-oldest queues".to_owned(), loss).await?;
             client.admin().update_quotas(&changes).await.map_err(explain).context(cannot)?;
         }
         let quotas = client.admin().quotas().await.map_err(explain).context("cannot read the quotas")?;

@@ -12,6 +12,9 @@ use restante_runtime as runtime;
 use crate::common::failure::{Exit, Failure};
 use crate::common::output::counted;
 
+/// A future that is boxed, so that the code around it is not compiled again for every command.
+type Pending<'a, T> = futures::future::LocalBoxFuture<'a, Result<T, Failure>>;
+
 /// The `--yes` flag of destructive commands.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct Confirm {
@@ -22,24 +25,31 @@ pub struct Confirm {
 
 impl Confirm {
     /// Asks whether `action` may drop the messages that `loss` counts, unless there are none or `--yes` was given.
-    pub async fn dropping(
+    pub fn dropping<'a>(
         self,
-        action: impl fmt::Display,
-        loss: impl Future<Output = Result<Loss, Failure>>,
-    ) -> Result<(), Failure> {
+        action: String,
+        loss: impl Future<Output = Result<Loss, Failure>> + 'a,
+    ) -> Pending<'a, ()> {
+        self.ask_about_loss(action, Box::pin(loss))
+    }
+
+    fn ask_about_loss(self, action: String, loss: Pending<'_, Loss>) -> Pending<'_, ()> {
         self.ask(action, async {
             Ok(Some(loss.await?).filter(|loss| loss.count > 0).map(|loss| format!("drop {loss}")))
         })
-        .await
     }
 
     /// Asks whether `action`, such as "purging queue jobs", may have `effect`, such as "drop 3 messages". With `--yes`,
     /// `effect` is not computed, so that the command needs no permission to read.
-    pub async fn ask(
+    pub fn ask<'a>(
         self,
-        action: impl fmt::Display,
-        effect: impl Future<Output = Result<Option<String>, Failure>>,
-    ) -> Result<(), Failure> {
+        action: String,
+        effect: impl Future<Output = Result<Option<String>, Failure>> + 'a,
+    ) -> Pending<'a, ()> {
+        Box::pin(self.prompt(action, Box::pin(effect)))
+    }
+
+    async fn prompt(self, action: String, effect: Pending<'_, Option<String>>) -> Result<(), Failure> {
         if self.yes {
             return Ok(());
         }
