@@ -20,6 +20,7 @@ use restante_proto::command::{self, Command};
 use restante_proto::consumer::{Attach, Attached};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{Answer, Page, Query};
 use restante_proto::sharing::Target;
 use restante_proto::{
@@ -199,29 +200,35 @@ impl Session {
         let state = Rc::clone(&self.state);
         let state = &mut *state.borrow_mut();
         match command {
-            Command::Register { request_id, name, .. } => {
+            Command::Operate { request_id, operation: Operation::Register { name, .. } } => {
                 state.last_id += 1;
                 let id = state.last_id;
-                state.inboxes.insert((*name).to_owned(), Inbox { id, epoch: 0, last: 0, consumer: None });
-                self.reply(&Reply::Registered { request_id: *request_id, registration: Id(id) });
+                state.inboxes.insert(name.to_string(), Inbox { id, epoch: 0, last: 0, consumer: None });
+                self.reply(&Reply::Operated {
+                    request_id: *request_id,
+                    outcome: Outcome::Registered { registration: Id(id) },
+                });
             }
-            Command::Deregister { request_id, name, .. } => {
-                state.inboxes.remove(*name);
-                self.reply(&Reply::Deregistered { request_id: *request_id });
+            Command::Operate { request_id, operation: Operation::Deregister { name, .. } } => {
+                state.inboxes.remove(name.as_str());
+                self.reply(&Reply::Operated { request_id: *request_id, outcome: Outcome::Done });
             }
-            Command::OpenProducer { request_id, name } => {
-                let Some(inbox) = state.inboxes.get(*name) else {
+            Command::Operate { request_id, operation: Operation::OpenProducer { name } } => {
+                let Some(inbox) = state.inboxes.get(&**name) else {
                     self.reject(*request_id, ErrorCode::NotRegistered);
                     return Some(());
                 };
                 state.last_id += 1;
                 state.producers.insert(state.last_id, Name::new(name).ok()?);
                 let (producer, registration) = (Id(state.last_id), Id(inbox.id));
-                self.reply(&Reply::ProducerOpened { request_id: *request_id, producer, registration });
+                self.reply(&Reply::Operated {
+                    request_id: *request_id,
+                    outcome: Outcome::ProducerOpened { producer, registration },
+                });
             }
-            Command::CloseProducer { request_id, producer } => {
+            Command::Operate { request_id, operation: Operation::CloseProducer { producer } } => {
                 state.producers.remove(&producer.0);
-                self.reply(&Reply::ProducerClosed { request_id: *request_id });
+                self.reply(&Reply::Operated { request_id: *request_id, outcome: Outcome::Done });
             }
             Command::Send { producer, sequence, to, .. } => {
                 self.send(state, *producer, *sequence, to, &[content.len() as u32], content)?;

@@ -14,6 +14,7 @@ use restante_proto::client::{Delivery, OutcomeRun, REPLY_KIND, Reply};
 use restante_proto::command::{self, Command};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
+use restante_proto::operation::Outcome;
 use restante_proto::{
     CLIENT_MAGIC, ClusterId, Epoch, Id, Name, Offset, RequestId, SendOutcome, Sequence, ServerAddress, Timestamp,
 };
@@ -98,7 +99,10 @@ fn sends_and_publish_acks(bencher: Bencher<'_, '_>) {
     let opened = || {
         attached(
             |session| session.open_producer(NOW, &name("sender-1"), 1),
-            |request_id| Reply::ProducerOpened { request_id, producer: Id(1 << 16), registration: Id(2 << 16) },
+            |request_id| Reply::Operated {
+                request_id,
+                outcome: Outcome::ProducerOpened { producer: Id(1 << 16), registration: Id(2 << 16) },
+            },
         )
     };
     let (to, message) = (name("recipient-1"), Message::from("x".repeat(256)));

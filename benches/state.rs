@@ -7,8 +7,9 @@ use divan::counter::ItemsCount;
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, Attached, Link};
+use restante_proto::operation::Outcome;
 use restante_proto::sharing::Target;
-use restante_proto::{Epoch, Offset, Origin, ProducerId, Quotas, RegistrationId, Sequence, Time};
+use restante_proto::{Epoch, Offset, Origin, ProducerId, Quotas, RegistrationId, Sequence, Time, samples};
 use restante_state::{Effect, Response, StateMachine};
 
 const RECIPIENTS: u64 = 64;
@@ -51,6 +52,7 @@ impl Writer {
             sequence: self.index,
             bytes: frames.len() as u32,
             commands: self.commands as u32,
+            formed_at: Some(Time(u64::MAX)),
         };
         self.commands = 0;
         self.entries.push((self.index, encode_entry(Time(self.index), &[Batch { header, frames }])));
@@ -62,12 +64,12 @@ fn ready() -> (StateMachine, ProducerId, Vec<RegistrationId>) {
     let mut state = StateMachine::new();
     let mut writer = Writer::after(&state);
     let quotas = Quotas { producer_max_in_flight: u32::MAX, ..Quotas::default() };
-    writer.put(&Command::SetQuotas(quotas), b"");
-    writer.put(&Command::Register { request_id: 1, name: "sender", server: "a" }, b"");
-    writer.put(&Command::OpenProducer { request_id: 2, name: "sender" }, b"");
+    writer.put(&samples::set_quotas(0, quotas), b"");
+    writer.put(&samples::register(1, "sender", "a"), b"");
+    writer.put(&samples::open_producer(2, "sender"), b"");
     for recipient in 0..RECIPIENTS {
         let (name, request_id) = (format!("recipient-{recipient}"), 10 + u128::from(recipient));
-        writer.put(&Command::Register { request_id, name: &name, server: "a" }, b"");
+        writer.put(&samples::register(request_id, &name, "a"), b"");
         let prefetch = 1024;
         let attach = Attach::inbox(request_id, &name, "a", prefetch).at(Epoch(0));
         writer.put(&attach, b"");
@@ -77,7 +79,9 @@ fn ready() -> (StateMachine, ProducerId, Vec<RegistrationId>) {
     let mut registrations = Vec::new();
     for (index, entry) in writer.entries {
         let mut collect = |effect: Effect<'_>| match effect {
-            Effect::Responded { response: Response::ProducerOpened { producer, .. }, .. } => opened = Some(producer),
+            Effect::Responded { response: Response::Operated(Outcome::ProducerOpened { producer, .. }), .. } => {
+                opened = Some(producer)
+            }
             Effect::Responded {
                 response: Response::Attached(Attached { link: Link { consumer: registration, .. }, .. }),
                 ..

@@ -38,6 +38,7 @@ fn batches(frames: &Bytes) -> Vec<Batch> {
         sequence: 1,
         bytes: frames.len() as u32,
         commands: SENDS as u32,
+        formed_at: Some(Time(u64::MAX)),
     };
     vec![Batch { header, frames: frames.clone() }]
 }

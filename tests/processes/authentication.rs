@@ -12,7 +12,7 @@ use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, Identity, 
 use restante_proto::auth::{AuthFailure, Credentials, Secret};
 use restante_proto::client::{Reply, Request, StatusDetail};
 use restante_proto::command::Command;
-use restante_proto::operation::Operation;
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{Answer, Query};
 use restante_proto::{CLIENT_MAGIC, CLIENT_VERSIONS, ErrorCode, Name, RequestId, Timestamp, limits};
 use serde_json::{Value, json};
@@ -139,7 +139,10 @@ impl User {
             let (user, token, description) = (name(user), secret.clone(), String::new());
             raw.request(&Request::CreateToken { request_id, user, token, description, expires_at });
         });
-        assert!(matches!(reply, Ok(Reply::TokenCreated { id, .. }) if id == hash_token(&secret).id()), "{reply:?}");
+        assert!(
+            matches!(reply, Ok(Reply::Operated { outcome: Outcome::TokenCreated(id), .. }) if id == hash_token(&secret).id()),
+            "{reply:?}"
+        );
         secret
     }
 

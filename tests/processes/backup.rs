@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use restante_client::{BackupError, Client, ClientSettings, Delivery, Error, Producer};
 use restante_proto::client::{Reply, SendFailure};
-use restante_proto::command::Command;
-use restante_proto::{ErrorCode, Offset, ProducerId, RequestId, SendOutcome, Sequence};
+use restante_proto::operation::Outcome;
+use restante_proto::{ErrorCode, Offset, ProducerId, RequestId, SendOutcome, Sequence, samples};
 use restante_runtime::RealDisk;
 use restante_storage::RestoreGuard;
 
@@ -65,9 +65,11 @@ fn restore(cluster: &Cluster, file: &Path) -> String {
 }
 
 fn open_producer(raw: &mut Raw, request_id: RequestId, who: &str) -> ProducerId {
-    raw.command(&Command::OpenProducer { request_id, name: who }, &[]);
+    raw.command(&samples::open_producer(request_id, who), &[]);
     raw.until("a producer", |reply, _| match reply {
-        Reply::ProducerOpened { request_id: n, producer, .. } if *n == request_id => Some(*producer),
+        Reply::Operated { request_id: n, outcome: Outcome::ProducerOpened { producer, .. } } if *n == request_id => {
+            Some(*producer)
+        }
         _ => None,
     })
 }

@@ -7,7 +7,9 @@ use bytes::BytesMut;
 use restante_proto::batch::BatchHeader;
 use restante_proto::command::{self, Command};
 use restante_proto::peer::{self, Hello, HelloReply, PeerRejection, Purpose};
-use restante_proto::{ClusterId, FeatureLevel, Origin, PEER_MAGIC, PEER_VERSIONS, Scope, VersionRange, frame, limits};
+use restante_proto::{
+    ClusterId, FeatureLevel, Origin, PEER_MAGIC, PEER_VERSIONS, Scope, Time, VersionRange, frame, limits,
+};
 use serde_json::json;
 
 use crate::http_api::{call, expect_status, ready_cluster};
@@ -105,7 +107,14 @@ impl Peer {
         let (mut peer, reply) = Self::greet(cluster, PEER_VERSIONS, 0);
         assert_eq!(reply, HelloReply::Welcome { versions: PEER_VERSIONS });
         let origin = Origin { replica_id: 1, boot: 1000 };
-        let header = BatchHeader { scope, origin, sequence: 1, bytes: frames.len() as u32, commands: 2 };
+        let header = BatchHeader {
+            scope,
+            origin,
+            sequence: 1,
+            bytes: frames.len() as u32,
+            commands: 2,
+            formed_at: Some(Time(u64::MAX)),
+        };
         let mut bytes = BytesMut::new();
         frame::put(&mut bytes, peer::FORWARD, &header, frames);
         peer.0.write_all(&bytes).unwrap();

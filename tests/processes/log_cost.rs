@@ -8,7 +8,7 @@ use restante_client::{Cursor, InboxSettings, Offset};
 use restante_proto::client::{REQUEST_KIND, Reply, Request};
 use restante_proto::command::Command;
 use restante_proto::query::Query;
-use restante_proto::{Id, frame};
+use restante_proto::{Id, frame, samples};
 use serde_json::json;
 
 use crate::http_api::{call, expect_status, message, ready_cluster};
@@ -74,7 +74,7 @@ fn pipelined_read_sees_the_commands_before_it() {
         let (client, mut frames) = (name(&format!("client{index}")), BytesMut::new());
         let inbox = |request_id| Request::Query { request_id, query: Query::Inbox(client.clone()), wait_ms: 0 };
         frame::put(&mut frames, REQUEST_KIND, &inbox(1), &[]);
-        Command::Register { request_id: 2, name: &client, server: &cluster.name(index) }.put(&mut frames, &[]);
+        samples::register(10 + index as u128, &client, &cluster.name(index)).put(&mut frames, &[]);
         frame::put(&mut frames, REQUEST_KIND, &inbox(3), &[]);
         let mut raw = Raw::welcome(address);
         raw.write(&frames);

@@ -8,6 +8,7 @@ use restante_proto::client::{DeliveryRun, REQUEST_KIND, Reply, Request, SendFail
 use restante_proto::command::{self, Command, Headers};
 use restante_proto::consumer::Attach;
 use restante_proto::limits;
+use restante_proto::operation::Operation;
 use restante_proto::{
     CLIENT_MAGIC, CLIENT_VERSIONS, ClusterId, Epoch, ErrorCode, Offset, PEER_MAGIC, ProducerId, SendOutcome,
     SendRejection, Sequence, frame,
@@ -99,7 +100,7 @@ async fn malformed_frames_are_rejected_without_affecting_other_clients() {
     let send =
         Command::Send { producer: ProducerId::default(), sequence: Sequence(1), confirmed: Sequence(0), to: "bob" };
     let long = command::encode_content(&Headers::new(), &vec![0; limits::PAYLOAD_BYTES_MAX + 1]);
-    let bad_name = Command::OpenProducer { request_id: 1, name: "no\tname" };
+    let bad_name = Command::Receive { request_id: 1, queue: "no\tname", max_messages: 1, max_bytes: 1, lease_ms: None };
     let mut request = BytesMut::new();
     let hello = Request::Hello {
         versions: CLIENT_VERSIONS,
@@ -122,7 +123,7 @@ async fn malformed_frames_are_rejected_without_affecting_other_clients() {
         ("a bad name", command(&bad_name, &[])),
         (
             "bytes behind a command",
-            command(&Command::CloseProducer { request_id: 1, producer: ProducerId::default() }, b"x"),
+            command(&Operation::CloseProducer { producer: ProducerId::default() }.command(1), b"x"),
         ),
         ("a command of servers only", command(&Command::Tick, &[])),
         ("a server's join command", command(&Command::Join { server: "a", address: "x:1", disk: 1 }, &[])),
@@ -286,7 +287,7 @@ async fn sequence_gaps_duplicates_and_conflicts_are_detected() {
     raw.send(producer, 1, "bob", b"one");
     assert_eq!(answer(&mut raw), Err((1, SendFailure::AlreadyConfirmed)));
     let request_id = raw.request_id();
-    raw.command(&Command::CloseProducer { request_id, producer }, &[]);
+    raw.command(&Operation::CloseProducer { producer }.command(request_id), &[]);
     raw.send(producer, 3, "bob", b"three");
     assert_eq!(answer(&mut raw), Err((3, SendFailure::ProducerClosed)));
     assert_eq!(backlog(&observer, "bob").await, 2);

@@ -82,7 +82,6 @@ pub use auth::jwt::{JwtClaims, JwtKeys, JwtSettings};
 pub use auth::settings::{AuthSettings, PasswordCost};
 pub use auth::{Presented, hash_token};
 pub use backup::export::BackupReader;
-pub use cluster::admin::AdminRequest;
 pub use config::batch_limits::{BatchLimits, PoolSizes};
 pub use config::mqtt::MqttSettings;
 pub use config::proxy::{AllowLists, AllowedHosts, AllowedOrigins, BasePath, ProxySettingError, TrustedProxies};

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::frame;
 use super::time::Stamp;
-use super::types::{Origin, Scope};
+use super::types::{Origin, Scope, Time};
 
 /// The header of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,10 +37,16 @@ pub struct BatchHeader {
     pub bytes: u32,
     /// Number of ids that the commands take. See [`crate::command::Command::id_count`].
     pub commands: u32,
+    /// The time of the origin's state when it started the batch, or `None` once it has abandoned the batch's requests.
+    ///
+    /// The batch is **stale** if it was abandoned, or if the request table has since forgotten a result that one of its
+    /// requests may have. Its commands that [expire](crate::command::Command::expires) then do nothing, and are rejected
+    /// with [`NoLeader`](crate::ErrorCode::NoLeader), so that a caller that still waits repeats them.
+    pub formed_at: Option<Time>,
 }
 
 /// Smallest encoded [`BatchHeader`]: one byte per varint.
-const BATCH_HEADER_BYTES_MIN: usize = 7;
+const BATCH_HEADER_BYTES_MIN: usize = 8;
 
 /// A batch: its header and its command frames.
 #[derive(Debug, Clone, PartialEq, Eq)]

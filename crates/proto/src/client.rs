@@ -8,21 +8,20 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::auth::{Credentials, Secret, TokenId};
+use super::auth::{Credentials, Secret};
 use super::cluster::ClusterView;
 use super::consumer::{Attached, Link};
 use super::frame;
-use super::operation::Outcome;
+use super::operation::{MembershipChange, Outcome};
 use super::query::{Answer, Query};
 use super::queue::{History, LeaseStatus, Tags};
-use super::quota::ClusterQuota;
 use super::session::Copied;
 use super::sharing::{DeliveryOutcome, DeliveryReceipt};
 pub use super::status::{DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, ServerInfo, Status, StatusDetail};
 use super::time::Timestamp;
 use super::types::{
-    ClusterId, ConsumerId, Epoch, ErrorCode, Id, InboxQuota, MessageId, Name, Offset, ProducerId, RegistrationId,
-    RequestId, SendOutcome, Sequence, ServerAddress, Tag, Time,
+    ClusterId, ConsumerId, Epoch, ErrorCode, Id, MessageId, Name, Offset, ProducerId, RegistrationId, RequestId,
+    SendOutcome, Sequence, ServerAddress, Tag, Time,
 };
 use super::version::{VersionRange, has_variant};
 
@@ -58,24 +57,14 @@ pub enum Request {
     },
     /// Closes the session gracefully.
     Goodbye,
-    /// Adds a server to the cluster. Answered with [`Reply::Done`] once the change is durable. The server can then join
-    /// with an empty data directory.
-    AddServer {
+    /// Changes the cluster's servers. Answered with [`Reply::Operated`] once the change has taken effect.
+    ChangeMembership {
         /// Identifies the request.
         request_id: RequestId,
-        /// The new server's name and address.
-        server: ServerAddress,
+        /// The change.
+        change: MembershipChange,
     },
-    /// Removes a server. Answered with [`Reply::Done`] once it has left the Raft membership.
-    RemoveServer {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The server to remove.
-        server: Name,
-        /// Remove it even if the remaining servers might lack a quorum.
-        force: bool,
-    },
-    /// Transfers leadership. Answered with [`Reply::Done`] once the target leads.
+    /// Transfers leadership. Answered with [`Reply::Operated`] once the target leads.
     TransferLeadership {
         /// Identifies the request.
         request_id: RequestId,
@@ -97,25 +86,8 @@ pub enum Request {
         /// Byte offset at which the previous part ended.
         offset: u64,
     },
-    /// Drains or undrains a server. A drained server still votes, but serves no clients and does not lead. Answered
-    /// with [`Reply::Done`] once the change is durable and a drained server has given up leadership.
-    SetDrained {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The server to change.
-        server: Name,
-        /// `true` to drain, `false` to undrain.
-        drained: bool,
-    },
     /// Forwards lingering acks immediately, because the client is waiting for them. Has no reply.
     Flush,
-    /// Changes the cluster's limits for inboxes. Answered with [`Reply::Done`].
-    SetInboxQuota {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The new limits.
-        quota: InboxQuota,
-    },
     /// Reads the state. Linearizable. Answered with [`Reply::Answer`].
     Query {
         /// Identifies the request.
@@ -126,7 +98,7 @@ pub enum Request {
         /// at [`crate::limits::READ_WAIT_MAX`].
         wait_ms: u32,
     },
-    /// Sets or removes a user's password. Answered with [`Reply::Done`].
+    /// Sets or removes a user's password. Answered with [`Reply::Operated`].
     SetPassword {
         /// Identifies the request.
         request_id: RequestId,
@@ -136,7 +108,7 @@ pub enum Request {
         password: Option<Secret>,
     },
     /// Stores an API token. The client generates it, so that a retry cannot create a second one. Answered with
-    /// [`Reply::TokenCreated`].
+    /// [`Outcome::TokenCreated`].
     CreateToken {
         /// Identifies the request.
         request_id: RequestId,
@@ -148,13 +120,6 @@ pub enum Request {
         description: String,
         /// When it stops being accepted.
         expires_at: Option<Timestamp>,
-    },
-    /// Changes some of the cluster's quotas: all of those given, or none. Answered with [`Reply::Done`].
-    UpdateQuotas {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The new values.
-        changes: Vec<ClusterQuota>,
     },
     /// Asks the server to gather the reports of all servers. Needs no leader. Answered with [`Reply::Cluster`].
     Cluster {
@@ -176,17 +141,13 @@ impl Request {
             | Self::Ping(_)
             | Self::Status { .. }
             | Self::Goodbye
-            | Self::AddServer { .. }
-            | Self::RemoveServer { .. }
+            | Self::ChangeMembership { .. }
             | Self::TransferLeadership { .. }
             | Self::Backup { .. }
             | Self::ReadBackup { .. }
-            | Self::SetDrained { .. }
             | Self::Flush
-            | Self::SetInboxQuota { .. }
             | Self::SetPassword { .. }
             | Self::CreateToken { .. } => 5,
-            Self::UpdateQuotas { .. } => 6,
         }
     }
 }
@@ -208,32 +169,6 @@ pub enum Reply {
     },
     /// Reply to [`Request::Ping`].
     Pong(u64),
-    /// The name is registered, by this request or an earlier copy of it.
-    Registered {
-        /// The request being answered.
-        request_id: RequestId,
-        /// The registration's id.
-        registration: RegistrationId,
-    },
-    /// The registration has ended.
-    Deregistered {
-        /// The request being answered.
-        request_id: RequestId,
-    },
-    /// The producer is open.
-    ProducerOpened {
-        /// The request being answered.
-        request_id: RequestId,
-        /// The producer's id.
-        producer: ProducerId,
-        /// The sender's registration.
-        registration: RegistrationId,
-    },
-    /// The producer is closed.
-    ProducerClosed {
-        /// The request being answered.
-        request_id: RequestId,
-    },
     /// Publish acks for the consecutive sequences `first`, `first + 1`, and so on.
     PublishAcks {
         /// The producer that sent the messages.
@@ -357,13 +292,6 @@ pub enum Reply {
         /// The withdrawn message's offset.
         offset: Offset,
     },
-    /// Reply to [`super::command::Command::ReadClock`].
-    Clock {
-        /// The request being answered.
-        request_id: RequestId,
-        /// The cluster's elapsed time at some point between the request and this reply.
-        time: Time,
-    },
     /// Reply to [`super::command::Command::Operate`].
     Operated {
         /// The request being answered.
@@ -408,13 +336,6 @@ pub enum Reply {
     /// This connection no longer serves the consumer, which was lost, has ended, or resumed elsewhere. The client finds
     /// out which by resuming it.
     ConsumerDetached(Link),
-    /// Reply to [`Request::CreateToken`].
-    TokenCreated {
-        /// The request being answered.
-        request_id: RequestId,
-        /// The token's id.
-        id: TokenId,
-    },
     /// Explains the publish acks that will follow for some sends, if those say
     /// [`PermissionDenied`](crate::SendRejection::PermissionDenied). It is not an outcome itself: an earlier copy of a
     /// send may have been accepted.
@@ -481,9 +402,9 @@ impl Reply {
     /// Decodes one of the replies that end in an error code, if this version does not know that code.
     fn with_unknown_code(payload: &[u8]) -> Option<Self> {
         // The indexes of the variants on the wire.
-        const SEND_FAILED: u32 = 7;
-        const REJECTED: u32 = 13;
-        const REDIRECT: u32 = 14;
+        const SEND_FAILED: u32 = 3;
+        const REJECTED: u32 = 9;
+        const REDIRECT: u32 = 10;
         const UNAVAILABLE: u32 = 5;
         let unknown = |code| (!has_variant::<ErrorCode>(code)).then_some(ErrorCode::Unrecognized { code });
         match frame::take::<u32>(payload).ok()? {

@@ -16,12 +16,9 @@ use super::consumer::{Attach, Link};
 use super::frame;
 use super::operation::Operation;
 use super::queue::{Settlement, Tags};
-use super::quota::ClusterQuota;
 use super::session::SessionChange;
-use super::sharing::{ClientUpdate, SendOptions, Target};
-use super::types::{
-    ConsumerId, Epoch, Id, InboxQuota, Offset, ProducerId, Quotas, RegistrationId, RequestId, Sequence, Tag, Time,
-};
+use super::sharing::{SendOptions, Target};
+use super::types::{ConsumerId, Epoch, Id, Offset, ProducerId, RegistrationId, RequestId, Sequence, Tag, Time};
 use super::version::FeatureLevel;
 
 /// Frame kind of a command.
@@ -64,38 +61,6 @@ pub enum Command<'a> {
         /// The client has received publish acks up to this sequence.
         confirmed: Sequence,
     },
-    /// Registers a client name.
-    Register {
-        /// Identifies the request. A retry returns the same registration.
-        request_id: RequestId,
-        /// The client's name.
-        name: &'a str,
-        /// The server to assign the client to.
-        server: &'a str,
-    },
-    /// Ends a registration, closes its producers and drops its inbox.
-    Deregister {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The client's name.
-        name: &'a str,
-        /// The registration to end, or `None` for the current holder of the name.
-        registration: Option<RegistrationId>,
-    },
-    /// Opens a producer.
-    OpenProducer {
-        /// Identifies the request. A retry returns the same producer while it is open.
-        request_id: RequestId,
-        /// The sender's name, or [`crate::internal::ANONYMOUS`].
-        name: &'a str,
-    },
-    /// Closes a producer permanently.
-    CloseProducer {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The producer to close.
-        producer: ProducerId,
-    },
     /// Adds a consumer or resumes one. See [`crate::consumer`].
     Attach(#[serde(borrow)] Attach<'a>),
     /// Ends the consumer of an inbox or a queue gracefully. Succeeds if it has already ended, unless it was fenced.
@@ -119,8 +84,6 @@ pub enum Command<'a> {
         /// Random id generated when the data directory was created.
         disk: RequestId,
     },
-    /// Replaces the quotas.
-    SetQuotas(Quotas),
     /// Makes the leader stamp an entry. Proposed only when a timer is due or UTC was corrected.
     Tick,
     /// Reports that a server lost a consumer's connection. Proposed by servers; has no reply. Ignored unless that is
@@ -134,34 +97,6 @@ pub enum Command<'a> {
         /// Otherwise the server closed it or restarted, and the client needs time to find another one.
         closed_by_client: bool,
     },
-    /// Adds a server to the cluster. Idempotent. Proposed by a server on behalf of an operator.
-    AddServer {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The server's name.
-        server: &'a str,
-        /// The address at which peers reach the server.
-        address: &'a str,
-    },
-    /// Removes a server and retires its disk. Idempotent. Proposed by a server on behalf of an operator.
-    RemoveServer {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The server's name.
-        server: &'a str,
-    },
-    /// Assigns a client to another server without touching its inbox or producers. A client with a session consumer
-    /// stays assigned to that session's server. Proposed by servers for sessionless clients.
-    AssignServer {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The client's name.
-        name: &'a str,
-        /// The server to assign the client to.
-        server: &'a str,
-        /// If set, the client must currently be assigned to this server. A mismatch is rejected with the current one.
-        instead_of: Option<&'a str>,
-    },
     /// Spreads a bounded number of a failed server's clients over the live servers, and treats their consumers, and
     /// its queue consumers, as lost (see [`Self::ConsumerLost`]).
     /// The leader proposes it repeatedly until no such client is left. Has no reply.
@@ -172,15 +107,6 @@ pub enum Command<'a> {
         to: Vec<&'a str>,
         /// The command is ignored after this time, because the failed server may be back by then.
         until: Time,
-    },
-    /// Drains or undrains a server. Idempotent. Proposed by a server on behalf of an operator.
-    SetDrained {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The server's name.
-        server: &'a str,
-        /// `true` to drain, `false` to undrain.
-        drained: bool,
     },
     /// Sends to several recipients, a topic or all clients, or with options. Deduplicated like [`Self::Send`], by
     /// comparing everything after `confirmed`, including the content.
@@ -204,43 +130,6 @@ pub enum Command<'a> {
         producer: ProducerId,
         /// The client has all receipts up to this receipt index.
         up_to: u64,
-    },
-    /// Creates a topic.
-    CreateTopic {
-        /// Identifies the request. A retry succeeds without creating another topic.
-        request_id: RequestId,
-        /// The topic's name.
-        topic: &'a str,
-    },
-    /// Deletes a topic. Messages already published stay in the subscribers' inboxes.
-    DeleteTopic {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The topic's name.
-        topic: &'a str,
-    },
-    /// Changes a client's subscriptions or inbox settings.
-    UpdateClient {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The client's name.
-        name: &'a str,
-        /// The revision of the client's configuration as known to the caller. If another writer has changed the same
-        /// subscription or the settings since, the command is rejected with the current revision, so a delayed copy
-        /// cannot undo a later change.
-        expected: u64,
-        /// Identifies the connection or server that orders this update among its others. The updates of one writer do
-        /// not conflict, so it must be unique, such as a random number for each connection.
-        writer: u64,
-        /// The change to apply.
-        #[serde(borrow)]
-        change: ClientUpdate<'a>,
-    },
-    /// Asks for the elapsed time of the entry that carries it, from which a client computes a
-    /// [`SendOptions::deadline`]. It goes through the log because only the leader knows the time.
-    ReadClock {
-        /// Identifies the request.
-        request_id: RequestId,
     },
     /// Appends a run of messages with consecutive sequences to an inbox, a queue or a topic. Their contents follow this
     /// header, concatenated.
@@ -271,13 +160,6 @@ pub enum Command<'a> {
     RaiseFeatureLevel {
         /// The new level.
         level: FeatureLevel,
-    },
-    /// Changes the cluster's limits for inboxes. Proposed by a server for an administrator.
-    SetInboxQuota {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The new limits.
-        quota: InboxQuota,
     },
     /// Applies an operation once per request id.
     Operate {
@@ -330,13 +212,6 @@ pub enum Command<'a> {
         /// Number of sends: 1 to [`crate::limits::RUN_MESSAGES_MAX`].
         count: u32,
     },
-    /// Changes some of the cluster's quotas, once per request id. Proposed by a server for an administrator.
-    UpdateQuotas {
-        /// Identifies the request.
-        request_id: RequestId,
-        /// The new values.
-        changes: Vec<ClusterQuota>,
-    },
     /// Changes a session. Rejected once its connection has ended.
     UpdateSession {
         /// Identifies the request.
@@ -369,28 +244,14 @@ impl<'a> Command<'a> {
             Command::Send { .. }
             | Command::Ack { .. }
             | Command::Confirm { .. }
-            | Command::Register { .. }
-            | Command::Deregister { .. }
-            | Command::OpenProducer { .. }
-            | Command::CloseProducer { .. }
             | Command::Attach(_)
             | Command::Detach { .. }
             | Command::Join { .. }
-            | Command::SetQuotas(_)
             | Command::Tick
             | Command::ConsumerLost { .. }
-            | Command::AddServer { .. }
-            | Command::RemoveServer { .. }
-            | Command::AssignServer { .. }
             | Command::ReassignClients { .. }
-            | Command::SetDrained { .. }
             | Command::SendWithOptions { .. }
             | Command::CollectReceipts { .. }
-            | Command::CreateTopic { .. }
-            | Command::DeleteTopic { .. }
-            | Command::UpdateClient { .. }
-            | Command::ReadClock { .. }
-            | Command::SetInboxQuota { .. }
             | Command::SendBatch { .. }
             | Command::DeclareFeatureLevel { .. }
             | Command::Operate { .. }
@@ -399,7 +260,16 @@ impl<'a> Command<'a> {
             | Command::ActAs(_)
             | Command::DenySends { .. }
             | Command::RaiseFeatureLevel { .. } => FeatureLevel::INITIAL,
-            Command::UpdateQuotas { .. } => FeatureLevel::QUOTA_UPDATES,
+        }
+    }
+
+    /// Whether the command is rejected if its batch is [stale](crate::batch::BatchHeader::formed_at). A late copy of such
+    /// a command could undo a later change, displace a consumer or a replica, or lease messages that no caller gets.
+    pub fn expires(&self) -> bool {
+        match self {
+            Command::Operate { operation, .. } => operation.is_remembered(),
+            Command::Attach(Attach { resumes: None, .. }) | Command::Receive { .. } | Command::Join { .. } => true,
+            _ => false,
         }
     }
 
@@ -420,26 +290,12 @@ impl<'a> Command<'a> {
     /// The request id that matches the command to its reply, if it has one.
     pub fn request_id(&self) -> Option<RequestId> {
         match self {
-            Command::Register { request_id, .. }
-            | Command::Deregister { request_id, .. }
-            | Command::OpenProducer { request_id, .. }
-            | Command::CloseProducer { request_id, .. }
-            | Command::Attach(Attach { request_id, .. })
+            Command::Attach(Attach { request_id, .. })
             | Command::Detach { request_id, .. }
-            | Command::AddServer { request_id, .. }
-            | Command::RemoveServer { request_id, .. }
-            | Command::AssignServer { request_id, .. }
-            | Command::SetDrained { request_id, .. }
-            | Command::SetInboxQuota { request_id, .. }
-            | Command::UpdateQuotas { request_id, .. }
-            | Command::ReadClock { request_id }
             | Command::Operate { request_id, .. }
             | Command::Receive { request_id, .. }
             | Command::Settle { request_id, .. }
-            | Command::CreateTopic { request_id, .. }
-            | Command::DeleteTopic { request_id, .. }
-            | Command::UpdateSession { request_id, .. }
-            | Command::UpdateClient { request_id, .. } => Some(*request_id),
+            | Command::UpdateSession { request_id, .. } => Some(*request_id),
             Command::Ack { request_id, .. } => *request_id,
             Command::Join { disk, .. } => Some(*disk),
             Command::Send { .. }
@@ -447,7 +303,6 @@ impl<'a> Command<'a> {
             | Command::SendWithOptions { .. }
             | Command::CollectReceipts { .. }
             | Command::Confirm { .. }
-            | Command::SetQuotas(_)
             | Command::Tick
             | Command::ConsumerLost { .. }
             | Command::DeclareFeatureLevel { .. }

@@ -12,7 +12,7 @@
 //! * [`consumer`]: how consumers attach, are lost and resume.
 //! * [`queue`]: queue settings, leases, acks and nacks.
 //! * [`retention`]: retained topics and the places from which they are read.
-//! * [`operation`] and [`query`]: changes to, and reads of, queues, retained topics and scheduled messages.
+//! * [`operation`] and [`query`]: the changes and the reads that are requested once and answered once.
 //! * [`overview`] and [`history`]: sorted listings, and the rates, backlog and latency of the last hour.
 //! * [`auth`], [`permission`] and [`access`]: credentials, permissions, and the management of users and namespaces.
 //! * [`topic`]: topics and filters, in their native and MQTT spellings.
@@ -46,6 +46,8 @@ pub mod queue;
 pub mod quota;
 pub mod records;
 pub mod retention;
+#[doc(hidden)]
+pub mod samples;
 pub mod session;
 pub mod sharing;
 mod status;

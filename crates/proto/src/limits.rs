@@ -125,6 +125,11 @@ pub const QUERY_BYTES_MAX: usize = 768 << 10;
 pub const READ_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long the result of an operation is remembered under its request id, in milliseconds.
 pub const REQUEST_WINDOW_MS: u64 = 60 * 60 * 1000;
+/// A retry that reaches a server within this many milliseconds of the first result is never applied again, however
+/// long that server holds it. The rest of [`REQUEST_WINDOW_MS`] is the time that a batch has to reach the log.
+pub const REQUEST_RETRY_MS: u64 = REQUEST_WINDOW_MS - 10 * 60 * 1000;
+/// Maximum number of remembered results of operations. Beyond it, the oldest are forgotten before their window ends.
+pub const REQUEST_RESULTS_MAX: u64 = 10_000_000;
 /// Maximum number of servers in a cluster, and of addresses that a client remembers.
 pub const SERVERS_MAX: usize = 64;
 

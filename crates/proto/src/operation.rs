@@ -1,17 +1,32 @@
-//! Operations on queues, retained topics, cursors and scheduled messages, and their outcomes.
+//! Operations: the changes that are requested once and answered once, with their outcomes and their rules.
 //!
-//! An operation travels in a [`Command::Operate`](crate::command::Command::Operate). The cluster remembers its result
-//! under the request id for [`crate::limits::REQUEST_WINDOW_MS`], so a retry returns the first result and does nothing.
+//! An operation travels in a [`Command::Operate`]. The cluster remembers its result under the request id for
+//! [`limits::REQUEST_WINDOW_MS`], so a retry returns the first result and does nothing.
+//!
+//! The methods of [`Operation`] say all that a server needs to admit one, so the broker and the protocol adapters treat
+//! them alike.
 
 use serde::{Deserialize, Serialize};
 
-use crate::access::AccessChange;
+use crate::access::{AccessChange, ListChange, TokenKind};
+use crate::auth::TokenId;
+use crate::command::Command;
+use crate::internal::is_reply_name;
+use crate::limits;
+use crate::permission::{Action, Authorizer, Kind, Need, check_subscription, not_for_clients, on_address};
 use crate::queue::{LeaseStatus, Nack, QueueSetting, RetrySetting};
+use crate::quota::ClusterQuota;
 use crate::retention::{Bookmark, OpenCursor, Retention, Start};
-use crate::sharing::{Address, WhenFull};
-use crate::types::{Epoch, Id, Name, Offset, RegistrationId};
+use crate::session::{ASSIGNED_PREFIX, is_assigned_name};
+use crate::sharing::{Address, InboxSettings, WhenFull};
+use crate::types::{
+    AccessKind, Epoch, ErrorCode, Id, Name, NameKind, Offset, ProducerId, RegistrationId, RequestId, Time,
+};
 
-/// A change that is requested by name and answered with an [`Outcome`].
+/// Maximum number of settings in one operation. That is several times as many as there are.
+const SETTINGS_MAX: usize = 64;
+
+/// A change that is answered with an [`Outcome`], which is [`Outcome::Done`] unless its variant names another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
     /// Creates a queue. It also succeeds if the queue exists and already has these settings. Returns
@@ -58,19 +73,19 @@ pub enum Operation {
         /// The last offset to move, or `None` for the end of the queue.
         up_to: Option<Offset>,
     },
-    /// Subscribes a queue to a topic or a filter, or changes the policy of that subscription.
-    SubscribeQueue {
-        /// The queue's name.
-        queue: Name,
+    /// Subscribes an inbox or a queue to a topic or a filter, or changes the policy of that subscription.
+    Subscribe {
+        /// An inbox or a queue.
+        subscriber: Address,
         /// A topic, which is created if it is missing, or a filter with wildcards.
         filter: Name,
         /// What a publish does if the queue is full.
         when_full: WhenFull,
     },
-    /// Removes a queue's subscription, if it exists.
-    UnsubscribeQueue {
-        /// The queue's name.
-        queue: Name,
+    /// Removes a subscription, if it exists.
+    Unsubscribe {
+        /// An inbox or a queue.
+        subscriber: Address,
         /// The topic or filter.
         filter: Name,
     },
@@ -135,13 +150,94 @@ pub enum Operation {
         /// One [`crate::query::Scheduled::id`], or `None` for all of the destination's messages.
         id: Option<Id>,
     },
-    /// Sets how long idempotency keys are remembered. It applies to the stored keys as well.
-    SetIdempotencyWindow {
-        /// The window in milliseconds. At least 1.
-        window_ms: u64,
-    },
+    /// Changes some of the cluster's quotas: all of those given, or none.
+    UpdateQuotas(Vec<ClusterQuota>),
     /// Changes users, roles, tokens or namespaces.
     Access(AccessChange),
+    /// Registers a client name. Returns [`Outcome::Registered`].
+    Register {
+        /// The client's name.
+        name: Name,
+        /// The server to assign the client to.
+        server: Name,
+    },
+    /// Ends a registration, closes its producers and drops its inbox.
+    Deregister {
+        /// The client's name.
+        name: Name,
+        /// The registration to end, or `None` for the current holder of the name.
+        registration: Option<RegistrationId>,
+    },
+    /// Assigns a client to another server without touching its inbox or producers. A client with a connected consumer
+    /// stays assigned to that connection's server. Proposed by servers for HTTP clients.
+    AssignServer {
+        /// The client's name.
+        name: Name,
+        /// The server to assign the client to.
+        server: Name,
+        /// If set, the client must currently be assigned to this server. A mismatch is rejected with the current one.
+        instead_of: Option<Name>,
+    },
+    /// Replaces the settings of an inbox.
+    SetInbox {
+        /// The inbox's client.
+        client: Name,
+        /// The new settings.
+        settings: InboxSettings,
+    },
+    /// Opens a producer, and returns [`Outcome::ProducerOpened`]. The request id names the producer: it returns the same
+    /// one for as long as that is open, with no time window.
+    OpenProducer {
+        /// The sender's name, or [`crate::internal::ANONYMOUS`].
+        name: Name,
+    },
+    /// Closes a producer permanently. Succeeds if it is already closed.
+    CloseProducer {
+        /// The producer to close.
+        producer: ProducerId,
+    },
+    /// Creates a topic.
+    CreateTopic {
+        /// The topic's name.
+        topic: Name,
+    },
+    /// Deletes a topic. Messages already published stay in the subscribers' inboxes.
+    DeleteTopic {
+        /// The topic's name.
+        topic: Name,
+    },
+    /// Returns [`Outcome::Clock`], from which a client computes a [deadline](crate::sharing::SendOptions::deadline). It
+    /// goes through the log because only the leader knows the time.
+    ReadClock,
+    /// Changes the cluster's servers. A client sends it in a [`ChangeMembership`](crate::client::Request::ChangeMembership)
+    /// request instead of a command, so that its server can first ask the leader whether the change is safe.
+    Membership(MembershipChange),
+}
+
+/// A change to the cluster's servers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MembershipChange {
+    /// Adds a server to the cluster, unless it is a member. It can then join with an empty data directory.
+    AddServer {
+        /// The server's name.
+        server: Name,
+        /// The address at which peers reach the server.
+        address: String,
+    },
+    /// Removes a server and retires its disk. Succeeds if it was already removed.
+    RemoveServer {
+        /// The server's name.
+        server: Name,
+        /// Remove it even if the remaining servers might lack a quorum.
+        force: bool,
+    },
+    /// Drains or undrains a server. A drained server still votes, but serves no clients and does not lead.
+    SetDrained {
+        /// The server's name.
+        server: Name,
+        /// `true` to drain, `false` to undrain.
+        drained: bool,
+    },
 }
 
 /// The result of a successful [`Operation`].
@@ -177,4 +273,245 @@ pub enum Outcome {
         /// Where reading continues.
         bookmark: Bookmark,
     },
+    /// The name is registered.
+    Registered {
+        /// The registration's id.
+        registration: RegistrationId,
+    },
+    /// The producer is open.
+    ProducerOpened {
+        /// The producer's id.
+        producer: ProducerId,
+        /// The sender's registration.
+        registration: RegistrationId,
+    },
+    /// The cluster's elapsed time at some point between the request and its reply.
+    Clock(Time),
+    /// The token with this id is stored.
+    TokenCreated(TokenId),
+}
+
+/// How a server admits an operation while sends wait under backpressure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Admission {
+    /// It waits for capacity, like a send.
+    Waits,
+    /// It relieves the pressure, so it may use the reserve of pending bytes.
+    Reserved,
+    /// Like [`Self::Reserved`], and it may also overtake the waiting sends of its connection.
+    Overtakes,
+}
+
+impl Operation {
+    /// The command that applies this operation.
+    pub fn command(self, request_id: RequestId) -> Command<'static> {
+        Command::Operate { request_id, operation: self }
+    }
+
+    /// Checks the permissions that the operation needs. `docs/reference/permissions.md` has the same rules as a table.
+    ///
+    /// # Errors
+    /// [`ErrorCode::PermissionDenied`] for the first one that is missing, or [`not_for_clients`].
+    pub fn authorize(&self, checker: &mut dyn Authorizer) -> Result<(), ErrorCode> {
+        let manage_queue = |queue| Need::On(Action::Manage, Kind::Queue, queue);
+        match self {
+            Self::CreateQueue { queue, settings } | Self::UpdateQueue { queue, settings } => {
+                checker.require(manage_queue(queue))?;
+                settings.iter().try_for_each(|setting| match setting {
+                    QueueSetting::Retry(setting) => check_retry_setting(checker, (Kind::Queue, queue), setting),
+                    QueueSetting::LeaseMs(_)
+                    | QueueSetting::GraceMs(_)
+                    | QueueSetting::TtlMs(_)
+                    | QueueSetting::MaxMessages(_)
+                    | QueueSetting::MaxBytes(_)
+                    | QueueSetting::Overflow(_)
+                    | QueueSetting::Paused(_) => Ok(()),
+                })
+            }
+            Self::UpdateInboxRetry { client, settings } => {
+                checker.require(Need::On(Action::Manage, Kind::Client, client))?;
+                settings.iter().try_for_each(|setting| check_retry_setting(checker, (Kind::Client, client), setting))
+            }
+            Self::DeleteQueue { queue } | Self::DeleteMessage { queue, .. } => checker.require(manage_queue(queue)),
+            Self::Redrive { queue, to, .. } => {
+                checker.require(manage_queue(queue))?;
+                to.iter().try_for_each(|to| check_move(checker, (Kind::Queue, queue), to))
+            }
+            Self::Subscribe { subscriber, filter, when_full } => {
+                checker.require(on_address(subscriber, Action::Manage, Action::Manage))?;
+                check_subscription(checker, filter, *when_full)
+            }
+            Self::Purge(address)
+            | Self::Unsubscribe { subscriber: address, .. }
+            | Self::CancelScheduled { to: address, .. } => {
+                checker.require(on_address(address, Action::Manage, Action::Manage))
+            }
+            Self::NackInbox { client, .. } => checker.require(Need::On(Action::Consume, Kind::Client, client)),
+            Self::CreateTopic { topic } | Self::DeleteTopic { topic } | Self::SetRetention { topic, .. } => {
+                checker.require(Need::On(Action::Manage, Kind::Topic, topic))
+            }
+            Self::CommitCursor { cursor, .. } => {
+                checker.require(Need::On(Action::Subscribe, Kind::Topic, &cursor.topic))
+            }
+            Self::MoveCursor { topic, name, .. } | Self::DeleteCursor { topic, name } => {
+                checker.require(Need::Cursor { topic, name })
+            }
+            Self::OpenProducer { name } => checker.require(Need::Sender(name)),
+            Self::ReadClock => Ok(()),
+            // The state machine lets only their owner end these, and no one is kept from freeing what they hold.
+            Self::CloseProducer { .. } => Ok(()),
+            Self::Deregister { name, .. } if is_reply_name(name) => Ok(()),
+            Self::Register { name, .. }
+            | Self::Deregister { name, .. }
+            | Self::AssignServer { name, .. }
+            | Self::SetInbox { client: name, .. } => checker.require(Need::On(Action::Manage, Kind::Client, name)),
+            Self::UpdateQuotas(_) | Self::Membership(_) => checker.require(Need::ClusterAdmin),
+            Self::Access(change) => check_access_change(checker, change),
+        }
+    }
+
+    /// Checks the arguments, as far as that must happen before the operation enters the log.
+    ///
+    /// # Errors
+    /// What is wrong with them.
+    pub fn validate(&self) -> Result<(), ErrorCode> {
+        let malformed = |error: crate::BadName| ErrorCode::Malformed(error.to_string());
+        match self {
+            Self::Register { name, .. } if is_assigned_name(name) => Err(ErrorCode::InvalidSetting(format!(
+                "names that start with {ASSIGNED_PREFIX} are reserved for MQTT clients without an id; choose another name"
+            ))),
+            Self::Register { server, .. }
+            | Self::AssignServer { server, .. }
+            | Self::Membership(MembershipChange::AddServer { server, .. }) => {
+                NameKind::Server.check(server).map_err(malformed)
+            }
+            Self::CreateQueue { settings, .. } | Self::UpdateQueue { settings, .. } => {
+                validate_settings(settings.len())
+            }
+            Self::UpdateInboxRetry { settings, .. } => validate_settings(settings.len()),
+            Self::UpdateQuotas(changes) => validate_settings(changes.len()),
+            Self::Access(change) => validate_access_change(change),
+            _ => Ok(()),
+        }
+    }
+
+    /// How the operation is admitted under backpressure. One that frees space must not wait.
+    pub fn admission(&self) -> Admission {
+        match self {
+            Self::NackInbox { .. }
+            | Self::CommitCursor { .. }
+            | Self::DeleteCursor { .. }
+            | Self::Purge(_)
+            | Self::DeleteQueue { .. }
+            | Self::DeleteMessage { .. }
+            | Self::CancelScheduled { .. } => Admission::Overtakes,
+            Self::CloseProducer { .. } | Self::Deregister { .. } | Self::DeleteTopic { .. } | Self::UpdateQuotas(_) => {
+                Admission::Reserved
+            }
+            _ => Admission::Waits,
+        }
+    }
+
+    /// Whether the operation changes which inbox or queue a name refers to, so that no command may overtake it.
+    pub fn rebinds_name(&self) -> bool {
+        matches!(self, Self::Register { .. } | Self::Deregister { .. } | Self::CreateQueue { .. })
+    }
+
+    /// Whether the result is stored in the request table. The exceptions do no harm if they are repeated at any later
+    /// time, so they never [expire](Command::expires) either, and a server can propose one without awaiting its result.
+    pub fn is_remembered(&self) -> bool {
+        match self {
+            // Neither a registration's id nor a reply inbox's name is ever reused.
+            Self::Deregister { name, registration } => registration.is_none() && !is_reply_name(name),
+            Self::OpenProducer { .. }
+            | Self::CloseProducer { .. }
+            | Self::CommitCursor { .. }
+            | Self::ReadClock
+            | Self::Access(AccessChange::InstallAdminToken { .. }) => false,
+            _ => true,
+        }
+    }
+}
+
+fn check_retry_setting(
+    checker: &mut dyn Authorizer,
+    of: (Kind, &str),
+    setting: &RetrySetting,
+) -> Result<(), ErrorCode> {
+    match setting {
+        RetrySetting::DeadLetterQueue(Some(to)) => check_move(checker, of, to),
+        RetrySetting::DeadLetterQueue(None)
+        | RetrySetting::MaxAttempts(_)
+        | RetrySetting::BackoffMs(_)
+        | RetrySetting::MaxBackoffMs(_) => Ok(()),
+    }
+}
+
+/// Anyone who has the server move messages to the queue `to` must be able to receive and resend them.
+fn check_move(checker: &mut dyn Authorizer, (kind, from): (Kind, &str), to: &str) -> Result<(), ErrorCode> {
+    checker.require(Need::On(Action::Consume, kind, from))?;
+    checker.require(Need::On(Action::Send, Kind::Queue, to))
+}
+
+fn check_access_change(checker: &mut dyn Authorizer, change: &AccessChange) -> Result<(), ErrorCode> {
+    match change {
+        AccessChange::CreateUser { .. }
+        | AccessChange::UpdateUser { .. }
+        | AccessChange::DeleteUser { .. }
+        | AccessChange::CreateRole { .. }
+        | AccessChange::UpdateRole { .. }
+        | AccessChange::DeleteRole { .. } => checker.require(Need::Admin),
+        AccessChange::RevokeToken { token } => checker.require(Need::TokenUser(*token)),
+        AccessChange::CreateNamespace { .. }
+        | AccessChange::UpdateNamespace { .. }
+        | AccessChange::DeleteNamespace { .. } => checker.require(Need::ClusterAdmin),
+        // A hash or a login that a client chose could stand for anyone.
+        AccessChange::SetPasswordHash { .. }
+        | AccessChange::AddToken { .. }
+        | AccessChange::InstallAdminToken { .. } => Err(not_for_clients()),
+    }
+}
+
+/// Bounds the size of a change, which every server applies and the audit log quotes.
+fn validate_access_change(change: &AccessChange) -> Result<(), ErrorCode> {
+    fn count<T>(change: &ListChange<T>) -> usize {
+        let (ListChange::Replace(items) | ListChange::Add(items) | ListChange::Remove(items)) = change;
+        items.len()
+    }
+    let at_most = |count: usize, kind, limit: usize| {
+        if count <= limit { Ok(()) } else { Err(ErrorCode::TooMany { kind, limit: limit as u64 }) }
+    };
+    let roles = |count| at_most(count, AccessKind::Role, limits::ROLES_PER_USER_MAX);
+    let permissions = |count| at_most(count, AccessKind::Permission, limits::PERMISSIONS_PER_ROLE_MAX);
+    match change {
+        AccessChange::CreateUser { roles: names, .. } => roles(names.len()),
+        AccessChange::UpdateUser { roles: change, .. } => roles(change.as_ref().map_or(0, count)),
+        AccessChange::CreateRole { permissions: list, .. } => permissions(list.len()),
+        AccessChange::UpdateRole { permissions: change, .. } => permissions(count(change)),
+        AccessChange::CreateNamespace { quotas, .. } | AccessChange::UpdateNamespace { quotas, .. } => {
+            validate_settings(quotas.len())
+        }
+        AccessChange::AddToken { kind: TokenKind::Api { description, .. }, .. }
+            if description.len() > limits::DESCRIPTION_BYTES_MAX || description.contains(char::is_control) =>
+        {
+            Err(ErrorCode::InvalidSetting(format!(
+                "a token's description has at most {} bytes and no control characters",
+                limits::DESCRIPTION_BYTES_MAX
+            )))
+        }
+        AccessChange::AddToken { .. }
+        | AccessChange::DeleteUser { .. }
+        | AccessChange::DeleteRole { .. }
+        | AccessChange::RevokeToken { .. }
+        | AccessChange::DeleteNamespace { .. }
+        | AccessChange::SetPasswordHash { .. }
+        | AccessChange::InstallAdminToken { .. } => Ok(()),
+    }
+}
+
+fn validate_settings(count: usize) -> Result<(), ErrorCode> {
+    match count {
+        0..=SETTINGS_MAX => Ok(()),
+        _ => Err(ErrorCode::Malformed(format!("the operation has {count} settings, but the limit is {SETTINGS_MAX}"))),
+    }
 }

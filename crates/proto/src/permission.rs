@@ -18,9 +18,10 @@ use std::sync::Arc;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::auth::{Actor, Subject};
+use crate::auth::{Actor, Subject, TokenId};
+use crate::sharing::{Address, WhenFull};
 use crate::topic;
-use crate::types::{ErrorCode, Name, NamespaceId};
+use crate::types::{ConsumerId, ErrorCode, Name, NamespaceId, ProducerId, RegistrationId};
 
 /// The placeholder for the user's name.
 const USER: &str = "${user}";
@@ -360,6 +361,82 @@ impl Grants {
 
     fn rules_for(&self, action: Action, kind: Kind) -> impl Iterator<Item = &Rule> {
         self.rules.iter().filter(move |rule| rule.kind == kind && rule.action.includes(action))
+    }
+}
+
+/// One thing that a caller must have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Need<'a> {
+    /// A permission on a name or a topic filter. A reply inbox has rules of its own.
+    On(Action, Kind, &'a str),
+    /// A permission on all clients.
+    OnAllClients(Action),
+    /// A permission on all queues.
+    OnAllQueues(Action),
+    /// The right to send under this name.
+    Sender(&'a str),
+    /// [`Self::Sender`] for the name of this producer, if it is the caller's.
+    Producer(ProducerId),
+    /// `consume` on this inbox, if it is in the caller's namespace.
+    Inbox(RegistrationId),
+    /// `consume` on the queue of this consumer, if it is the caller's.
+    Consumer(ConsumerId),
+    /// `manage` on the topic, or else `subscribe` if no other user owns the cursor.
+    Cursor {
+        /// The retained topic.
+        topic: &'a str,
+        /// The cursor's name.
+        name: &'a str,
+    },
+    /// To be this user, or an administrator.
+    User(&'a Name),
+    /// Like [`Self::User`], for the user of this token.
+    TokenUser(TokenId),
+    /// Like [`Self::User`], but the user must have logged in with a password.
+    PasswordLogin(&'a Name),
+    /// Like [`Self::PasswordLogin`], or with a certificate.
+    PrimaryLogin(&'a Name),
+    /// To administer the caller's namespace.
+    Admin,
+    /// To administer the cluster.
+    ClusterAdmin,
+    /// `monitor cluster`.
+    MonitorCluster,
+}
+
+/// Decides whether one caller has what a request needs.
+pub trait Authorizer {
+    /// Checks one need.
+    ///
+    /// # Errors
+    /// [`ErrorCode::PermissionDenied`] if the caller lacks it.
+    fn require(&mut self, need: Need<'_>) -> Result<(), ErrorCode>;
+}
+
+/// The error for a command that only servers may propose, whatever the caller's permissions.
+pub fn not_for_clients() -> ErrorCode {
+    ErrorCode::Malformed("clients may not send this command".to_owned())
+}
+
+/// `action` on an inbox, a queue or all inboxes, or `on_topic` on a topic.
+pub fn on_address(address: &Address, action: Action, on_topic: Action) -> Need<'_> {
+    match address {
+        Address::Inbox(client) => Need::On(action, Kind::Client, client),
+        Address::Queue(queue) => Need::On(action, Kind::Queue, queue),
+        Address::Topic(topic) => Need::On(on_topic, Kind::Topic, topic),
+        Address::Broadcast => Need::OnAllClients(action),
+    }
+}
+
+/// A subscription that rejects publishes can stop the topic for all other subscribers, so it also needs `manage`.
+///
+/// # Errors
+/// As for [`Authorizer::require`].
+pub fn check_subscription(checker: &mut dyn Authorizer, filter: &str, when_full: WhenFull) -> Result<(), ErrorCode> {
+    checker.require(Need::On(Action::Subscribe, Kind::Topic, filter))?;
+    match when_full {
+        WhenFull::Skip => Ok(()),
+        WhenFull::Reject => checker.require(Need::On(Action::Manage, Kind::Topic, filter)),
     }
 }
 

@@ -365,21 +365,6 @@ impl<'de> Deserialize<'de> for SendOptions {
     }
 }
 
-/// A change to a client's subscriptions or inbox settings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ClientUpdate<'a> {
-    /// Subscribes to a topic, which is created if it is missing, or changes the subscription's policy.
-    Subscribe(&'a str, WhenFull),
-    /// Unsubscribes from a topic.
-    Unsubscribe(&'a str),
-    /// Subscribes to all topics that match a filter, or changes the subscription's policy.
-    SubscribeFilter(&'a str, WhenFull),
-    /// Removes a filter subscription.
-    UnsubscribeFilter(&'a str),
-    /// Replaces the inbox's settings.
-    SetInbox(InboxSettings),
-}
-
 /// What a publish does if a subscription's inbox or queue is full. If several subscriptions of one subscriber match,
 /// `Reject` wins.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -389,11 +389,6 @@ impl Quotas {
         let max_messages = Some(self.inbox_messages).filter(|count| *count < u64::MAX);
         InboxQuota { max_bytes: self.inbox_bytes, max_messages }
     }
-
-    /// Replaces the limits that apply to inboxes.
-    pub fn set_inbox(&mut self, quota: InboxQuota) {
-        (self.inbox_bytes, self.inbox_messages) = (quota.max_bytes, quota.max_messages.unwrap_or(u64::MAX));
-    }
 }
 
 impl Default for Quotas {
@@ -705,12 +700,6 @@ pub enum ErrorCode {
     TooManySubscriptions {
         /// The limit.
         limit: u64,
-    },
-    /// The client's subscriptions or inbox settings changed since the given revision.
-    #[error("another request changed the client's subscriptions or inbox settings; the revision is now {current}")]
-    RevisionMismatch {
-        /// The current revision.
-        current: u64,
     },
     /// A log entry has used up its budget of work, or the server has no capacity for a read. Nothing was done.
     #[error("the cluster has too much work in progress, and nothing was done; retry")]

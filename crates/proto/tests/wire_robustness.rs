@@ -128,8 +128,14 @@ fn batch() -> impl Strategy<Value = Batch> {
     (any::<(u64, u64, u64, u32)>(), vec(any::<u8>(), 0..200)).prop_map(
         |((replica_id, boot, sequence, commands), bytes)| {
             let origin = Origin { replica_id, boot };
-            let header =
-                BatchHeader { scope: Default::default(), origin, sequence, bytes: bytes.len() as u32, commands };
+            let header = BatchHeader {
+                scope: Default::default(),
+                origin,
+                sequence,
+                bytes: bytes.len() as u32,
+                commands,
+                formed_at: Some(Time(u64::MAX)),
+            };
             Batch { header, frames: bytes.into() }
         },
     )

@@ -82,6 +82,8 @@ pub(super) struct CommandContext<'a> {
     /// The id for whatever the command creates.
     pub id: Id,
     pub acting: &'a Acting,
+    /// Whether the command's batch is [stale](batch::BatchHeader::formed_at).
+    pub is_stale: bool,
 }
 
 impl CommandContext<'_> {
@@ -185,6 +187,7 @@ impl StateMachine {
     fn apply_batch(&mut self, entry: &Bytes, batch: &Batch, first: u32, emit: EffectSink<'_>) -> io::Result<()> {
         let (origin, mut frames) = (batch.header.origin, &batch.frames[..]);
         let (mut ordinal, end) = (first, first.saturating_add(batch.header.commands).min(ENTRY_IDS_MAX));
+        let is_stale = batch.header.formed_at.is_none_or(|time| time < self.stale_before);
         let mut acting = Acting::new(Actor { namespace: batch.header.scope.namespace, subject: None });
         while let Some(next) = next_frame(&mut frames) {
             let checked = next.and_then(|(kind, payload)| Ok((payload, check_command(kind, payload)?)));
@@ -202,7 +205,7 @@ impl StateMachine {
                 Ok((_, (Command::ActAs(actor), _))) => acting = Acting::new(actor),
                 Ok((payload, (command, content))) => {
                     let id = Id::at(self.applied, ordinal as u16);
-                    let context = CommandContext { entry, origin, id, acting: &acting };
+                    let context = CommandContext { entry, origin, id, acting: &acting, is_stale };
                     self.apply_command(context, command, payload, content, emit)?;
                 }
                 Err(MalformedCommand(reason)) => {
@@ -264,7 +267,6 @@ impl StateMachine {
                     self.producers.get_mut(key).confirm(confirmed);
                 }
             }
-            Command::SetQuotas(quotas) => self.quotas = quotas,
             Command::DeclareFeatureLevel { supported } => self.declare_level(context.origin.replica_id, supported),
             Command::RaiseFeatureLevel { level } => self.raise_level(level)?,
             Command::Tick => self.tick(emit),

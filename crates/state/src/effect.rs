@@ -8,7 +8,7 @@ use restante_proto::session::Copied;
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{
     ConsumerId, Epoch, ErrorCode, Id, Name, NamespaceId, Offset, Origin, ProducerId, RegistrationId, ReplicaId,
-    RequestId, SendOutcome, Sequence, Time,
+    RequestId, SendOutcome, Sequence,
 };
 
 use super::actor::Principal;
@@ -156,14 +156,6 @@ pub enum Effect<'a> {
     },
 }
 
-impl Effect<'_> {
-    /// Whether this effect may have changed the list of servers.
-    pub fn changes_servers(&self) -> bool {
-        let Self::Responded { response: answer, .. } = self else { return false };
-        matches!(answer, Response::ServerAdded | Response::ServerRemoved | Response::Joined { .. })
-    }
-}
-
 /// The result of deduplicating a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BatchOutcome {
@@ -181,22 +173,6 @@ pub enum BatchOutcome {
 /// The response to a command with a request id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
-    /// The name is registered.
-    Registered {
-        /// The registration's id.
-        registration: RegistrationId,
-    },
-    /// The registration has ended.
-    Deregistered,
-    /// The producer is open.
-    ProducerOpened {
-        /// The producer's id.
-        producer: ProducerId,
-        /// The sender's registration.
-        registration: RegistrationId,
-    },
-    /// The producer is closed.
-    ProducerClosed,
     /// The consumer is attached, or a `Receive` has been given its leases.
     Attached(Attached),
     /// The consumer has detached.
@@ -205,15 +181,6 @@ pub enum Response {
     Joined {
         /// The disk's replica id.
         replica_id: ReplicaId,
-    },
-    /// The server is a member of the cluster.
-    ServerAdded,
-    /// The server is no longer a member of the cluster.
-    ServerRemoved,
-    /// The client is assigned to the requested server.
-    ServerAssigned {
-        /// The client's registration.
-        registration: RegistrationId,
     },
     /// The ack was applied.
     Acked {
@@ -224,10 +191,6 @@ pub enum Response {
         /// The new ack floor.
         up_to: Offset,
     },
-    /// The server was drained or undrained as requested.
-    ServerDrained,
-    /// The elapsed time of the entry.
-    Clock(Time),
     /// An operation succeeded.
     Operated(Outcome),
     /// The settlements were applied.
@@ -239,8 +202,6 @@ pub enum Response {
     },
     /// The session was changed.
     SessionUpdated(Box<Copied>),
-    /// The command succeeded and has no result.
-    Done,
     /// The command was rejected.
     Rejected(ErrorCode),
 }

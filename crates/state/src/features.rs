@@ -98,8 +98,9 @@ mod tests {
     use bytes::BytesMut;
     use restante_proto::batch::{Batch, BatchHeader, encode_entry};
     use restante_proto::command::{self, Command};
-    use restante_proto::quota::ClusterQuota;
-    use restante_proto::{Name, Origin, Quotas, Time, frame};
+    use restante_proto::operation::{MembershipChange, Operation};
+    use restante_proto::session::{SessionChange, Source};
+    use restante_proto::{Id, Name, Origin, Time, frame};
 
     use super::*;
     use crate::load::{LoadError, Loader};
@@ -121,7 +122,14 @@ mod tests {
     fn apply_frame(state: &mut StateMachine, replica_id: u64, scope: Scope, frames: BytesMut) -> Option<Unsupported> {
         let (origin, index) = (Origin { replica_id, boot: 1 }, state.applied() + 1);
         let sequence = state.last_sequence(origin) + 1;
-        let header = BatchHeader { scope, origin, sequence, bytes: frames.len() as u32, commands: 1 };
+        let header = BatchHeader {
+            scope,
+            origin,
+            sequence,
+            bytes: frames.len() as u32,
+            commands: 1,
+            formed_at: Some(Time(u64::MAX)),
+        };
         let batch = Batch { header, frames: frames.freeze() };
         let (required, entry) = (crate::required_level(&batch), encode_entry(Time(0), &[batch]));
         let ApplyError::Unsupported(reason) = state.apply_entry(index, &entry, &mut |_| {}).err()? else {
@@ -147,11 +155,25 @@ mod tests {
         };
         stays_after(1, DECLARE);
         stays_after(9, DECLARE);
-        stays_after(1, Command::AddServer { request_id: 1, server: "c", address: "c" });
+        stays_after(
+            1,
+            Operation::Membership(MembershipChange::AddServer {
+                server: "c".parse().expect("a name"),
+                address: "c".into(),
+            })
+            .command(1),
+        );
         stays_after(2, DECLARE);
         // The new disk of `b` may run an older build.
         stays_after(1, Command::Join { server: "b", address: "b", disk: 7 });
-        stays_after(1, Command::RemoveServer { request_id: 2, server: "c" });
+        stays_after(
+            1,
+            Operation::Membership(MembershipChange::RemoveServer {
+                server: "c".parse().expect("a name"),
+                force: false,
+            })
+            .command(2),
+        );
         stays_after(2, DECLARE);
         let new_disk = state.server("b").and_then(|server| server.replica_id).unwrap();
         assert_eq!(apply(&mut state, new_disk, &DECLARE), None);
@@ -168,36 +190,22 @@ mod tests {
     }
 
     #[test]
-    fn quota_update_needs_its_level_and_is_applied_once() {
-        let update =
-            |request_id, changes: &[ClusterQuota]| Command::UpdateQuotas { request_id, changes: changes.into() };
-        let first = update(1, &[ClusterQuota::Clients(5), ClusterQuota::InboxMessages(Some(7))]);
-        let (mut state, mut frames) = (cluster(), BytesMut::new());
-        first.put(&mut frames, b"");
+    fn command_above_the_level_halts_the_state_machine() {
+        let (request_id, producer, change) =
+            (1, Id(1), SessionChange::Unsubscribe(Source::Queue(Name::new("a").unwrap())));
+        let mut frames = BytesMut::new();
+        Command::UpdateSession { request_id, producer, change }.put(&mut frames, b"");
         let header = BatchHeader {
             scope: Scope::DEFAULT,
             origin: Origin { replica_id: 1, boot: 1 },
             sequence: 1,
             bytes: frames.len() as u32,
             commands: 1,
+            formed_at: Some(Time(u64::MAX)),
         };
         let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
         let too_early = cluster().apply_entry(1, &entry, &mut |_| {});
         assert!(matches!(too_early, Err(ApplyError::Unsupported(Unsupported::Command { index: 1 }))));
-
-        let level = FeatureLevel::QUOTA_UPDATES;
-        for (replica_id, command) in [
-            (1, Command::DeclareFeatureLevel { supported: level }),
-            (2, Command::DeclareFeatureLevel { supported: level }),
-            (1, Command::RaiseFeatureLevel { level }),
-            (1, first.clone()),
-            (1, update(2, &[ClusterQuota::Clients(6)])),
-            (2, first),
-            (1, update(3, &[ClusterQuota::InboxMessages(None), ClusterQuota::Clients(0)])),
-        ] {
-            assert_eq!(apply(&mut state, replica_id, &command), None);
-        }
-        assert_eq!(*state.quotas(), Quotas { clients: 6, inbox_messages: 7, ..Quotas::default() });
     }
 
     #[test]
@@ -223,7 +231,8 @@ mod tests {
         let meta = |feature_level| {
             let state = StateMachine::new();
             let (time, quotas, id_base) = (state.stamp(), state.quotas, state.id_base);
-            let record = MetaRecord { feature_level, applied: 9, time, quotas, malformed: 0, id_base };
+            let record =
+                MetaRecord { feature_level, applied: 9, time, quotas, malformed: 0, stale_before: Time(0), id_base };
             (key.clone(), records::encode(&record))
         };
         assert_eq!(load(&[meta(FeatureLevel(0))]), None);

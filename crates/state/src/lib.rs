@@ -50,7 +50,6 @@ mod restore;
 mod retention;
 mod retries;
 mod review;
-mod revisions;
 mod run_store;
 mod runs;
 mod send;
@@ -103,6 +102,8 @@ pub struct StateMachine {
     utc: Timestamp,
     utc_error_ms: u64,
     quotas: Quotas,
+    /// A batch that was formed before this time may repeat a request whose result is forgotten.
+    stale_before: Time,
     /// Total number of malformed commands skipped.
     malformed: u64,
     /// Duplicate sends seen since this instance was created or loaded. A metric; not replicated.

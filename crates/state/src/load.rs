@@ -71,7 +71,7 @@ pub(super) struct Loader {
     last_key: Vec<u8>,
     meta: bool,
     /// Registrations whose inbox record has not been read yet.
-    names: BTreeMap<Id, (Role, NamespaceId, Name, RequestId, Option<Principal>)>,
+    names: BTreeMap<Id, (Role, NamespaceId, Name, Option<Principal>)>,
     /// Interned server names.
     known_names: FxHashMap<Name, ()>,
 }
@@ -133,6 +133,7 @@ impl Loader {
                 self.state.set_stamp(record.time);
                 self.state.quotas = record.quotas;
                 self.state.malformed = record.malformed;
+                self.state.stale_before = record.stale_before;
                 self.state.id_base = record.id_base;
             }
             Kind::Progress => {
@@ -145,10 +146,7 @@ impl Loader {
                 let name = Name::new(&String::from_utf8_lossy(ids))?;
                 let ServerRecord { address, replica_id, drained, declared_level, .. } = record;
                 let listed = address.map(|address| ServerEntry { address: address.to_owned(), replica_id, drained });
-                let (added_by, removed_by) = (record.added_by, record.removed_by);
-                let (drained_by, undrained_by) = (record.drained_by, record.undrained_by);
-                let named =
-                    ServerHistory { entry: listed, added_by, removed_by, drained_by, undrained_by, declared_level };
+                let named = ServerHistory { entry: listed, declared_level };
                 self.state.servers.names.insert(name, named);
             }
             Kind::Retired => drop(self.state.servers.retired.insert(records::id_at(ids, 0))),
@@ -161,7 +159,7 @@ impl Loader {
                 let record = records::decode_all::<RegistrationRecord<'_>>(value).map_err(bad("registration"))?;
                 let name = Name::new(record.name)?;
                 let id = self.checked_id(ids, self.state.id_base)?;
-                self.names.insert(id, (record.role, record.namespace, name, record.request_id, record.owner));
+                self.names.insert(id, (record.role, record.namespace, name, record.owner));
             }
             Kind::Inbox => {
                 let record = records::decode_all(value).map_err(bad("inbox"))?;
@@ -179,7 +177,7 @@ impl Loader {
                 if self.state.topics.id_of(record.namespace, &name).is_some() {
                     return Err(LoadError::Inconsistent("two topics have the same name"));
                 }
-                self.state.topics.insert(id, Topic::new(record.namespace, name, record.request_id));
+                self.state.topics.insert(id, Topic::new(record.namespace, name));
             }
             Kind::Subscriber => {
                 let subscribed = records::decode_all(value).map_err(bad("subscriber"))?;
@@ -328,7 +326,7 @@ impl Loader {
     }
 
     fn inbox(&mut self, id: Id, record: InboxRecord<'_>) -> Result<(), LoadError> {
-        let (role, namespace, name, request_id, owner) =
+        let (role, namespace, name, owner) =
             self.names.remove(&id).ok_or(LoadError::Inconsistent("an inbox has no registration"))?;
         if self.state.registry.has(role, namespace, &name) {
             return Err(LoadError::Inconsistent("a name is registered twice"));
@@ -359,12 +357,11 @@ impl Loader {
             observed: Observed::default(),
             details: record.details.map(|details| Box::new(details.into_owned())),
             name,
-            request_id,
             assigned_server: self.name(record.server)?,
             last_seen: record.last_seen,
             producers: BTreeMap::new(),
             inbox,
-            config: record.config.map(|revisions| Box::new(ClientConfig { revisions, ..ClientConfig::default() })),
+            config: record.has_config.then(Box::default),
             scheduled: record.scheduled,
             dirty: false,
         };

@@ -1,8 +1,7 @@
 //! Dispatches [`Operation`]s.
 
+use restante_proto::RequestId;
 use restante_proto::operation::{Operation, Outcome};
-use restante_proto::sharing::{ClientUpdate, is_topic};
-use restante_proto::{ErrorCode, RequestId};
 
 use super::StateMachine;
 use super::apply::{CommandContext, EffectSink, RequestError};
@@ -16,16 +15,15 @@ impl StateMachine {
         operation: Operation,
         emit: EffectSink<'_>,
     ) -> Result<Outcome, RequestError> {
-        match operation {
-            // Commits are frequent, and repeating one changes nothing.
-            Operation::CommitCursor { .. } => self.apply_operation(context, operation, emit),
-            _ => self.once(request_id, |state| state.apply_operation(context, operation, emit)),
-        }
+        let is_remembered = operation.is_remembered();
+        let apply = |state: &mut Self| state.apply_operation(context, request_id, operation, emit);
+        if is_remembered { self.once(request_id, apply) } else { apply(self) }
     }
 
     fn apply_operation(
         &mut self,
         context: CommandContext<'_>,
+        request_id: RequestId,
         operation: Operation,
         emit: EffectSink<'_>,
     ) -> Result<Outcome, RequestError> {
@@ -40,21 +38,11 @@ impl StateMachine {
             Operation::Redrive { queue, to, from, up_to } => {
                 self.redrive(namespace, &queue, to.as_deref(), from, up_to, emit)
             }
-            Operation::SubscribeQueue { queue, filter, when_full } => {
-                let change = match is_topic(&filter) {
-                    true => ClientUpdate::Subscribe(&filter, when_full),
-                    false => ClientUpdate::SubscribeFilter(&filter, when_full),
-                };
-                self.update_config(context, self.queue_key(namespace, &queue)?, change)?;
-                Ok(Outcome::Done)
+            Operation::Subscribe { subscriber, filter, when_full } => {
+                Ok(self.add_subscription(context, &subscriber, &filter, when_full)?)
             }
-            Operation::UnsubscribeQueue { queue, filter } => {
-                let change = match self.topics.id_of(namespace, &filter) {
-                    Some(_) => ClientUpdate::Unsubscribe(&filter),
-                    None => ClientUpdate::UnsubscribeFilter(&filter),
-                };
-                self.update_config(context, self.queue_key(namespace, &queue)?, change)?;
-                Ok(Outcome::Done)
+            Operation::Unsubscribe { subscriber, filter } => {
+                Ok(self.remove_subscription(namespace, &subscriber, &filter)?)
             }
             Operation::UpdateInboxRetry { client, settings } => {
                 Ok(self.update_inbox_retry(namespace, &client, settings)?)
@@ -70,13 +58,28 @@ impl StateMachine {
             Operation::CommitCursor { cursor, up_to, close } => Ok(self.commit_cursor(context, &cursor, up_to, close)?),
             Operation::DeleteCursor { topic, name } => Ok(self.delete_cursor(namespace, &topic, &name, emit)?),
             Operation::CancelScheduled { to, id } => self.cancel_scheduled(namespace, &to, id, emit),
-            Operation::SetIdempotencyWindow { window_ms: 0 } => {
-                Err(ErrorCode::InvalidSetting("the idempotency window must be at least 1 ms".into()).into())
-            }
-            Operation::SetIdempotencyWindow { window_ms } => {
-                self.quotas.idempotency_window_ms = window_ms;
+            Operation::UpdateQuotas(changes) => {
+                changes.iter().try_for_each(|change| change.check())?;
+                self.quotas = self.quotas.with(&changes);
                 Ok(Outcome::Done)
             }
+            Operation::Register { name, server } => Ok(self.register(context, &name, &server, emit)?),
+            Operation::Deregister { name, registration } => self.deregister(context, &name, registration, emit),
+            Operation::AssignServer { name, server, instead_of } => {
+                self.assign_server(namespace, &name, &server, instead_of.as_deref(), emit)
+            }
+            Operation::SetInbox { client, settings } => self.set_inbox(namespace, &client, settings),
+            Operation::OpenProducer { name } => Ok(self.open_producer(context, request_id, &name)?),
+            Operation::CloseProducer { producer } => {
+                if let Some(key) = self.producers.own_key(producer, context.principal()) {
+                    self.close_producer(key, emit);
+                }
+                Ok(Outcome::Done)
+            }
+            Operation::CreateTopic { topic } => Ok(self.create_topic(context, &topic)?),
+            Operation::DeleteTopic { topic } => self.delete_topic(context, &topic, emit),
+            Operation::ReadClock => Ok(Outcome::Clock(self.time)),
+            Operation::Membership(change) => Ok(self.change_membership(change).map(|()| Outcome::Done)?),
         }
     }
 }

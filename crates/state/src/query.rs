@@ -599,20 +599,19 @@ impl StateMachine {
         Some((infos, subscribers.next().is_some()))
     }
 
-    /// The revision of a client's configuration. Returns `None` if `name` is not registered.
-    pub fn revision(&self, namespace: NamespaceId, name: &str) -> Option<u64> {
-        let client = self.registry.get(self.registry.key_of(namespace, name)?);
-        Some(client.config.as_ref().map_or(client.id.0, |config| config.revisions.current()))
+    /// Whether a topic exists.
+    pub fn has_topic(&self, namespace: NamespaceId, name: &str) -> bool {
+        self.topics.id_of(namespace, name).is_some()
     }
 
-    /// A client's revision, its topics in name order, and its filters. Returns `None` if `name` is not registered.
-    pub fn subscriptions(&self, namespace: NamespaceId, name: &str) -> Option<(u64, Vec<Name>, Vec<String>)> {
+    /// A client's topics in name order, and its filters. Returns `None` if `name` is not registered.
+    pub fn subscriptions(&self, namespace: NamespaceId, name: &str) -> Option<(Vec<Name>, Vec<String>)> {
         let client = self.registry.get(self.registry.client_key_of(namespace, name)?);
-        let Some(config) = &client.config else { return Some((client.id.0, Vec::new(), Vec::new())) };
+        let Some(config) = &client.config else { return Some((Vec::new(), Vec::new())) };
         let topics = config.topics.keys().filter_map(|id| self.topics.get(*id));
         let mut topics: Vec<Name> = topics.map(|topic| topic.name.clone()).collect();
         topics.sort_unstable();
-        Some((config.revisions.current(), topics, config.filters.keys().map(|filter| filter.to_string()).collect()))
+        Some((topics, config.filters.keys().map(|filter| filter.to_string()).collect()))
     }
 
     /// Up to `limit` uncollected delivery receipts after receipt index `after`, as `(receipt index, sequence,

@@ -16,7 +16,6 @@ use super::log::LogCounters;
 use super::meter::Meter;
 use super::producers::{PendingReceipt, StoredOutcome};
 use super::registry::{Details, Role};
-use super::revisions::Revisions;
 use restante_proto::records::CONTENT_KIND;
 use restante_proto::{
     Epoch, FeatureLevel, IdBase, MessageId, NamespaceId, Quotas, RegistrationId, RequestId, Scope, ShardId, Stamp, Time,
@@ -137,6 +136,7 @@ pub(super) struct MetaRecord {
     pub time: Stamp,
     pub quotas: Quotas,
     pub malformed: u64,
+    pub stale_before: Time,
     pub id_base: IdBase,
     pub feature_level: FeatureLevel,
 }
@@ -153,11 +153,7 @@ pub(super) struct ServerRecord<'a> {
     /// `None` if the server was removed.
     pub address: Option<&'a str>,
     pub replica_id: Option<u64>,
-    pub added_by: RequestId,
-    pub removed_by: RequestId,
     pub drained: bool,
-    pub drained_by: RequestId,
-    pub undrained_by: RequestId,
     pub declared_level: FeatureLevel,
 }
 
@@ -167,7 +163,6 @@ pub(super) struct RegistrationRecord<'a> {
     pub role: Role,
     pub owner: Option<Principal>,
     pub name: &'a str,
-    pub request_id: RequestId,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -185,7 +180,7 @@ pub(super) struct InboxRecord<'a> {
     pub redelivered_up_to: u64,
     pub possibly_seen_up_to: u64,
     /// Set once the client has been updated. Subscriptions and settings have their own records.
-    pub config: Option<Revisions>,
+    pub has_config: bool,
     pub meter: Cow<'a, Meter>,
     pub details: Option<Cow<'a, Details>>,
 }
@@ -194,7 +189,6 @@ pub(super) struct InboxRecord<'a> {
 pub(super) struct TopicRecord<'a> {
     pub namespace: NamespaceId,
     pub name: &'a str,
-    pub request_id: RequestId,
 }
 
 #[derive(Debug, Serialize)]

@@ -91,8 +91,6 @@ pub(super) struct Destination {
     pub owner: Option<Principal>,
     /// Who attached under the inbox's current epoch.
     pub attached_by: Principal,
-    /// The request that registered the client.
-    pub request_id: RequestId,
     /// The server that the client last registered on, attached on or was reassigned to. Change it through
     /// [`Registry::assign_server`]. Only an inbox's has a meaning.
     pub assigned_server: Name,
@@ -166,7 +164,6 @@ impl StateMachine {
             attached_by: Principal::default(),
             assigned_server: name.clone(),
             name,
-            request_id: 0,
             last_seen: self.time,
             producers: BTreeMap::new(),
             inbox: Inbox::new(Log::new(LogCounters::new(LogId(id.0)))),

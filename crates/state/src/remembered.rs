@@ -1,13 +1,13 @@
 //! Results that are remembered so that a retry can return them: those of sends with an idempotency key, and those of
 //! operations.
 //!
-//! Both are rows of tables, so their number is not limited by memory. Only a timer removes one.
+//! Both are rows of tables, so their number is not limited by memory. Each has a timer that removes it.
 
 use std::io;
 
-use restante_proto::limits::{IDEMPOTENCY_KEY_COST_BYTES, REQUEST_WINDOW_MS};
+use restante_proto::limits::{IDEMPOTENCY_KEY_COST_BYTES, REQUEST_RESULTS_MAX, REQUEST_RETRY_MS, REQUEST_WINDOW_MS};
 use restante_proto::operation::Outcome;
-use restante_proto::{ErrorCode, RequestId, SendOutcome, SendRejection};
+use restante_proto::{ErrorCode, RequestId, SendOutcome, SendRejection, Time};
 use serde::{Deserialize, Serialize};
 
 use super::StateMachine;
@@ -78,7 +78,8 @@ impl StateMachine {
         self.messages.timers.insert(timer, Timer::IdempotencyKey { sender });
     }
 
-    /// Returns the remembered result of a request, or else runs `operation` and remembers its result.
+    /// Returns the remembered result of a request, or else runs `operation` and remembers its result. A rejection is
+    /// remembered too: its caller was told that nothing was done, so a delayed copy must not succeed.
     pub(super) fn once(
         &mut self,
         request_id: RequestId,
@@ -99,12 +100,26 @@ impl StateMachine {
         Ok(result?)
     }
 
+    /// Forgets the results of operations whose window has passed, and the oldest of those beyond `limit`. The batches
+    /// that may still hold a copy of such a request become stale.
+    pub(super) fn forget_requests(&mut self, limit: u64) -> io::Result<()> {
+        for _ in 0..FORGOTTEN_PER_ENTRY_MAX {
+            let is_over_limit = self.messages.requests.len() > limit;
+            let due = self.stamp().plus_ms(if is_over_limit { REQUEST_WINDOW_MS } else { 0 });
+            let Some((timer, _)) = self.messages.timers.pop_due(TimerKind::Request, due)? else { break };
+            self.messages.requests.remove(timer.ids)?;
+            let stored = timer.deadline.to_elapsed(self.stamp()).0.saturating_sub(REQUEST_WINDOW_MS);
+            // A window that was cut short is divided in the same proportion, so that current batches stay valid.
+            let kept_ms = self.time.0.saturating_sub(stored).min(REQUEST_WINDOW_MS);
+            let retries_end = Time(stored.saturating_add(kept_ms * REQUEST_RETRY_MS / REQUEST_WINDOW_MS));
+            self.stale_before = self.stale_before.max(retries_end);
+        }
+        Ok(())
+    }
+
     /// Forgets the results whose window has passed.
     pub(super) fn forget_results(&mut self) -> io::Result<()> {
-        for _ in 0..FORGOTTEN_PER_ENTRY_MAX {
-            let Some((timer, _)) = self.messages.timers.pop_due(TimerKind::Request, self.stamp())? else { break };
-            self.messages.requests.remove(timer.ids)?;
-        }
+        self.forget_requests(REQUEST_RESULTS_MAX)?;
         let window_ms = self.quotas.idempotency_window_ms;
         for _ in 0..if self.time.0 >= window_ms { FORGOTTEN_PER_ENTRY_MAX } else { 0 } {
             let due = self.messages.timers.pop_due(TimerKind::IdempotencyKey, self.stamp().minus_ms(window_ms))?;

@@ -13,7 +13,7 @@ use restante_proto::client::PresenceChange;
 use restante_proto::command::Command;
 use restante_proto::internal::{ANONYMOUS, is_internal_request_id, is_reply_name, requester_of};
 use restante_proto::limits;
-use restante_proto::operation::Outcome;
+use restante_proto::operation::{MembershipChange, Outcome};
 use restante_proto::{
     ErrorCode, Id, Name, NamespaceId, ProducerId, Quotas, RegistrationId, ReplicaId, RequestId, Time,
 };
@@ -47,49 +47,21 @@ impl StateMachine {
         emit: EffectSink<'_>,
     ) -> Result<Option<Response>, RequestError> {
         let (namespace, principal) = (context.namespace(), context.principal());
+        if context.is_stale && command.expires() {
+            return Err(ErrorCode::NoLeader.into());
+        }
         self.check_namespace(namespace)?;
         let response = match command {
-            Command::Register { request_id, name, server } => {
-                self.register(context, principal.scope(request_id), name, server, emit)?
-            }
-            Command::Deregister { name, registration, .. } => self.deregister(context, name, registration, emit)?,
-            Command::OpenProducer { request_id, name } => {
-                self.open_producer(context, principal.scope(request_id), name)?
-            }
-            Command::CloseProducer { producer, .. } => self.close_producer_by_id(context, producer, emit),
             Command::Attach(attach) => Response::Attached(self.attach(context, &attach, content, emit)?),
             Command::Detach { consumer, epoch, delivered, .. } => {
                 self.detach(context, consumer, epoch, delivered, emit)?;
                 Response::Detached
             }
             Command::Join { server, address, disk } => self.join(context, server, address, disk)?,
-            Command::AddServer { request_id, server, address } => self.add_server(request_id, server, address)?,
-            Command::RemoveServer { request_id, server } => self.remove_server(request_id, server)?,
-            Command::AssignServer { name, server, instead_of, .. } => {
-                self.assign_server(namespace, name, server, instead_of, emit)?
-            }
             Command::Ack { registration, epoch, up_to, ranges, name, .. } => {
                 let key = self.inbox_to_ack(context, registration, epoch, name)?;
                 self.apply_ack(key, up_to, &ranges, emit)?;
                 Response::Acked { registration, epoch, up_to: self.registry.get(key).inbox.ack_floor() }
-            }
-            Command::SetDrained { request_id, server, drained } => {
-                self.servers.set_drained(request_id, server, drained).map(|()| Response::ServerDrained)?
-            }
-            Command::SetInboxQuota { request_id, quota } => {
-                self.once(principal.scope(request_id), |state| {
-                    state.quotas.set_inbox(quota);
-                    Ok(Outcome::Done)
-                })?;
-                Response::Done
-            }
-            Command::UpdateQuotas { request_id, changes } => {
-                self.once(principal.scope(request_id), |state| {
-                    changes.iter().try_for_each(|change| change.check())?;
-                    state.quotas = state.quotas.with(&changes);
-                    Ok(Outcome::Done)
-                })?;
-                Response::Done
             }
             Command::Operate { request_id, operation } => {
                 Response::Operated(self.operate(context, principal.scope(request_id), operation, emit)?)
@@ -102,20 +74,11 @@ impl StateMachine {
                 self.settle(principal, consumer, started, &settlements, emit)?
             }
             Command::UpdateSession { producer, change, .. } => self.update_session(context, producer, change, emit)?,
-            Command::ReadClock { .. } => Response::Clock(self.time),
-            Command::CreateTopic { request_id, topic } => {
-                self.create_topic(context, principal.scope(request_id), topic)?
-            }
-            Command::DeleteTopic { topic, .. } => self.delete_topic(context, topic, emit)?,
-            Command::UpdateClient { name, expected, writer, change, .. } => {
-                self.update_client(context, name, expected, writer, change)?
-            }
             Command::Send { .. }
             | Command::SendBatch { .. }
             | Command::SendWithOptions { .. }
             | Command::CollectReceipts { .. }
             | Command::Confirm { .. }
-            | Command::SetQuotas(_)
             | Command::Tick
             | Command::ConsumerLost { .. }
             | Command::DeclareFeatureLevel { .. }
@@ -127,37 +90,29 @@ impl StateMachine {
         Ok(Some(response))
     }
 
-    fn register(
+    pub(super) fn register(
         &mut self,
         context: CommandContext<'_>,
-        request_id: RequestId,
         name: &str,
         server: &str,
         emit: EffectSink<'_>,
-    ) -> Result<Response, ErrorCode> {
+    ) -> Result<Outcome, ErrorCode> {
         let (name, server) = (checked_name(name)?, checked_server(server)?);
         if let Some(key) = self.registry.key_of(context.namespace(), &name) {
-            let client = self.registry.get(key);
-            let registration = client.id;
-            return if client.request_id == request_id {
-                Ok(Response::Registered { registration })
-            } else {
-                Err(ErrorCode::AlreadyRegistered { registration })
-            };
+            return Err(ErrorCode::AlreadyRegistered { registration: self.registry.get(key).id });
         }
         if &*name == ANONYMOUS {
             return Err(ErrorCode::ReservedName);
         }
         self.check_registration_limit(context.namespace(), &name)?;
-        let key = self.add_client(context, request_id, &name, &server, emit);
-        Ok(Response::Registered { registration: self.registry.get(key).id })
+        let key = self.add_client(context, &name, &server, emit);
+        Ok(Outcome::Registered { registration: self.registry.get(key).id })
     }
 
     /// Registers a client or a reply inbox under a name that is free, and returns its key.
     pub(super) fn add_client(
         &mut self,
         context: CommandContext<'_>,
-        request_id: RequestId,
         name: &Name,
         server: &Name,
         emit: EffectSink<'_>,
@@ -165,7 +120,7 @@ impl StateMachine {
         let role = if is_reply_name(name) { Role::ReplyInbox } else { Role::Client };
         let owner = context.acting.as_owner().filter(|_| role == Role::ReplyInbox);
         let new = self.new_destination(context.id, role, context.namespace(), name.clone());
-        let key = self.registry.insert(Destination { request_id, owner, assigned_server: server.clone(), ..new });
+        let key = self.registry.insert(Destination { owner, assigned_server: server.clone(), ..new });
         self.touch_destination(key);
         self.emit_presence(key, PresenceChange::Registered, emit);
         key
@@ -201,18 +156,18 @@ impl StateMachine {
         Ok(())
     }
 
-    fn deregister(
+    pub(super) fn deregister(
         &mut self,
         context: CommandContext<'_>,
         name: &str,
         registration: Option<RegistrationId>,
         emit: EffectSink<'_>,
-    ) -> Result<Response, RequestError> {
+    ) -> Result<Outcome, RequestError> {
         let key = match registration {
             None => self.registry.key_of(context.namespace(), name).ok_or(ErrorCode::NotRegistered)?,
             Some(registration) => match self.inbox_in(context.namespace(), registration) {
                 // The registration has already ended, so deregistering is idempotent.
-                None => return Ok(Response::Deregistered),
+                None => return Ok(Outcome::Done),
                 Some(key) if &*self.registry.get(key).name == name => key,
                 Some(_) => {
                     return Err(ErrorCode::Malformed("the registration belongs to a different name".into()).into());
@@ -225,7 +180,7 @@ impl StateMachine {
         self.close_producers_of(key, emit);
         self.emit_presence(key, PresenceChange::Deregistered, emit);
         self.remove_destination(key, emit)?;
-        Ok(Response::Deregistered)
+        Ok(Outcome::Done)
     }
 
     /// Looks up a client or a reply inbox by id, if it belongs to `namespace`.
@@ -233,12 +188,12 @@ impl StateMachine {
         self.registry.key(registration).filter(|key| self.registry.get(*key).namespace == namespace)
     }
 
-    fn open_producer(
+    pub(super) fn open_producer(
         &mut self,
         context: CommandContext<'_>,
         request_id: RequestId,
         name: &str,
-    ) -> Result<Response, ErrorCode> {
+    ) -> Result<Outcome, ErrorCode> {
         let owner = match name {
             ANONYMOUS => self.ensure_anonymous(context.namespace()),
             _ => self.registry.client_key_of(context.namespace(), name).ok_or(ErrorCode::NotRegistered)?,
@@ -246,7 +201,7 @@ impl StateMachine {
         let client = self.registry.get_mut(owner);
         let registration = client.id;
         if let Some(producer) = client.producers.get(&request_id) {
-            return Ok(Response::ProducerOpened { producer: self.producers.get(*producer).id, registration });
+            return Ok(Outcome::ProducerOpened { producer: self.producers.get(*producer).id, registration });
         }
         let quota = self.quotas.producers_per_client;
         // Internal producers are counted apart. Their limit has a floor, because every server needs some of its own.
@@ -258,7 +213,7 @@ impl StateMachine {
         if open as u64 >= u64::from(quota) {
             return Err(ErrorCode::TooManyProducers { quota });
         }
-        Ok(Response::ProducerOpened { producer: self.add_producer(context, request_id, owner), registration })
+        Ok(Outcome::ProducerOpened { producer: self.add_producer(context, request_id, owner), registration })
     }
 
     /// Opens a producer for the sender at `owner`, which has none with this request id.
@@ -276,31 +231,17 @@ impl StateMachine {
         id
     }
 
-    /// Closes a producer. Succeeds if it is already closed.
-    fn close_producer_by_id(
-        &mut self,
-        context: CommandContext<'_>,
-        producer: ProducerId,
-        emit: EffectSink<'_>,
-    ) -> Response {
-        if let Some(key) = self.producers.own_key(producer, context.principal()) {
-            self.close_producer(key, emit);
-        }
-        Response::ProducerClosed
-    }
-
-    fn assign_server(
+    pub(super) fn assign_server(
         &mut self,
         namespace: NamespaceId,
         name: &str,
         server: &str,
         instead_of: Option<&str>,
         emit: EffectSink<'_>,
-    ) -> Result<Response, RequestError> {
+    ) -> Result<Outcome, RequestError> {
         let server = checked_server(server)?;
         let key = self.registry.client_key_of(namespace, name).ok_or(ErrorCode::NotRegistered)?;
         let client = self.registry.get(key);
-        let registration = client.id;
         let current = client.inbox.connected_server().unwrap_or(&client.assigned_server);
         if instead_of.is_some_and(|expected| expected != &**current) && *current != server {
             return Err(ErrorCode::ServerMismatch { server: current.clone() }.into());
@@ -316,7 +257,7 @@ impl StateMachine {
         }
         self.touch_destination(key);
         self.emit_presence_changes(key, before, emit);
-        Ok(Response::ServerAssigned { registration })
+        Ok(Outcome::Done)
     }
 
     /// Spreads a bounded number of a failed server's clients over the servers in `to`.
@@ -373,14 +314,16 @@ impl StateMachine {
         self.servers.join(&server, address, disk, new).map(|replica_id| Response::Joined { replica_id })
     }
 
-    fn add_server(&mut self, request_id: RequestId, server: &str, address: &str) -> Result<Response, ErrorCode> {
-        let server = checked_server(server)?;
-        check_address(address)?;
-        self.servers.add(request_id, server, address).map(|()| Response::ServerAdded)
-    }
-
-    fn remove_server(&mut self, request_id: RequestId, server: &str) -> Result<Response, ErrorCode> {
-        self.servers.remove(request_id, server).map(|()| Response::ServerRemoved)
+    pub(super) fn change_membership(&mut self, change: MembershipChange) -> Result<(), ErrorCode> {
+        match change {
+            MembershipChange::AddServer { server, address } => {
+                let server = checked_server(&server)?;
+                check_address(&address)?;
+                self.servers.add(server, &address)
+            }
+            MembershipChange::RemoveServer { server, .. } => self.servers.remove(&server),
+            MembershipChange::SetDrained { server, drained } => self.servers.set_drained(&server, drained),
+        }
     }
 
     /// Records the cluster's initial members and quotas. Does nothing if any server is already known.

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use super::checkpoint::Change;
 use super::queue::consumers::{Life, QueueConsumer};
 use super::records::{self, BadRecord, InboxRecord, Kind, MetaRecord, OwnedProducerRecord, ProducerRecord};
-use super::revisions::Revisions;
 use super::sessions::{Link, Session};
 use super::topic_logs::Cursor;
 use restante_proto::{Id, IdBase, Time};
@@ -142,15 +141,8 @@ impl IdRenewal {
                 self.from = record.id_base;
                 (None, records::encode(&MetaRecord { id_base: self.to, ..record }))
             }
-            Kind::Registration | Kind::Subscription | Kind::Settings => (Some(0), value.to_vec()),
+            Kind::Registration | Kind::Inbox | Kind::Subscription | Kind::Settings => (Some(0), value.to_vec()),
             Kind::Subscriber => (Some(1), value.to_vec()),
-            Kind::Inbox => {
-                let mut record = records::decode_all::<InboxRecord<'_>>(value)?;
-                // Revisions count up from the registration id, so they start again.
-                let registration = self.renew(Id(records::id_at(ids, 0)));
-                record.config = record.config.map(|_| Revisions::new(registration));
-                (Some(0), records::encode(&record))
-            }
             Kind::Producer => {
                 let record = records::decode_all::<OwnedProducerRecord>(value)?;
                 let renewed = ProducerRecord {

@@ -75,6 +75,7 @@ pub(super) fn meta(state: &StateMachine, to: &mut impl Records) {
         time: state.stamp(),
         quotas: state.quotas,
         malformed: state.malformed,
+        stale_before: state.stale_before,
         id_base: state.id_base,
     };
     to.put(Kind::Meta, Id::Numbers(&[]), &record);
@@ -91,11 +92,7 @@ pub(super) fn membership(servers: &Servers, to: &mut impl Records) {
         let record = ServerRecord {
             address: listed.map(|listed| &*listed.address),
             replica_id: listed.and_then(|listed| listed.replica_id),
-            added_by: named.added_by,
-            removed_by: named.removed_by,
             drained: listed.is_some_and(|listed| listed.drained),
-            drained_by: named.drained_by,
-            undrained_by: named.undrained_by,
             declared_level: named.declared_level,
         };
         to.put(Kind::Server, Id::Bytes(name.as_bytes()), &record);
@@ -109,13 +106,8 @@ pub(super) fn membership(servers: &Servers, to: &mut impl Records) {
 }
 
 pub(super) fn registration(client: &Destination, to: &mut impl Records) {
-    let record = RegistrationRecord {
-        namespace: client.namespace,
-        owner: client.owner,
-        role: client.role,
-        name: &client.name,
-        request_id: client.request_id,
-    };
+    let record =
+        RegistrationRecord { namespace: client.namespace, owner: client.owner, role: client.role, name: &client.name };
     to.put(Kind::Registration, Id::Numbers(&[client.id.0]), &record);
 }
 
@@ -141,7 +133,7 @@ pub(super) fn inbox(client: &Destination, to: &mut impl Records) {
         consumer: inbox.consumer.clone(),
         redelivered_up_to: inbox.redelivered_up_to(),
         possibly_seen_up_to: inbox.possibly_seen_up_to(),
-        config: client.config.as_ref().map(|config| config.revisions.clone()),
+        has_config: client.config.is_some(),
         meter: Cow::Borrowed(&client.meter),
         details: client.details.as_deref().map(Cow::Borrowed),
     };
@@ -168,7 +160,7 @@ pub(super) fn messages(record: &MessagesRecord, to: &mut impl Records) {
 }
 
 fn topic(id: TopicId, topic: &Topic, to: &mut impl Records) {
-    let record = TopicRecord { namespace: topic.namespace, name: &topic.name, request_id: topic.request_id };
+    let record = TopicRecord { namespace: topic.namespace, name: &topic.name };
     to.put(Kind::Topic, Id::Numbers(&[id.0]), &record);
 }
 

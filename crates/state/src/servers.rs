@@ -26,15 +26,11 @@ pub struct ServerEntry {
     pub drained: bool,
 }
 
-/// A current or former member, with the last request of each kind that changed it, so that delayed copies are ignored.
+/// A current or former member.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ServerHistory {
     /// `None` if the server was removed.
     pub entry: Option<ServerEntry>,
-    pub added_by: RequestId,
-    pub removed_by: RequestId,
-    pub drained_by: RequestId,
-    pub undrained_by: RequestId,
     /// The highest feature level that the process on the member's current disk supports, as far as it has said.
     pub declared_level: FeatureLevel,
 }
@@ -117,11 +113,8 @@ impl Servers {
     }
 
     /// Adds a member. Idempotent.
-    pub fn add(&mut self, request_id: RequestId, name: Name, address: &str) -> Result<(), ErrorCode> {
+    pub fn add(&mut self, name: Name, address: &str) -> Result<(), ErrorCode> {
         let existing = self.names.get(&name);
-        if existing.is_some_and(|existing| existing.added_by == request_id) {
-            return Ok(());
-        }
         if let Some(entry) = existing.and_then(|existing| existing.entry.as_ref()) {
             let elsewhere = || ErrorCode::AddressMismatch { address: entry.address.clone() };
             return if entry.address == address { Ok(()) } else { Err(elsewhere()) };
@@ -135,15 +128,15 @@ impl Servers {
         (self.dirty, self.changes) = (true, self.changes + 1);
         let history = self.names.entry(name).or_default();
         history.entry = Some(ServerEntry { address: address.to_owned(), replica_id: None, drained: false });
-        (history.added_by, history.declared_level) = (request_id, FeatureLevel::INITIAL);
+        history.declared_level = FeatureLevel::INITIAL;
         Ok(())
     }
 
     /// Removes a member and retires its disk. Idempotent.
-    pub fn remove(&mut self, request_id: RequestId, name: &str) -> Result<(), ErrorCode> {
+    pub fn remove(&mut self, name: &str) -> Result<(), ErrorCode> {
         let (others, drained_others) = self.count_others(name);
         let history = self.names.get(name).ok_or(ErrorCode::NoSuchServer)?;
-        if history.entry.is_none() || history.removed_by == request_id {
+        if history.entry.is_none() {
             return Ok(());
         }
         // Keep at least one member that has joined. Join requests relayed by a removed server are rejected, so without
@@ -157,7 +150,6 @@ impl Servers {
         }
         let Some(history) = self.names.get_mut(name) else { return Ok(()) };
         (self.dirty, self.changes) = (true, self.changes + 1);
-        history.removed_by = request_id;
         self.retired.extend(history.entry.take().and_then(|entry| entry.replica_id));
         Ok(())
     }
@@ -169,19 +161,17 @@ impl Servers {
     }
 
     /// Drains or undrains a member. Idempotent. At least one member must stay undrained.
-    pub fn set_drained(&mut self, request_id: RequestId, name: &str, drained: bool) -> Result<(), ErrorCode> {
+    pub fn set_drained(&mut self, name: &str, drained: bool) -> Result<(), ErrorCode> {
         let (others, drained_others) = self.count_others(name);
         let history = self.names.get_mut(name).ok_or(ErrorCode::NoSuchServer)?;
         let entry = history.entry.as_mut().ok_or(ErrorCode::NoSuchServer)?;
-        let existing = if drained { &mut history.drained_by } else { &mut history.undrained_by };
-        if *existing == request_id || entry.drained == drained {
+        if entry.drained == drained {
             return Ok(());
         }
         if drained && drained_others == others {
             return Err(ErrorCode::NoOtherServer { others, drained: drained_others, ready: 0 });
         }
         (self.dirty, self.changes) = (true, self.changes + 1);
-        *existing = request_id;
         entry.drained = drained;
         Ok(())
     }
@@ -289,21 +279,17 @@ mod tests {
         let mut servers = bootstrapped(&["a"]);
         servers.bootstrap([(9, name("z"), "z:1".into())].into_iter());
         assert_eq!(servers.names.len(), 1, "a cluster is bootstrapped once");
-        assert_eq!(servers.remove(1, "a"), Err(ErrorCode::LastServer));
-        assert_eq!(servers.remove(2, "b"), Err(ErrorCode::NoSuchServer));
-        assert_eq!(servers.add(3, name("b"), "b:1"), Ok(()));
-        assert_eq!(servers.add(4, name("b"), "b:1"), Ok(()));
-        assert_eq!(servers.add(5, name("b"), "b:2"), Err(ErrorCode::AddressMismatch { address: "b:1".into() }));
-        assert_eq!(servers.add(6, name("c"), "b:1"), Err(ErrorCode::AddressTaken { server: name("b") }));
-        assert_eq!(servers.remove(10, "a"), Err(ErrorCode::LastServer), "b has not joined");
+        assert_eq!(servers.remove("a"), Err(ErrorCode::LastServer));
+        assert_eq!(servers.remove("b"), Err(ErrorCode::NoSuchServer));
+        assert_eq!(servers.add(name("b"), "b:1"), Ok(()));
+        assert_eq!(servers.add(name("b"), "b:1"), Ok(()));
+        assert_eq!(servers.add(name("b"), "b:2"), Err(ErrorCode::AddressMismatch { address: "b:1".into() }));
+        assert_eq!(servers.add(name("c"), "b:1"), Err(ErrorCode::AddressTaken { server: name("b") }));
+        assert_eq!(servers.remove("a"), Err(ErrorCode::LastServer), "b has not joined");
         assert_eq!(servers.join("b", "b:1", 7, 100), Ok(100));
-        assert_eq!(servers.remove(7, "b"), Ok(()));
-        assert_eq!(servers.remove(8, "b"), Ok(()));
-        assert_eq!(servers.add(3, name("b"), "b:1"), Ok(()));
-        assert!(servers.names["b"].entry.is_none(), "a delayed add must not bring the server back");
-        assert_eq!(servers.add(9, name("b"), "b:2"), Ok(()));
-        assert_eq!(servers.remove(7, "b"), Ok(()));
-        assert_eq!(entry(&servers, "b").address, "b:2", "a delayed remove must not remove the server again");
+        assert_eq!(servers.remove("b"), Ok(()));
+        assert_eq!(servers.remove("b"), Ok(()));
+        assert_eq!(servers.add(name("b"), "b:2"), Ok(()));
         assert_eq!(servers.join("b", "b:2", 7, 101), Err(ErrorCode::DiskRetired), "it was removed");
         assert_eq!(servers.join("b", "b:2", 8, 102), Ok(102));
         assert_eq!(servers.retired, BTreeSet::from([100]));
@@ -313,26 +299,22 @@ mod tests {
     fn drain_is_idempotent_and_leaves_one_active_server() {
         let mut servers = bootstrapped(&["a", "b", "c"]);
         let drained = |servers: &Servers, name| entry(servers, name).drained;
-        assert_eq!(servers.set_drained(1, "x", true), Err(ErrorCode::NoSuchServer));
-        assert_eq!(servers.set_drained(2, "a", true), Ok(()));
-        assert_eq!(servers.set_drained(3, "a", true), Ok(()));
-        assert_eq!(servers.set_drained(4, "b", true), Ok(()));
+        assert_eq!(servers.set_drained("x", true), Err(ErrorCode::NoSuchServer));
+        assert_eq!(servers.set_drained("a", true), Ok(()));
+        assert_eq!(servers.set_drained("a", true), Ok(()));
+        assert_eq!(servers.set_drained("b", true), Ok(()));
         let no_other_server = Err(ErrorCode::NoOtherServer { others: 2, drained: 2, ready: 0 });
-        assert_eq!(servers.set_drained(5, "c", true), no_other_server);
+        assert_eq!(servers.set_drained("c", true), no_other_server);
         assert!(drained(&servers, "a") && drained(&servers, "b") && !drained(&servers, "c"));
-        assert_eq!(servers.set_drained(6, "a", false), Ok(()));
-        assert_eq!(servers.set_drained(2, "a", true), Ok(()));
-        assert!(!drained(&servers, "a"), "a delayed drain must not drain the server again");
-        assert_eq!(servers.set_drained(7, "a", true), Ok(()));
-        assert_eq!(servers.set_drained(6, "a", false), Ok(()));
-        assert!(drained(&servers, "a"), "a delayed undrain must not undrain the server");
+        assert_eq!(servers.set_drained("a", false), Ok(()));
+        assert_eq!(servers.set_drained("a", true), Ok(()));
         assert_eq!(servers.join("a", "a:1", 7, 100), Ok(100));
         assert!(drained(&servers, "a"), "replacing the disk does not undrain the server");
         let no_other_server = Err(ErrorCode::NoOtherServer { others: 2, drained: 2, ready: 0 });
-        assert_eq!(servers.remove(11, "c"), no_other_server, "all remaining servers are drained");
-        assert_eq!(servers.remove(8, "a"), Ok(()));
-        assert_eq!(servers.set_drained(9, "a", false), Err(ErrorCode::NoSuchServer));
-        assert_eq!(servers.add(10, name("a"), "a:1"), Ok(()));
+        assert_eq!(servers.remove("c"), no_other_server, "all remaining servers are drained");
+        assert_eq!(servers.remove("a"), Ok(()));
+        assert_eq!(servers.set_drained("a", false), Err(ErrorCode::NoSuchServer));
+        assert_eq!(servers.add(name("a"), "a:1"), Ok(()));
         assert!(!drained(&servers, "a"), "a re-added server is not drained");
     }
 
@@ -340,9 +322,9 @@ mod tests {
     fn server_count_is_limited() {
         let mut servers = bootstrapped(&["a"]);
         for n in 1..limits::SERVERS_MAX {
-            assert_eq!(servers.add(n as u128, name(&format!("s{n}")), &format!("s{n}:1")), Ok(()));
+            assert_eq!(servers.add(name(&format!("s{n}")), &format!("s{n}:1")), Ok(()));
         }
         let limit = limits::SERVERS_MAX as u64;
-        assert_eq!(servers.add(0xffff, name("more"), "more:1"), Err(ErrorCode::TooManyServers { limit }));
+        assert_eq!(servers.add(name("more"), "more:1"), Err(ErrorCode::TooManyServers { limit }));
     }
 }

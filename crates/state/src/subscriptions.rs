@@ -9,46 +9,31 @@ use super::StateMachine;
 use super::apply::{CommandContext, EffectSink, RequestError};
 use super::checkpoint::DirtyKey;
 use super::delayed::topic_schedule;
-use super::effect::Response;
-use super::revisions::Revisions;
 use super::topics::{ClientConfig, Filter, Subscribed, Topic, TopicId};
 use restante_proto::limits::{FANOUT_MAX, RETAINED_MESSAGES_MAX, SUBSCRIPTIONS_MAX, TOPICS_MAX};
-use restante_proto::sharing::{ClientUpdate, InboxSettings};
-use restante_proto::{BadName, ErrorCode, Name, NameKind, RequestId};
+use restante_proto::operation::Outcome;
+use restante_proto::sharing::{Address, InboxSettings, WhenFull, is_topic};
+use restante_proto::{BadName, ErrorCode, Name, NameKind, NamespaceId};
 
 impl StateMachine {
-    pub(super) fn create_topic(
-        &mut self,
-        context: CommandContext<'_>,
-        request_id: RequestId,
-        name: &str,
-    ) -> Result<Response, ErrorCode> {
-        let name = Name::topic(name).map_err(malformed)?;
-        if let Some(existing) = self.topics.id_of(context.namespace(), &name).and_then(|id| self.topics.get(id)) {
-            return if existing.request_id == request_id { Ok(Response::Done) } else { Err(ErrorCode::TopicExists) };
+    pub(super) fn create_topic(&mut self, context: CommandContext<'_>, name: &str) -> Result<Outcome, ErrorCode> {
+        if self.topics.id_of(context.namespace(), name).is_some() {
+            return Err(ErrorCode::TopicExists);
         }
-        self.add_topic(context, name, request_id).map(|_| Response::Done)
+        self.ensure_topic(context, name).map(|_| Outcome::Done)
     }
 
     /// The id of a topic, which is created if it is missing.
     pub(super) fn ensure_topic(&mut self, context: CommandContext<'_>, name: &str) -> Result<TopicId, ErrorCode> {
-        match self.topics.id_of(context.namespace(), name) {
-            Some(id) => Ok(id),
-            None => self.add_topic(context, Name::topic(name).map_err(malformed)?, 0),
-        }
-    }
-
-    fn add_topic(
-        &mut self,
-        context: CommandContext<'_>,
-        name: Name,
-        request_id: RequestId,
-    ) -> Result<TopicId, ErrorCode> {
         let (id, namespace) = (context.id, context.namespace());
+        if let Some(existing) = self.topics.id_of(namespace, name) {
+            return Ok(existing);
+        }
+        let name = Name::topic(name).map_err(malformed)?;
         if self.topics.len() >= TOPICS_MAX {
             return Err(ErrorCode::TooManyTopics { limit: TOPICS_MAX });
         }
-        self.topics.insert(id, Topic::new(namespace, name, request_id));
+        self.topics.insert(id, Topic::new(namespace, name));
         self.changes.touch(DirtyKey::Topic(id));
         Ok(id)
     }
@@ -59,12 +44,12 @@ impl StateMachine {
         context: CommandContext<'_>,
         name: &str,
         emit: EffectSink<'_>,
-    ) -> Result<Response, RequestError> {
+    ) -> Result<Outcome, RequestError> {
         let had_delayed = self.drop_scheduled(topic_schedule(context.namespace(), Some(name)), context.id, emit)?;
         let Some((id, topic)) =
             self.topics.id_of(context.namespace(), name).and_then(|id| Some((id, self.topics.remove(id)?)))
         else {
-            return if had_delayed { Ok(Response::Done) } else { Err(ErrorCode::NoSuchTopic.into()) };
+            return if had_delayed { Ok(Outcome::Done) } else { Err(ErrorCode::NoSuchTopic.into()) };
         };
         self.remove_topic_log(context.namespace(), name, emit)?;
         self.changes.touch(DirtyKey::Topic(id));
@@ -74,92 +59,113 @@ impl StateMachine {
             }
             self.changes.touch(DirtyKey::Subscriber(id, subscriber));
         }
-        Ok(Response::Done)
-    }
-
-    /// Applies a client update unless it conflicts with one after the revision `expected`.
-    pub(super) fn update_client(
-        &mut self,
-        context: CommandContext<'_>,
-        name: &str,
-        expected: u64,
-        writer: u64,
-        change: ClientUpdate<'_>,
-    ) -> Result<Response, RequestError> {
-        let key = self.registry.client_key_of(context.namespace(), name).ok_or(ErrorCode::NotRegistered)?;
-        // Advance the revision even if the update is rejected, so that a delayed copy cannot succeed later.
-        self.config_mut(key).revisions.advance(expected, writer, change)?;
-        self.update_config(context, key, change)?;
-        if let ClientUpdate::SetInbox(_) = change {
-            self.trim_retained(key)?;
-        }
-        Ok(Response::Done)
+        Ok(Outcome::Done)
     }
 
     fn config_mut(&mut self, key: u32) -> &mut ClientConfig {
-        let destination = self.destination_mut(key);
-        let revisions = Revisions::new(destination.id);
-        destination.config.get_or_insert_with(|| Box::new(ClientConfig { revisions, ..ClientConfig::default() }))
+        self.destination_mut(key).config.get_or_insert_default()
     }
 
-    /// Changes the subscriptions of a client or a queue, or a client's inbox settings.
-    pub(super) fn update_config(
+    pub(super) fn set_inbox(
+        &mut self,
+        namespace: NamespaceId,
+        client: &str,
+        settings: InboxSettings,
+    ) -> Result<Outcome, RequestError> {
+        let key = self.registry.client_key_of(namespace, client).ok_or(ErrorCode::NotRegistered)?;
+        let (limit, retained) = (RETAINED_MESSAGES_MAX, settings.retain_messages);
+        if retained > limit {
+            let reason = format!("an inbox can retain at most {limit} acked messages, not {retained}");
+            return Err(ErrorCode::Malformed(reason).into());
+        }
+        self.config_mut(key).settings = settings;
+        self.changes.touch(DirtyKey::Settings(self.registry.get(key).id));
+        self.trim_retained(key)?;
+        Ok(Outcome::Done)
+    }
+
+    fn subscriber_key(&self, namespace: NamespaceId, subscriber: &Address) -> Result<u32, ErrorCode> {
+        match subscriber {
+            Address::Inbox(client) => self.registry.client_key_of(namespace, client).ok_or(ErrorCode::NotRegistered),
+            Address::Queue(queue) => self.queue_key(namespace, queue),
+            Address::Topic(_) | Address::Broadcast => {
+                Err(ErrorCode::InvalidSetting("only an inbox or a queue can subscribe".into()))
+            }
+        }
+    }
+
+    /// Checks that the client or queue at `key` can have one more subscription.
+    fn check_subscription_limit(&self, key: u32) -> Result<(), ErrorCode> {
+        match self.registry.get(key).config.as_ref().map_or(0, |config| config.len()) {
+            0..SUBSCRIPTIONS_MAX => Ok(()),
+            _ => Err(ErrorCode::TooManySubscriptions { limit: SUBSCRIPTIONS_MAX as u64 }),
+        }
+    }
+
+    /// Subscribes a client or a queue to a topic, which is created if it is missing, or to a filter with wildcards.
+    pub(super) fn add_subscription(
+        &mut self,
+        context: CommandContext<'_>,
+        subscriber: &Address,
+        filter: &str,
+        when_full: WhenFull,
+    ) -> Result<Outcome, ErrorCode> {
+        let key = self.subscriber_key(context.namespace(), subscriber)?;
+        if !is_topic(filter) {
+            return self.add_filter(context, key, filter, when_full).map(|()| Outcome::Done);
+        }
+        let subscriber = self.registry.get(key).id;
+        let existing = self.topics.id_of(context.namespace(), filter).and_then(|id| self.topics.get(id));
+        if !existing.is_some_and(|topic| topic.subscribers().contains_key(&subscriber)) {
+            self.check_subscription_limit(key)?;
+            if existing.is_some_and(|topic| topic.subscribers().len() >= FANOUT_MAX) {
+                return Err(ErrorCode::TopicFull { limit: FANOUT_MAX as u64 });
+            }
+        }
+        let id = self.ensure_topic(context, filter)?;
+        let subscribed = Subscribed { when_full, by: context.acting.actor.subject.clone() };
+        self.topics.subscribers_mut(id).ok_or(ErrorCode::NoSuchTopic)?.insert(subscriber, (key, subscribed.clone()));
+        self.config_mut(key).topics.insert(id, subscribed);
+        self.changes.touch(DirtyKey::Subscriber(id, subscriber));
+        Ok(Outcome::Done)
+    }
+
+    /// Removes a subscription to a topic or a filter. A session can have a filter without wildcards, so both are tried.
+    pub(super) fn remove_subscription(
+        &mut self,
+        namespace: NamespaceId,
+        subscriber: &Address,
+        filter: &str,
+    ) -> Result<Outcome, ErrorCode> {
+        let key = self.subscriber_key(namespace, subscriber)?;
+        let subscriber = self.registry.get(key).id;
+        if let Some(id) = self.topics.id_of(namespace, filter)
+            && self.topics.subscribers_mut(id).is_some_and(|all| all.remove(&subscriber).is_some())
+        {
+            self.config_mut(key).topics.remove(&id);
+            self.changes.touch(DirtyKey::Subscriber(id, subscriber));
+        }
+        self.remove_filter(key, filter);
+        Ok(Outcome::Done)
+    }
+
+    /// Adds a filter subscription of a client or a queue, or changes its policy.
+    pub(super) fn add_filter(
         &mut self,
         context: CommandContext<'_>,
         key: u32,
-        change: ClientUpdate<'_>,
+        filter: &str,
+        when_full: WhenFull,
     ) -> Result<(), ErrorCode> {
-        let subscriber = self.registry.get(key).id;
-        let subscribed = |when_full| Subscribed { when_full, by: context.acting.actor.subject.clone() };
-        let too_many = ErrorCode::TooManySubscriptions { limit: SUBSCRIPTIONS_MAX as u64 };
-        let is_at_limit = self.config_mut(key).len() >= SUBSCRIPTIONS_MAX;
-        match change {
-            ClientUpdate::Subscribe(name, when_full) => {
-                let existing = self.topics.id_of(context.namespace(), name).and_then(|id| self.topics.get(id));
-                if !existing.is_some_and(|topic| topic.subscribers().contains_key(&subscriber)) {
-                    if is_at_limit {
-                        return Err(too_many);
-                    }
-                    if existing.is_some_and(|topic| topic.subscribers().len() >= FANOUT_MAX) {
-                        return Err(ErrorCode::TopicFull { limit: FANOUT_MAX as u64 });
-                    }
-                }
-                let id = self.ensure_topic(context, name)?;
-                let subscribers = self.topics.subscribers_mut(id).ok_or(ErrorCode::NoSuchTopic)?;
-                subscribers.insert(subscriber, (key, subscribed(when_full)));
-                self.config_mut(key).topics.insert(id, subscribed(when_full));
-                self.changes.touch(DirtyKey::Subscriber(id, subscriber));
-            }
-            ClientUpdate::Unsubscribe(name) => {
-                let id = self.topics.id_of(context.namespace(), name).ok_or(ErrorCode::NoSuchTopic)?;
-                if self.topics.subscribers_mut(id).ok_or(ErrorCode::NoSuchTopic)?.remove(&subscriber).is_some() {
-                    self.config_mut(key).topics.remove(&id);
-                    self.changes.touch(DirtyKey::Subscriber(id, subscriber));
-                }
-            }
-            ClientUpdate::SubscribeFilter(filter, when_full) => {
-                NameKind::Filter.check(filter).map_err(malformed)?;
-                if is_at_limit && !self.config_mut(key).filters.contains_key(filter) {
-                    return Err(too_many);
-                }
-                let filter: Filter = filter.into();
-                self.config_mut(key).filters.insert(filter.clone(), subscribed(when_full));
-                self.topics.subscribe(context.namespace(), filter.clone(), subscriber, key, subscribed(when_full));
-                self.changes.touch(DirtyKey::Subscription(subscriber, filter));
-            }
-            ClientUpdate::UnsubscribeFilter(filter) => self.remove_filter(key, filter),
-            ClientUpdate::SetInbox(settings) => {
-                let limit = RETAINED_MESSAGES_MAX;
-                if settings.retain_messages > limit {
-                    let retained = settings.retain_messages;
-                    return Err(ErrorCode::Malformed(format!(
-                        "an inbox can retain at most {limit} acked messages, not {retained}"
-                    )));
-                }
-                self.config_mut(key).settings = settings;
-                self.changes.touch(DirtyKey::Settings(subscriber));
-            }
+        NameKind::Filter.check(filter).map_err(malformed)?;
+        if !self.config_mut(key).filters.contains_key(filter) {
+            self.check_subscription_limit(key)?;
         }
+        let (subscriber, filter) = (self.registry.get(key).id, Filter::from(filter));
+        let subscribed = Subscribed { when_full, by: context.acting.actor.subject.clone() };
+        self.config_mut(key).filters.insert(filter.clone(), subscribed.clone());
+        self.topics.subscribe(context.namespace(), filter.clone(), subscriber, key, subscribed);
+        self.changes.touch(DirtyKey::Subscription(subscriber, filter));
         Ok(())
     }
 

@@ -9,11 +9,10 @@ use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
 use super::activity::Observed;
-use super::revisions::Revisions;
 use restante_proto::auth::Subject;
 use restante_proto::limits::FANOUT_MAX;
 use restante_proto::sharing::{InboxSettings, WhenFull};
-use restante_proto::{Id, Name, NamespaceId, RegistrationId, RequestId};
+use restante_proto::{Id, Name, NamespaceId, RegistrationId};
 
 /// The [`Id`] of a topic.
 pub(super) type TopicId = Id;
@@ -41,16 +40,14 @@ const CACHED_SUBSCRIPTIONS_MAX: usize = 16;
 pub(super) struct Topic {
     pub namespace: NamespaceId,
     pub name: Name,
-    /// The request that created the topic.
-    pub request_id: RequestId,
     /// Private, so that every change goes through [`Topics::subscribers_mut`], which clears the cache.
     subscribers: Subscribers,
     pub observed: Observed,
 }
 
 impl Topic {
-    pub fn new(namespace: NamespaceId, name: Name, request_id: RequestId) -> Self {
-        Self { namespace, name, request_id, subscribers: Subscribers::new(), observed: Observed::default() }
+    pub fn new(namespace: NamespaceId, name: Name) -> Self {
+        Self { namespace, name, subscribers: Subscribers::new(), observed: Observed::default() }
     }
 
     pub fn subscribers(&self) -> &Subscribers {
@@ -98,7 +95,6 @@ type Filters = BTreeMap<Filter, Subscribers>;
 /// The subscriptions of a client or a queue, and a client's inbox settings.
 #[derive(Debug, Default)]
 pub(super) struct ClientConfig {
-    pub revisions: Revisions,
     pub topics: BTreeMap<TopicId, Subscribed>,
     pub filters: LiteMap<Filter, Subscribed>,
     pub settings: InboxSettings,
@@ -343,7 +339,7 @@ mod tests {
     fn recipients_follow_every_change_to_a_subscription() {
         let mut topics = Topics::default();
         let count = |topics: &mut Topics, namespace| topics.recipients(namespace, "a", |_, _| false).0.len();
-        topics.insert(Id(9), Topic::new(NAMESPACE, Name::new("a").unwrap(), 0));
+        topics.insert(Id(9), Topic::new(NAMESPACE, Name::new("a").unwrap()));
         assert_eq!(count(&mut topics, NAMESPACE), 0);
         topics.subscribe(NAMESPACE, "*".into(), Id(1), 1, SKIP);
         assert_eq!(count(&mut topics, NAMESPACE), 1);

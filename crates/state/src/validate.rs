@@ -174,6 +174,7 @@ mod tests {
     use bytes::BytesMut;
 
     use super::*;
+    use restante_proto::operation::Operation;
     use restante_proto::{Epoch, Id, Offset, RequestId, Sequence};
 
     fn payload(command: &Command<'_>, content: &[u8]) -> Vec<u8> {
@@ -216,7 +217,7 @@ mod tests {
         let send = Command::Send { producer: Id(1), sequence: Sequence(1), confirmed: Sequence(0), to: "b" };
         assert_eq!(reason(&payload(&send, &vec![0; limits::CONTENT_BYTES_MAX])), None);
         assert!(reason(&payload(&send, &vec![0; limits::CONTENT_BYTES_MAX + 1])).is_some());
-        let close = Command::CloseProducer { request_id: 1 as RequestId, producer: Id(1) };
+        let close = Operation::CloseProducer { producer: Id(1) }.command(1 as RequestId);
         assert_eq!(reason(&payload(&close, b"")), None);
         assert!(reason(&payload(&close, b"x")).is_some());
         assert!(check_command(command::KIND + 1, &payload(&close, b"")).is_err());

@@ -5,8 +5,11 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
 use restante_proto::limits;
-use restante_proto::sharing::{ClientUpdate, SendOptions, Target, WhenFull};
-use restante_proto::{ErrorCode, NamespaceId, Origin, ProducerId, Quotas, SendOutcome, SendRejection, Sequence, Time};
+use restante_proto::operation::Outcome;
+use restante_proto::sharing::{SendOptions, Target, WhenFull};
+use restante_proto::{
+    ErrorCode, NamespaceId, Origin, ProducerId, Quotas, SendOutcome, SendRejection, Sequence, Time, samples,
+};
 use restante_state::{Change, Effect, Response, StateMachine};
 
 const CONTENT: [u8; 1001] = [0; 1001];
@@ -18,9 +21,14 @@ struct Cluster {
 }
 
 impl Cluster {
+    /// A request id that no earlier command has used.
+    fn new_id(&self) -> u128 {
+        u128::from(self.state.applied()) << 32 | u128::from(self.commands)
+    }
+
     fn new() -> Self {
         let mut cluster = Self { state: StateMachine::new(), frames: BytesMut::new(), commands: 0 };
-        cluster.put(&Command::SetQuotas(Quotas::default()), b"");
+        cluster.put(&samples::set_quotas(cluster.new_id(), Quotas::default()), b"");
         cluster
     }
 
@@ -40,6 +48,7 @@ impl Cluster {
             sequence: index,
             bytes,
             commands,
+            formed_at: Some(Time(u64::MAX)),
         };
         let entry = encode_entry(Time(index), &[Batch { header, frames }]);
         let mut effects = Vec::new();
@@ -71,30 +80,26 @@ impl Cluster {
     /// Registers `subscribers` clients, subscribes them to one topic and opens a producer for the first.
     fn with_subscribers(subscribers: usize) -> (Self, ProducerId) {
         let mut cluster = Self::new();
-        cluster.put(&Command::CreateTopic { request_id: 1, topic: "all" }, b"");
+        cluster.put(&samples::create_topic(cluster.new_id(), "all"), b"");
         for n in 0..subscribers {
             let name = format!("client{n}");
-            cluster.put(&Command::Register { request_id: n as u128, name: &name, server: "a" }, b"");
+            cluster.put(&samples::register(cluster.new_id(), &name, "a"), b"");
             if n % 1000 == 999 || n + 1 == subscribers {
                 cluster.apply();
             }
         }
         for n in 0..subscribers {
             let name = format!("client{n}");
-            let expected =
-                cluster.state.registration(NamespaceId::DEFAULT, &name).expect("it is registered").registration.0;
-            let change = ClientUpdate::Subscribe("all", WhenFull::Skip);
-            cluster.put(
-                &Command::UpdateClient { request_id: 1 + n as u128, name: &name, expected, writer: 1, change },
-                b"",
-            );
+            cluster.put(&samples::subscribe(cluster.new_id(), &name, "all", WhenFull::Skip), b"");
             if n % 1000 == 999 || n + 1 == subscribers {
                 cluster.apply();
             }
         }
-        cluster.put(&Command::OpenProducer { request_id: 1, name: "client0" }, b"");
+        cluster.put(&samples::open_producer(cluster.new_id(), "client0"), b"");
         let opened = cluster.apply();
-        let [Effect::Responded { response: Response::ProducerOpened { producer, .. }, .. }] = opened[..] else {
+        let [Effect::Responded { response: Response::Operated(Outcome::ProducerOpened { producer, .. }), .. }] =
+            opened[..]
+        else {
             panic!("{opened:?}")
         };
         (cluster, producer)
@@ -158,19 +163,17 @@ fn filter_lookups_count_toward_the_entry_limit() {
     const LEVELS: usize = 10;
     let (mut cluster, producer) = Cluster::with_subscribers(1);
     let topic = ["a"; LEVELS].join(".");
-    cluster.put(&Command::CreateTopic { request_id: 2, topic: &topic }, b"");
-    let joined =
-        cluster.state.registration(NamespaceId::DEFAULT, "client0").expect("it is registered").registration.0 + 1;
+    cluster.put(&samples::create_topic(cluster.new_id(), &topic), b"");
     for n in 0..1u64 << (LEVELS - 1) {
         let parts = (0..LEVELS - 1).map(|part| if n >> part & 1 == 0 { "a." } else { "*." });
         let filter = parts.collect::<String>() + "b";
-        let (request_id, expected, change) =
-            (2 + u128::from(n), joined + n, ClientUpdate::SubscribeFilter(&filter, WhenFull::Skip));
-        cluster.put(&Command::UpdateClient { request_id, name: "client0", expected, writer: 1, change }, b"");
+        cluster.put(&samples::subscribe(cluster.new_id(), "client0", &filter, WhenFull::Skip), b"");
     }
     let effects = cluster.apply();
     assert!(
-        effects.iter().all(|effect| matches!(effect, Effect::Responded { response: Response::Done, .. })),
+        effects
+            .iter()
+            .all(|effect| matches!(effect, Effect::Responded { response: Response::Operated(Outcome::Done), .. })),
         "{effects:?}"
     );
     // Each publish visits about a thousand filter prefixes.
@@ -186,19 +189,12 @@ fn fanout_per_message_is_limited() {
     cluster.send(producer, 1, Target::Broadcast);
     let reached = Ok(SendOutcome::Reached { inboxes: limits::FANOUT_MAX as u32, full: 0 });
     assert_eq!(results(&cluster.apply()), [reached]);
-    cluster.put(&Command::Register { request_id: 1, name: "one-more", server: "a" }, b"");
+    cluster.put(&samples::register(cluster.new_id(), "one-more", "a"), b"");
     cluster.apply();
-    let expected =
-        cluster.state.registration(NamespaceId::DEFAULT, "one-more").expect("it is registered").registration.0;
-    let change = ClientUpdate::Subscribe("all", WhenFull::Skip);
-    cluster.put(&Command::UpdateClient { request_id: 5, name: "one-more", expected, writer: 1, change }, b"");
+    cluster.put(&samples::subscribe(cluster.new_id(), "one-more", "all", WhenFull::Skip), b"");
     let full = Response::Rejected(ErrorCode::TopicFull { limit: limits::FANOUT_MAX as u64 });
     assert!(matches!(&cluster.apply()[..], [Effect::Responded { response: answer, .. }] if *answer == full));
-    let change = ClientUpdate::SubscribeFilter("*", WhenFull::Skip);
-    cluster.put(
-        &Command::UpdateClient { request_id: 6, name: "one-more", expected: expected + 1, writer: 1, change },
-        b"",
-    );
+    cluster.put(&samples::subscribe(cluster.new_id(), "one-more", "*", WhenFull::Skip), b"");
     cluster.apply();
     let (inboxes, limit) = (limits::FANOUT_MAX as u32 + 1, limits::FANOUT_MAX as u32);
     let too_many = Ok(SendOutcome::Rejected(SendRejection::TooManyInboxes { inboxes, limit }));
@@ -218,12 +214,9 @@ fn delayed_fanout_is_truncated_to_the_limit() {
     let accepted = results(&cluster.apply());
     assert!(accepted.iter().all(|result| matches!(result, Ok(SendOutcome::Scheduled(_)))), "{accepted:?}");
     // Another client subscribes before the messages are due.
-    cluster.put(&Command::Register { request_id: 1, name: "one-more", server: "a" }, b"");
+    cluster.put(&samples::register(cluster.new_id(), "one-more", "a"), b"");
     cluster.apply();
-    let expected =
-        cluster.state.registration(NamespaceId::DEFAULT, "one-more").expect("it is registered").registration.0;
-    let change = ClientUpdate::SubscribeFilter("*", WhenFull::Skip);
-    cluster.put(&Command::UpdateClient { request_id: 5, name: "one-more", expected, writer: 1, change }, b"");
+    cluster.put(&samples::subscribe(cluster.new_id(), "one-more", "*", WhenFull::Skip), b"");
     cluster.apply();
     // Each of them takes all the work that one entry spends on timers.
     for _ in 0..2 {
@@ -242,7 +235,7 @@ fn delayed_fanout_is_truncated_to_the_limit() {
 fn topics_are_limited() {
     let mut cluster = Cluster::new();
     let mut create = |numbers: std::ops::Range<u64>| {
-        numbers.for_each(|n| cluster.put(&Command::CreateTopic { request_id: 1, topic: &format!("t{n}") }, b""));
+        numbers.for_each(|n| cluster.put(&samples::create_topic(cluster.new_id(), &format!("t{n}")), b""));
         match cluster.apply().pop() {
             Some(Effect::Responded { response, .. }) => response,
             other => panic!("{other:?}"),
@@ -250,8 +243,8 @@ fn topics_are_limited() {
     };
     let limit = limits::TOPICS_MAX;
     for first in (0..limit).step_by(4096) {
-        assert_eq!(create(first..limit.min(first + 4096)), Response::Done);
+        assert_eq!(create(first..limit.min(first + 4096)), Response::Operated(Outcome::Done));
     }
     assert_eq!(create(limit..limit + 1), Response::Rejected(ErrorCode::TooManyTopics { limit }));
-    assert_eq!(create(0..1), Response::Done, "a retry needs no capacity");
+    assert_eq!(create(0..1), Response::Operated(Outcome::Done), "a retry needs no capacity");
 }

@@ -10,7 +10,7 @@ use restante_proto::backup::{Encoder, Header};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
 use restante_proto::sharing::Target;
-use restante_proto::{ClusterId, Id, Name, Origin, Sequence, Time};
+use restante_proto::{ClusterId, Id, Name, Origin, Sequence, Time, samples};
 use restante_runtime::{Disk as _, OpenMode};
 use restante_state::StateMachine;
 use restante_storage::{Checkpoint, DataDirectory};
@@ -132,8 +132,8 @@ fn valid_backup() -> &'static [Vec<u8>] {
     BACKUP.get_or_init(|| {
         let mut state = StateMachine::new();
         let mut commands = BytesMut::new();
-        Command::Register { request_id: 1, name: "alice", server: "a" }.put(&mut commands, b"");
-        Command::OpenProducer { request_id: 2, name: "alice" }.put(&mut commands, b"");
+        samples::register(1, "alice", "a").put(&mut commands, b"");
+        samples::open_producer(2, "alice").put(&mut commands, b"");
         let (producer, sequence, confirmed) = (Id::at(1, 1), Sequence(1), Sequence(0));
         Command::SendBatch { producer, sequence, confirmed, to: Target::Client("alice"), sizes: vec![3, 3] }
             .put(&mut commands, b"onetwo");
@@ -143,6 +143,7 @@ fn valid_backup() -> &'static [Vec<u8>] {
             sequence: 1,
             bytes: commands.len() as u32,
             commands: 4,
+            formed_at: Some(Time(u64::MAX)),
         };
         let entry = encode_entry(Time(5), &[Batch { header, frames: commands.freeze() }]);
         state.apply_entry(1, &entry, &mut |_| {}).expect("a good entry");

@@ -212,7 +212,6 @@ fn fanout(u: &mut Unstructured<'_>) -> Result<Operation> {
         _ => Operation::UpdateClient {
             request_id: u128::from(u.int_in_range(0..=3u8)?) + 1,
             name: named(u)?,
-            ahead: small_delta(u)?,
             change: u.int_in_range(0..=7)?,
             what: named(u)?,
         },

@@ -9,12 +9,12 @@ use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, Link};
-use restante_proto::operation::Operation;
+use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::permission::Grants;
 use restante_proto::queue::{Nack, Settlement};
 use restante_proto::retention::{Retention, Start};
-use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target, WhenFull};
-use restante_proto::{Epoch, Id, Name, NamespaceId, Offset, Origin, Sequence, Tag, Time};
+use restante_proto::sharing::{InboxSettings, Overflow, SendOptions, Target, WhenFull};
+use restante_proto::{Epoch, Id, Name, NamespaceId, Offset, Origin, Sequence, Tag, Time, samples};
 use restante_state::{ApplyError, MemoryStore, StateMachine};
 
 type Records = BTreeMap<Vec<u8>, Bytes>;
@@ -161,7 +161,14 @@ fn entry(time: u64, sequence: u64, commands: &[(Command<'_>, &[u8])]) -> Bytes {
     let mut frames = BytesMut::new();
     commands.iter().for_each(|(command, content)| command.put(&mut frames, content));
     let (bytes, commands) = (frames.len() as u32, commands.iter().map(|(command, _)| command.id_count()).sum());
-    let header = BatchHeader { scope: Default::default(), origin: ORIGIN, sequence, bytes, commands };
+    let header = BatchHeader {
+        scope: Default::default(),
+        origin: ORIGIN,
+        sequence,
+        bytes,
+        commands,
+        formed_at: Some(Time(u64::MAX)),
+    };
     encode_entry(Time(time), &[Batch { header, frames: frames.freeze() }])
 }
 
@@ -187,13 +194,6 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
             ..SendOptions::default()
         },
     };
-    let update_client = |name, registration: Id, request_id, change| Command::UpdateClient {
-        request_id,
-        name,
-        expected: registration.0,
-        writer: 1,
-        change,
-    };
     let (registration, epoch) = (Id::at(index, 1), Epoch(1));
     let attach = Attach::inbox(request_id, "b", "s", 3).at(Epoch(0));
     let ack = Command::Ack {
@@ -210,9 +210,9 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
     let run =
         Command::SendBatch { producer, sequence: Sequence(12), confirmed: Sequence(4), to: Target::Client("b"), sizes };
     let of_inboxes: Vec<(Command<'static>, &'static [u8])> = vec![
-        (Command::Register { request_id, name: "a", server: "s" }, b""),
-        (Command::Register { request_id, name: "b", server: "s" }, b""),
-        (Command::OpenProducer { request_id, name: "a" }, b""),
+        (samples::register(request_id << 8 | 100, "a", "s"), b""),
+        (samples::register(request_id << 8 | 101, "b", "s"), b""),
+        (samples::open_producer(request_id << 8 | 102, "a"), b""),
         (attach, b""),
         (send(1, "b"), b"one"),
         (send(2, "b"), b"two"),
@@ -220,12 +220,37 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
         (send(4, "absent"), b""),
         (send(5, "a"), b"four"),
         (ack, b""),
-        (Command::AddServer { request_id, server: "s", address: "x:1" }, b""),
-        (Command::AddServer { request_id, server: "t", address: "x:2" }, b""),
+        (
+            Operation::Membership(MembershipChange::AddServer {
+                server: "s".parse().expect("a name"),
+                address: "x:1".into(),
+            })
+            .command(request_id << 8 | 103),
+            b"",
+        ),
+        (
+            Operation::Membership(MembershipChange::AddServer {
+                server: "t".parse().expect("a name"),
+                address: "x:2".into(),
+            })
+            .command(request_id << 8 | 104),
+            b"",
+        ),
         (Command::Join { server: "s", address: "x:1", disk: 7 }, b""),
         (Command::Join { server: "t", address: "x:2", disk: request_id + 8 }, b""),
-        (Command::SetDrained { request_id: request_id + 2, server: "s", drained: true }, b""),
-        (Command::RemoveServer { request_id: request_id + 1, server: "t" }, b""),
+        (
+            Operation::Membership(MembershipChange::SetDrained { server: "s".parse().expect("a name"), drained: true })
+                .command(request_id << 8 | 105),
+            b"",
+        ),
+        (
+            Operation::Membership(MembershipChange::RemoveServer {
+                server: "t".parse().expect("a name"),
+                force: false,
+            })
+            .command(request_id << 8 | 106),
+            b"",
+        ),
         (
             Command::ConsumerLost {
                 link: Link { consumer: registration, epoch, connection: 0 },
@@ -235,18 +260,10 @@ fn commands(index: u64) -> Vec<(Command<'static>, &'static [u8])> {
             b"",
         ),
         (Command::Tick, b""),
-        (Command::CreateTopic { request_id, topic: "x.y" }, b""),
-        (update_client("a", Id::at(index, 0), request_id + 1, ClientUpdate::Subscribe("x.y", WhenFull::Skip)), b""),
-        (
-            update_client(
-                "b",
-                Id::at(index, 1),
-                request_id + 1,
-                ClientUpdate::SubscribeFilter("x.*", WhenFull::Reject),
-            ),
-            b"",
-        ),
-        (update_client("b", Id(Id::at(index, 1).0 + 1), request_id + 2, ClientUpdate::SetInbox(retention)), b""),
+        (samples::create_topic(request_id << 8 | 107, "x.y"), b""),
+        (samples::subscribe(request_id << 8 | 108, "a", "x.y", WhenFull::Skip), b""),
+        (samples::subscribe(request_id << 8 | 109, "b", "x.*", WhenFull::Reject), b""),
+        (samples::set_inbox(request_id << 8 | 110, "b", retention), b""),
         (send_with_options(6, Target::Topic("x.y"), false), b"to many"),
         (send_with_options(7, Target::Client("b"), true), b"with a receipt"),
         (send_with_options(8, Target::Clients(vec!["a", "absent"]), false), b"to none"),
@@ -303,8 +320,8 @@ fn commands_on_sample() -> Vec<(Command<'static>, &'static [u8])> {
             b"",
         ),
         (Command::Receive { request_id: 1, queue: "q", max_messages: 9, max_bytes: 99, lease_ms: Some(10) }, b""),
-        (Command::DeleteTopic { request_id: 1, topic: "kept" }, b""),
-        (Command::Deregister { request_id: 1, name: "a", registration: None }, b""),
+        (samples::delete_topic(111, "kept"), b""),
+        (samples::deregister(112, "a", None), b""),
     ]
 }
 

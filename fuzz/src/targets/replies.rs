@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use arbitrary::Arbitrary;
 use restante_proto::client::{self, ClientInfo, DeliveryRun, OutcomeRun, Reply, SendFailure};
 use restante_proto::consumer::{Attached, Link};
+use restante_proto::operation::Outcome;
 use restante_proto::query::{Answer, Page};
 use restante_proto::queue::{LeaseStatus, Tags};
 use restante_proto::{
@@ -156,16 +157,16 @@ impl ArbitraryReply {
             Self::Rejected(n, error_code) => {
                 Reply::Rejected { request_id: n.map(request_id), error_code: error_code.error_code() }
             }
-            Self::Registered(n, registration) => {
-                Reply::Registered { request_id: request_id(n), registration: id(registration) }
-            }
-            Self::Deregistered(n) => Reply::Deregistered { request_id: request_id(n) },
-            Self::Opened { request_id: n, producer, registration } => Reply::ProducerOpened {
+            Self::Registered(n, registration) => Reply::Operated {
                 request_id: request_id(n),
-                producer: id(producer),
-                registration: id(registration),
+                outcome: Outcome::Registered { registration: id(registration) },
             },
-            Self::Closed(n) => Reply::ProducerClosed { request_id: request_id(n) },
+            Self::Deregistered(n) => Reply::Operated { request_id: request_id(n), outcome: Outcome::Done },
+            Self::Opened { request_id: n, producer, registration } => Reply::Operated {
+                request_id: request_id(n),
+                outcome: Outcome::ProducerOpened { producer: id(producer), registration: id(registration) },
+            },
+            Self::Closed(n) => Reply::Operated { request_id: request_id(n), outcome: Outcome::Done },
             Self::PublishAcks { producer, first, outcomes } => Reply::PublishAcks {
                 producer: id(producer),
                 first: Sequence(first.into()),

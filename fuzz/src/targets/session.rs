@@ -12,6 +12,7 @@ use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailu
 use restante_proto::command::{self, Command};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
+use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::query::Query;
 use restante_proto::queue::Nack;
 use restante_proto::{CLIENT_MAGIC, ClusterId, Offset, RequestId, SendOutcome};
@@ -316,7 +317,11 @@ impl Run {
             }
             Step::Deregister { name: n, exactly } => {
                 let token = self.token();
-                self.session.deregister(now, &name(n), exactly.map(id), token);
+                self.session.operate(
+                    now,
+                    Operation::Deregister { name: name(n), registration: exactly.map(id) },
+                    token,
+                );
             }
             Step::ListClients => {
                 let token = self.token();
@@ -328,12 +333,15 @@ impl Run {
             }
             Step::Operate(n) => {
                 let token = self.token();
-                let operation = match n % 3 {
-                    0 => AdminRequest::Add(address(n / 3)),
-                    1 => AdminRequest::Remove { server: name(n / 3), force: n > 99 },
-                    _ => AdminRequest::Transfer(name(n / 3)),
-                };
-                self.session.admin_request(now, operation, token);
+                match n % 3 {
+                    0 => self.session.operate(now, Operation::ReadClock, token),
+                    1 => self.session.operate(
+                        now,
+                        Operation::Membership(MembershipChange::RemoveServer { server: name(n / 3), force: n > 99 }),
+                        token,
+                    ),
+                    _ => self.session.admin_request(now, AdminRequest::Transfer(name(n / 3)), token),
+                }
             }
             Step::Consume(n) => {
                 let token = self.token();
@@ -437,21 +445,13 @@ impl Run {
                 assert_eq!(missing, None, "sequence {sequence} of producer {producer} was sent out of order");
             }
             Command::Join { .. }
-            | Command::SetQuotas(_)
-            | Command::SetInboxQuota { .. }
-            | Command::UpdateQuotas { .. }
             | Command::UpdateSession { .. }
             | Command::DeclareFeatureLevel { .. }
             | Command::RaiseFeatureLevel { .. }
             | Command::Tick
             | Command::ConsumerLost { .. }
             | Command::Receive { .. }
-            | Command::ReadClock { .. }
-            | Command::AddServer { .. }
-            | Command::RemoveServer { .. }
-            | Command::AssignServer { .. }
-            | Command::ReassignClients { .. }
-            | Command::SetDrained { .. } => panic!("no client sends {command:?}"),
+            | Command::ReassignClients { .. } => panic!("no client sends {command:?}"),
             _ => {}
         }
     }
@@ -460,12 +460,8 @@ impl Run {
         match request {
             Request::Status { request_id, .. }
             | Request::Cluster { request_id, .. }
-            | Request::AddServer { request_id, .. }
-            | Request::RemoveServer { request_id, .. }
+            | Request::ChangeMembership { request_id, .. }
             | Request::TransferLeadership { request_id, .. }
-            | Request::SetDrained { request_id, .. }
-            | Request::SetInboxQuota { request_id, .. }
-            | Request::UpdateQuotas { request_id, .. }
             | Request::Backup { request_id }
             | Request::Query { request_id, .. }
             | Request::SetPassword { request_id, .. }

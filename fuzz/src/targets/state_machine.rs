@@ -9,9 +9,10 @@ use bytes::{Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, Link};
+use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::permission::Grants;
-use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target, WhenFull};
-use restante_proto::{Epoch, Id, NamespaceId, Offset, Origin, Quotas, Sequence, Time, Timestamp};
+use restante_proto::sharing::{InboxSettings, Overflow, SendOptions, Target, WhenFull};
+use restante_proto::{Epoch, Id, NamespaceId, Offset, Origin, Quotas, Sequence, Time, Timestamp, samples};
 use restante_state::{MemoryStore, StateMachine};
 
 /// One input step. Names, ids and sequences come from small ranges so that commands interact.
@@ -124,8 +125,6 @@ enum Step {
     UpdateClient {
         request_id: u8,
         name: u8,
-        registration: Option<SmallId>,
-        changes: u8,
         change: u8,
         what: u8,
     },
@@ -208,7 +207,7 @@ impl Default for Run {
 impl Run {
     fn step(&mut self, step: Step) {
         let names: Vec<String> =
-            (0..8).map(|n| format!("name{n}")).chain(["no name".to_owned(), String::new()]).collect();
+            (0..8).map(|n| format!("name{n}")).chain(["no name".to_owned(), "anonymous".to_owned()]).collect();
         let name = |n: u8| names[usize::from(n) % names.len()].as_str();
         let mut put = |command: Command<'_>, content: &[u8]| {
             command.put(&mut self.frames, content);
@@ -249,20 +248,15 @@ impl Run {
                 put(Command::Confirm { producer: producer.id(), confirmed: Sequence(confirmed) }, b"");
             }
             Step::Register { request_id, name: n, server: assigned_server } => {
-                put(
-                    Command::Register { request_id: request_id.into(), name: name(n), server: name(assigned_server) },
-                    b"",
-                );
+                put(samples::register(request_id.into(), name(n), name(assigned_server)), b"");
             }
             Step::Deregister { request_id, name: n, registration } => {
                 let registration = registration.map(SmallId::id);
-                put(Command::Deregister { request_id: request_id.into(), name: name(n), registration }, b"");
+                put(samples::deregister(request_id.into(), name(n), registration), b"");
             }
-            Step::OpenProducer { request_id, name: n } => {
-                put(Command::OpenProducer { request_id: request_id.into(), name: name(n) }, b"")
-            }
+            Step::OpenProducer { request_id, name: n } => put(samples::open_producer(request_id.into(), name(n)), b""),
             Step::CloseProducer { request_id, producer } => {
-                put(Command::CloseProducer { request_id: request_id.into(), producer: producer.id() }, b"");
+                put(Operation::CloseProducer { producer: producer.id() }.command(request_id.into()), b"");
             }
             Step::Attach { request_id, name: n, server: assigned_server, expected, resumes, prefetch } => {
                 let (request_id, expected, resumes) =
@@ -284,15 +278,20 @@ impl Run {
                 put(Command::Join { server: name(server), address: &address, disk: disk.into() }, b"");
             }
             Step::SetQuotas { messages, bytes, producers, max_in_flight, clients, idle } => put(
-                Command::SetQuotas(Quotas {
-                    inbox_messages: messages.into(),
-                    inbox_bytes: u64::from(bytes) * 16,
-                    producers_per_client: producers.into(),
-                    producer_max_in_flight: max_in_flight.into(),
-                    clients: clients.into(),
-                    producer_idle_ms: idle.into(),
-                    idempotency_window_ms: idle.into(),
-                }),
+                Operation::UpdateQuotas(
+                    Quotas {
+                        inbox_messages: messages.into(),
+                        inbox_bytes: u64::from(bytes) * 16,
+                        producers_per_client: producers.into(),
+                        producer_max_in_flight: max_in_flight.into(),
+                        clients: clients.into(),
+                        producer_idle_ms: idle.into(),
+                        idempotency_window_ms: idle.into(),
+                    }
+                    .all()
+                    .into(),
+                )
+                .command(messages.into()),
                 b"",
             ),
             Step::SendWithOptions { producer, sequence, confirmed, to, target, receipt, ttl, content } => {
@@ -328,14 +327,13 @@ impl Run {
             }
             Step::CreateTopic { request_id, topic } => {
                 let topic = TOPICS[usize::from(topic) % TOPICS.len()];
-                put(Command::CreateTopic { request_id: request_id.into(), topic }, b"");
+                put(samples::create_topic(request_id.into(), topic), b"");
             }
             Step::DeleteTopic { topic } => {
                 let topic = TOPICS[usize::from(topic) % TOPICS.len()];
-                put(Command::DeleteTopic { request_id: 1, topic }, b"");
+                put(samples::delete_topic(1, topic), b"");
             }
-            Step::UpdateClient { request_id, name: n, registration, changes, change, what } => {
-                let expected = registration.map_or(0, |id| id.id().0) + u64::from(changes);
+            Step::UpdateClient { request_id, name: n, change, what } => {
                 let topic = TOPICS[usize::from(what) % TOPICS.len()];
                 let filter = FILTERS[usize::from(what) % FILTERS.len()];
                 let settings = InboxSettings {
@@ -346,22 +344,13 @@ impl Run {
                 };
                 let when_full = if change < 128 { WhenFull::Skip } else { WhenFull::Reject };
                 let change = match change % 5 {
-                    0 => ClientUpdate::Subscribe(topic, when_full),
-                    1 => ClientUpdate::Unsubscribe(topic),
-                    2 => ClientUpdate::SubscribeFilter(filter, when_full),
-                    3 => ClientUpdate::UnsubscribeFilter(filter),
-                    _ => ClientUpdate::SetInbox(settings),
+                    0 => samples::subscribe(request_id.into(), name(n), topic, when_full),
+                    1 => samples::unsubscribe(request_id.into(), name(n), topic),
+                    2 => samples::subscribe(request_id.into(), name(n), filter, when_full),
+                    3 => samples::unsubscribe(request_id.into(), name(n), filter),
+                    _ => samples::set_inbox(request_id.into(), name(n), settings),
                 };
-                put(
-                    Command::UpdateClient {
-                        request_id: request_id.into(),
-                        name: name(n),
-                        expected,
-                        writer: u64::from(request_id) % 2,
-                        change,
-                    },
-                    b"",
-                );
+                put(change, b"");
             }
             Step::Tick => put(Command::Tick, b""),
             Step::ConsumerLost { registration, epoch, server: assigned_server } => {
@@ -377,13 +366,34 @@ impl Run {
             }
             Step::AddServer { request_id, server, address } => {
                 let address = format!("host{}:1", address % 3);
-                put(Command::AddServer { request_id: request_id.into(), server: name(server), address: &address }, b"");
+                put(
+                    Operation::Membership(MembershipChange::AddServer {
+                        server: name(server).parse().expect("a name"),
+                        address: address,
+                    })
+                    .command(request_id.into()),
+                    b"",
+                );
             }
             Step::RemoveServer { request_id, server } => {
-                put(Command::RemoveServer { request_id: request_id.into(), server: name(server) }, b"");
+                put(
+                    Operation::Membership(MembershipChange::RemoveServer {
+                        server: name(server).parse().expect("a name"),
+                        force: false,
+                    })
+                    .command(request_id.into()),
+                    b"",
+                );
             }
             Step::SetDrained { request_id, server, drained } => {
-                put(Command::SetDrained { request_id: request_id.into(), server: name(server), drained }, b"");
+                put(
+                    Operation::Membership(MembershipChange::SetDrained {
+                        server: name(server).parse().expect("a name"),
+                        drained,
+                    })
+                    .command(request_id.into()),
+                    b"",
+                );
             }
             Step::Bytes(bytes) => self.frames.extend_from_slice(&bytes),
             Step::NextBatch { origin, sequence, commands } => self.end_batch(origin % 4, sequence, commands),
@@ -405,7 +415,14 @@ impl Run {
         let commands = commands.unwrap_or(self.commands);
         self.commands = 0;
         let origin = Origin { replica_id: u64::from(origin / 2) + 1, boot: u64::from(origin % 2) + 1 };
-        let header = BatchHeader { scope: Default::default(), origin, sequence, bytes: frames.len() as u32, commands };
+        let header = BatchHeader {
+            scope: Default::default(),
+            origin,
+            sequence,
+            bytes: frames.len() as u32,
+            commands,
+            formed_at: Some(Time(u64::MAX)),
+        };
         self.batches.push(Batch { header, frames });
     }
 

@@ -10,7 +10,7 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
 use restante_proto::consumer::Attach;
-use restante_proto::operation::Operation;
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::permission::Grants;
 use restante_proto::query::Query;
 use restante_proto::queue::{LeaseStatus, Settlement};
@@ -18,6 +18,7 @@ use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
 use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{
     ConsumerId, Epoch, ErrorCode, Id, Name, NamespaceId, Offset, Origin, ProducerId, RegistrationId, Sequence, Tag,
+    Time, samples,
 };
 use restante_state::{Effect, RequestError, Response, StateMachine};
 
@@ -50,10 +51,10 @@ pub(crate) struct Held {
 impl Held {
     /// Adds one of everything to `state`, as may happen after a backup, and collects what clients can hold.
     pub(crate) fn after_progress(state: &mut StateMachine) -> Self {
-        apply(state, &Command::Register { request_id: 1, name: LATE, server: "a" });
+        apply(state, &samples::register(1 << 100, LATE, "a"));
         let mut producers = BTreeSet::new();
-        if let Some(Ok(Response::ProducerOpened { producer, .. })) =
-            apply(state, &Command::OpenProducer { request_id: 2, name: LATE })
+        if let Some(Ok(Response::Operated(Outcome::ProducerOpened { producer, .. }))) =
+            apply(state, &samples::open_producer(2, LATE))
         {
             producers.insert(producer);
             lease_a_message(state, producer);
@@ -179,8 +180,14 @@ fn apply(state: &mut StateMachine, command: &Command<'_>) -> Option<Result<Respo
     let mut frames = BytesMut::new();
     command.put(&mut frames, b"");
     let sequence = state.last_sequence(ORIGIN) + 1;
-    let header =
-        BatchHeader { scope: Default::default(), origin: ORIGIN, sequence, bytes: frames.len() as u32, commands: 1 };
+    let header = BatchHeader {
+        scope: Default::default(),
+        origin: ORIGIN,
+        sequence,
+        bytes: frames.len() as u32,
+        commands: 1,
+        formed_at: Some(Time(u64::MAX)),
+    };
     let entry = encode_entry(state.stamp(), &[Batch { header, frames: frames.freeze() }]);
     let mut result = None;
     let mut record = |effect: Effect<'_>| match effect {

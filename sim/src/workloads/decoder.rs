@@ -10,6 +10,7 @@ use restante_proto::client::{Delivery, REPLY_KIND, REQUEST_KIND, Reply, Request}
 use restante_proto::command::{self, Command, decode_content};
 use restante_proto::consumer::{Attach, Attached, Link};
 use restante_proto::frame::{self, Frame};
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::peer::{self, Bootstrap, BootstrapReply, Hello, HelloReply};
 use restante_proto::queue::Tags;
 use restante_proto::sharing::Target;
@@ -118,19 +119,14 @@ impl FrameInterpreter {
                 format!("Ack {} up to {up_to}{ranges}, epoch {epoch}", self.owner(registration))
             }
             Command::Confirm { confirmed, .. } => format!("Confirm publish acks up to {confirmed}"),
-            Command::Register { request_id, name, server } => {
+            Command::Operate { request_id, operation: Operation::Register { ref name, server } } => {
                 self.record_requester(request_id, name);
                 format!("Register {name} at {server}")
             }
-            Command::Deregister { request_id, name, .. } => {
-                self.record_requester(request_id, name);
-                format!("Deregister {name}")
-            }
-            Command::OpenProducer { request_id, name } => {
+            Command::Operate { request_id, operation: Operation::OpenProducer { ref name } } => {
                 self.record_requester(request_id, name);
                 format!("Open a producer for {name}")
             }
-            Command::CloseProducer { producer, .. } => format!("Close producer {producer}"),
             Command::Attach(Attach {
                 request_id, name, transport, expected, resumes, connection, prefetch, ..
             }) => {
@@ -146,14 +142,8 @@ impl FrameInterpreter {
             }
             Command::DeclareFeatureLevel { supported } => format!("Declare feature level {supported}"),
             Command::RaiseFeatureLevel { level } => format!("Raise the feature level to {level}"),
-            Command::ReadClock { .. } => "Read the clock".to_owned(),
             Command::Join { server, .. } => format!("Join a new replica of {server}"),
-            Command::AddServer { server, address, .. } => format!("Add server {server} at {address}"),
-            Command::RemoveServer { server, .. } => format!("Remove server {server}"),
-            Command::AssignServer { name, server, .. } => format!("Assign {name} to {server}"),
             Command::ReassignClients { from, to, .. } => format!("Reassign clients from {from} to {}", to.join(", ")),
-            Command::SetDrained { server, drained: true, .. } => format!("Drain server {server}"),
-            Command::SetDrained { server, drained: false, .. } => format!("Undrain server {server}"),
             Command::SendWithOptions { producer, sequence, to, options, .. } => {
                 if let Some(send) =
                     decode_content(&content).ok().and_then(|(_, payload_bytes)| SendKey::from_payload(&payload_bytes).0)
@@ -167,14 +157,6 @@ impl FrameInterpreter {
             Command::CollectReceipts { producer, up_to } => {
                 format!("Collect delivery receipts of {producer} after {up_to}")
             }
-            Command::CreateTopic { topic, .. } => format!("Create topic {topic}"),
-            Command::DeleteTopic { topic, .. } => format!("Delete topic {topic}"),
-            Command::UpdateClient { request_id, name, expected, change, .. } => {
-                self.record_requester(request_id, name);
-                format!("{change:?} for {name}, after {expected} changes")
-            }
-            Command::UpdateQuotas { changes, .. } => format!("Set {changes:?}"),
-            Command::SetInboxQuota { quota, .. } => format!("Set {quota:?}"),
             Command::Operate { operation, .. } => format!("{operation:?}"),
             Command::Receive { queue, max_messages, .. } => format!("Receive up to {max_messages} from {queue}"),
             Command::Settle { consumer, started, settlements, .. } => {
@@ -189,7 +171,6 @@ impl FrameInterpreter {
             }
             Command::UpdateSession { change, .. } => format!("Session: {change:?}"),
             Command::DenySends { sequence, count, .. } => format!("Deny {count} sends from #{sequence}"),
-            Command::SetQuotas(_) => "Set quotas".to_owned(),
             Command::Tick => "Tick".to_owned(),
         })
     }
@@ -203,19 +184,7 @@ impl FrameInterpreter {
             Request::Cluster { .. } => FrameSummary::new(Traffic::Client, "Cluster"),
             Request::Flush => FrameSummary::new(Traffic::Client, "Flush"),
             Request::Goodbye => FrameSummary::new(Traffic::Hello, "Goodbye"),
-            Request::AddServer { server, .. } => {
-                FrameSummary::new(Traffic::Client, format!("Add server {} at {}", server.name, server.address))
-            }
-            Request::RemoveServer { server, force, .. } => {
-                let force = if force { ", forced" } else { "" };
-                FrameSummary::new(Traffic::Client, format!("Remove server {server}{force}"))
-            }
-            Request::SetDrained { server, drained, .. } => {
-                let what = if drained { "Drain" } else { "Undrain" };
-                FrameSummary::new(Traffic::Client, format!("{what} server {server}"))
-            }
-            Request::UpdateQuotas { changes, .. } => FrameSummary::new(Traffic::Client, format!("Set {changes:?}")),
-            Request::SetInboxQuota { quota, .. } => FrameSummary::new(Traffic::Client, format!("Set {quota:?}")),
+            Request::ChangeMembership { change, .. } => FrameSummary::new(Traffic::Client, format!("{change:?}")),
             Request::TransferLeadership { server, .. } => {
                 FrameSummary::new(Traffic::Client, format!("Transfer leadership to {server}"))
             }
@@ -239,7 +208,7 @@ impl FrameInterpreter {
         Ok(match reply {
             Reply::Welcome { server, .. } => FrameSummary::new(Traffic::Hello, format!("Welcome at {server}")),
             Reply::Pong(_) => FrameSummary::new(Traffic::Heartbeat, "Pong"),
-            Reply::Registered { request_id, registration } => {
+            Reply::Operated { request_id, outcome: Outcome::Registered { registration } } => {
                 self.registrations.insert(registration, self.requester(request_id));
                 client(format!("Registered {}", self.owner(registration)))
             }
@@ -252,7 +221,6 @@ impl FrameInterpreter {
             Reply::Withdrawn { registration, offset, .. } => {
                 client(format!("Offset {offset} of {} withdrawn", self.owner(registration)))
             }
-            Reply::Clock { time, .. } => client(format!("Elapsed time {time} ms")),
             Reply::Done { .. } => client("Done".to_owned()),
             Reply::BackupStarted { .. } => client("Backup started".to_owned()),
             Reply::BackupPart { last, .. } => {
@@ -263,12 +231,10 @@ impl FrameInterpreter {
                 let names: Vec<String> = servers.iter().map(|server| server.name.to_string()).collect();
                 client(format!("The servers are {}", names.join(", ")))
             }
-            Reply::Deregistered { .. } => client("Deregistered".to_owned()),
-            Reply::ProducerOpened { request_id, producer, registration } => {
+            Reply::Operated { request_id, outcome: Outcome::ProducerOpened { producer, registration } } => {
                 self.registrations.insert(registration, self.requester(request_id));
                 client(format!("Producer {producer} of {} opened", self.owner(registration)))
             }
-            Reply::ProducerClosed { .. } => client("Producer closed".to_owned()),
             Reply::PublishAcks { producer, first, outcomes } => {
                 let outcomes: Vec<SendOutcome> = outcomes.into_iter().flat_map(|run| run.iter()).collect();
                 self.publish_acks(producer, first, &outcomes)
@@ -285,7 +251,6 @@ impl FrameInterpreter {
                 let owner = self.owner(registration);
                 client(format!("Attached to {owner}, epoch {epoch}, acked up to {acked}"))
             }
-            Reply::TokenCreated { id, .. } => client(format!("Created token {id}")),
             Reply::AckDenied { user, .. } => client(format!("Ack denied to {user}")),
             Reply::SendDenied { first, permission, .. } => client(format!("Send #{first} needs `{permission}`")),
             Reply::Detached { .. } => client("Detached".to_owned()),

@@ -12,8 +12,9 @@ use rand::{Rng, RngExt};
 use restante_proto::client::{Reply, SendFailure};
 use restante_proto::command::{Command, encode_content};
 use restante_proto::limits::RUN_BYTES_MAX;
+use restante_proto::operation::Outcome;
 use restante_proto::sharing::Target;
-use restante_proto::{ErrorCode, Id, ProducerId, SendOutcome, SendRejection, Sequence};
+use restante_proto::{ErrorCode, Id, ProducerId, SendOutcome, SendRejection, Sequence, samples};
 use restante_runtime as runtime;
 
 use super::client::{IdleTracker, Profile, SERVICE_STAGES, chance, sleep_in_faults};
@@ -296,9 +297,13 @@ impl RawProducer {
         loop {
             let name = self.profile.name.clone();
             let mut frame = BytesMut::new();
-            Command::OpenProducer { request_id, name: &name }.put(&mut frame, &[]);
+            samples::open_producer(request_id, &name).put(&mut frame, &[]);
             let opened = self.call::<_>(frame, |reply| match reply {
-                Reply::ProducerOpened { request_id: of, producer, .. } if *of == request_id => Some(Ok(*producer)),
+                Reply::Operated { request_id: of, outcome: Outcome::ProducerOpened { producer, .. } }
+                    if *of == request_id =>
+                {
+                    Some(Ok(*producer))
+                }
                 Reply::Rejected { request_id: Some(of), error_code } if *of == request_id => {
                     Some(Err(error_code.clone()))
                 }

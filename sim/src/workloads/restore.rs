@@ -247,8 +247,7 @@ fn compare_inboxes(
             new.redelivered_below
         ));
     }
-    let subscriptions =
-        |state: &StateMachine| state.subscriptions(namespace, name).map(|(_, topics, filters)| (topics, filters));
+    let subscriptions = |state: &StateMachine| state.subscriptions(namespace, name);
     expect_equal(&format!("subscriptions of {name}"), &subscriptions(before), &subscriptions(after))?;
     expect_equal(
         &format!("inbox settings of {name}"),

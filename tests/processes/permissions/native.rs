@@ -10,19 +10,20 @@ use restante_proto::client::{Reply, Request, StatusDetail};
 use restante_proto::command::{Command, REPLY_TO, encode_content};
 use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
 use restante_proto::history::Subject;
-use restante_proto::operation::Operation;
+use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::overview::{Listing, OverviewQuery, Sort};
 use restante_proto::permission::Permission;
 use restante_proto::query::Query;
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Settlement};
+use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::{OpenCursor, Start};
 use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source};
 use restante_proto::sharing::{
-    AckAndSend, Address, ClientUpdate, Delivered, InboxSettings, ResultHeader, SendOptions, Target, WhenFull,
+    AckAndSend, Address, Delivered, InboxSettings, ResultHeader, SendOptions, Target, WhenFull,
 };
 use restante_proto::{
-    CLIENT_MAGIC, CLIENT_VERSIONS, Epoch, ErrorCode, FeatureLevel, Id, InboxQuota, Name, Offset, Quotas, RequestId,
-    SendOutcome, Sequence, ServerAddress, Tag, Time,
+    CLIENT_MAGIC, CLIENT_VERSIONS, Epoch, ErrorCode, FeatureLevel, Id, Name, Offset, RequestId, SendOutcome, Sequence,
+    Tag, Time, samples,
 };
 use serde::Deserialize;
 
@@ -99,7 +100,6 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         let result = ResultHeader { to: Address::Queue(names.target.clone()), options: SendOptions::default(), content_bytes: 1 };
         send(Target::AckAndSend(Arc::new(AckAndSend { ack, results: vec![result] })))
     };
-    let update = |change| Command::UpdateClient { request_id, name, expected: fixture.registration, writer: 1, change };
     let sends = [
         (Command::Send { producer, sequence, confirmed, to: name }, "manage client:{name}, send client:{name}"),
         (Command::SendBatch { producer, sequence, confirmed, to: Target::Queue(queue), sizes: vec![1] }, "manage client:{name}, send queue:{queue}"),
@@ -118,23 +118,21 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
     let subscription = SessionSubscription { includes_parent: false, when_full: WhenFull::Skip, options: 0 };
     let subscribe_session = |source| Command::UpdateSession { request_id, producer, change: SessionChange::Subscribe { source, subscription, replay: Replay::Never } };
     let others = [
-        (Command::Register { request_id, name: &names.new, server }, needs("manage client:{new}")),
-        (Command::Deregister { request_id, name, registration: Some(registration) }, manage()),
-        (Command::OpenProducer { request_id, name }, manage()),
-        (Command::CloseProducer { request_id, producer }, needs("").owned()),
+        (samples::register(request_id, &names.new, server), needs("manage client:{new}")),
+        (samples::deregister(request_id, name, Some(registration)), manage()),
+        (samples::open_producer(request_id, name), manage()),
+        (Operation::CloseProducer { producer }.command(request_id), needs("").owned()),
         (Command::Confirm { producer, confirmed }, needs("").owned()),
         (Command::CollectReceipts { producer, up_to: 0 }, needs("").owned()),
         (Attach::inbox(request_id, name, server, 1).at(epoch), needs("consume client:{name}")),
         (Command::Ack { registration, epoch, up_to: Offset(1), ranges: Vec::new(), request_id: None, name: None }, needs("consume client:{name}").owned().silent()),
         (Command::Detach { request_id, consumer: registration, epoch, delivered: None }, needs("").owned()),
-        (update(ClientUpdate::Subscribe(topic, WhenFull::Skip)), subscribe()),
-        (update(ClientUpdate::SubscribeFilter(topic, WhenFull::Skip)), subscribe()),
-        (update(ClientUpdate::Unsubscribe(topic)), manage()),
-        (update(ClientUpdate::UnsubscribeFilter(topic)), manage()),
-        (update(ClientUpdate::SetInbox(InboxSettings { retain_messages: 1, ..InboxSettings::default() })), manage()),
-        (Command::CreateTopic { request_id, topic: &names.new }, needs("manage topic:{new}")),
-        (Command::DeleteTopic { request_id, topic }, needs("manage topic:{topic}")),
-        (Command::ReadClock { request_id }, needs("")),
+        (samples::subscribe(request_id, name, topic, WhenFull::Skip), subscribe()),
+        (samples::unsubscribe(request_id, name, topic), manage()),
+        (samples::set_inbox(request_id, name, InboxSettings { retain_messages: 1, ..InboxSettings::default() }), manage()),
+        (samples::create_topic(request_id, &names.new), needs("manage topic:{new}")),
+        (samples::delete_topic(request_id, topic), needs("manage topic:{topic}")),
+        (Operation::ReadClock.command(request_id), needs("")),
         (Command::Attach(Attach::new(request_id, queue, ConsumerSource::Queue { lease_ms: None, reports_starts: false }, Transport::Push(server), 1)), needs("consume queue:{queue}")),
         (Command::Settle { request_id, consumer, started, settlements: vec![(Tag(1).into(), Settlement::Ack)] }, needs("consume queue:{queue}").owned()),
         (Command::Detach { request_id, consumer, epoch: Epoch(0), delivered: Some(started.0) }, needs("").owned()),
@@ -146,20 +144,17 @@ fn commands<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
     ];
     let servers_only = [
         Command::Join { server, address: "a:1", disk: request_id },
-        Command::SetQuotas(Quotas::default()),
-        Command::UpdateQuotas { request_id, changes: Vec::new() },
         Command::Tick,
         Command::ConsumerLost { link: Link { consumer: registration, epoch, connection: 0 }, server, closed_by_client: false },
-        Command::AddServer { request_id, server, address: "a:1" },
-        Command::RemoveServer { request_id, server },
-        Command::AssignServer { request_id, name, server, instead_of: None },
+        Operation::Membership(MembershipChange::AddServer { server: server.parse().expect("a name"), address: "a:1".into() }).command(request_id),
+        Operation::Membership(MembershipChange::RemoveServer { server: server.parse().expect("a name"), force: false }).command(request_id),
+        Operation::AssignServer { name: name.parse().expect("a name"), server: server.parse().expect("a name"), instead_of: None }.command(request_id),
         Command::ReassignClients { from: server, to: Vec::new(), until: Time(0) },
         Attach::new(request_id, name, ConsumerSource::Inbox { registration: None }, Transport::Poll, 1).at(epoch),
         Command::Ack { registration, epoch, up_to: Offset(1), ranges: Vec::new(), request_id: Some(request_id), name: Some(name) },
-        Command::SetDrained { request_id, server, drained: true },
+        Operation::Membership(MembershipChange::SetDrained { server: server.parse().expect("a name"), drained: true }).command(request_id),
         Command::DeclareFeatureLevel { supported: FeatureLevel::INITIAL },
         Command::RaiseFeatureLevel { level: FeatureLevel::INITIAL },
-        Command::SetInboxQuota { request_id, quota: InboxQuota { max_bytes: 1, max_messages: None } },
         Command::Receive { request_id, queue, max_messages: 1, max_bytes: 1, lease_ms: None },
         Command::ActAs(Actor::default()),
         Command::DenySends { producer, sequence, confirmed, count: 1 },
@@ -190,8 +185,8 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::DeleteMessage { queue: queue(), id: None, offset: Offset(2) }, manage()),
         (Operation::Redrive { queue: queue(), to: None, from: Offset(0), up_to: None }, manage()),
         (Operation::Redrive { queue: queue(), to: Some(names.target.clone()), from: Offset(0), up_to: None }, move_to_target()),
-        (Operation::SubscribeQueue { queue: queue(), filter: topic(), when_full: WhenFull::Reject }, needs("manage queue:{queue}, subscribe topic:{topic}, manage topic:{topic}")),
-        (Operation::UnsubscribeQueue { queue: queue(), filter: topic() }, manage()),
+        (Operation::Subscribe { subscriber: Address::Queue(queue()), filter: topic(), when_full: WhenFull::Reject }, needs("manage queue:{queue}, subscribe topic:{topic}, manage topic:{topic}")),
+        (Operation::Unsubscribe { subscriber: Address::Queue(queue()), filter: topic() }, manage()),
         (Operation::UpdateInboxRetry { client: client(), settings: vec![to_target()] }, needs("manage client:{name}, consume client:{name}, send queue:{target}")),
         (Operation::NackInbox { client: client(), registration, epoch, offset: Offset(1), nack: Nack::Release }, needs("consume client:{name}")),
         (Operation::SetRetention { topic: topic(), retention: None }, manage_topic()),
@@ -200,7 +195,7 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::DeleteCursor { topic: topic(), name: cursor() }, subscribe().unless("manage topic:{topic}")),
         (Operation::CancelScheduled { to: Address::Queue(queue()), id: None }, manage()),
         (Operation::CancelScheduled { to: Address::Broadcast, id: None }, needs("manage client:*")),
-        (Operation::SetIdempotencyWindow { window_ms: 60_000 }, cluster_admin()),
+        (Operation::UpdateQuotas(vec![ClusterQuota::IdempotencyWindowMs(60_000)]), cluster_admin()),
     ];
     let changes = [
         (AccessChange::CreateUser { user: new(), roles: Vec::new() }, admin()),
@@ -232,12 +227,10 @@ fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (Request::Flush, needs("")),
         (Request::Status { request_id, detail: StatusDetail::default() }, monitor()),
         (Request::Cluster { request_id, digest: false }, monitor()),
-        (Request::AddServer { request_id, server: ServerAddress { name: server(), address: "not an address".to_owned() } }, cluster_admin().may_fail()),
-        (Request::RemoveServer { request_id, server: server(), force: false }, cluster_admin().may_fail()),
-        (Request::SetDrained { request_id, server: server(), drained: true }, cluster_admin().may_fail()),
+        (Request::ChangeMembership { request_id, change: MembershipChange::AddServer { server: server(), address: "not an address".to_owned() } }, cluster_admin().may_fail()),
+        (Request::ChangeMembership { request_id, change: MembershipChange::RemoveServer { server: server(), force: false } }, cluster_admin().may_fail()),
+        (Request::ChangeMembership { request_id, change: MembershipChange::SetDrained { server: server(), drained: true } }, cluster_admin().may_fail()),
         (Request::TransferLeadership { request_id, server: server() }, cluster_admin().may_fail()),
-        (Request::UpdateQuotas { request_id, changes: Vec::new() }, cluster_admin()),
-        (Request::SetInboxQuota { request_id, quota: InboxQuota { max_bytes: 1 << 30, max_messages: None } }, cluster_admin()),
         (Request::Backup { request_id }, cluster_admin()),
         // Only the connection that has started a backup can read it.
         (Request::ReadBackup { request_id, backup: request_id, offset: 0 }, needs("").may_fail()),
@@ -316,10 +309,10 @@ fn attempt(server: &Server, who: Who<'_>, input: Input<'_>, on_open: &dyn Fn()) 
     }
     // A revoked connection can still get an answer to this until it is closed, so a command goes first.
     if matches!(input, Input::Request(Request::ReadBackup { .. })) {
-        raw.command(&Command::ReadClock { request_id: FENCE }, &[]);
+        raw.command(&Operation::ReadClock.command(FENCE), &[]);
         loop {
             match raw.reply().expect("a reply").0 {
-                Reply::Clock { .. } => break,
+                Reply::Operated { .. } => break,
                 Reply::Rejected { error_code, .. } => return outcome_of(error_code),
                 _ => {}
             }
@@ -335,7 +328,7 @@ fn attempt(server: &Server, who: Who<'_>, input: Input<'_>, on_open: &dyn Fn()) 
         Input::Request(request) => matches!(request, Request::Flush | Request::Ping(_)),
     };
     if needs_fence {
-        raw.command(&Command::ReadClock { request_id: FENCE }, &[]);
+        raw.command(&Operation::ReadClock.command(FENCE), &[]);
     }
     let mut denial = None;
     loop {
@@ -432,7 +425,6 @@ fn every_native_operation_has_a_case() {
     let missing = [
         select!(Input::Command(command, _) => command),
         select!(Input::Command(Command::SendWithOptions { to, .. }, _) => to),
-        select!(Input::Command(Command::UpdateClient { change, .. }, _) => change),
         select!(Input::Command(Command::Operate { operation, .. }, _) => operation),
         select!(Input::Command(Command::Operate { operation: Operation::Access(change), .. }, _) => change),
         select!(Input::Request(request) => request),

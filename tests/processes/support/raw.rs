@@ -8,9 +8,10 @@ use bytes::{Bytes, BytesMut};
 use restante_proto::client::{REPLY_KIND, REQUEST_KIND, Reply, Request};
 use restante_proto::command::{self, Command, Headers};
 use restante_proto::consumer::{Attach, Attached, Link};
+use restante_proto::operation::Outcome;
 use restante_proto::types::ErrorCode;
 use restante_proto::{
-    CLIENT_MAGIC, CLIENT_VERSIONS, Epoch, Offset, ProducerId, RegistrationId, RequestId, Sequence, frame,
+    CLIENT_MAGIC, CLIENT_VERSIONS, Epoch, Offset, ProducerId, RegistrationId, RequestId, Sequence, frame, samples,
 };
 
 use super::TIMEOUT;
@@ -169,8 +170,10 @@ impl Raw {
     #[track_caller]
     pub fn register(&mut self, name: &str, server: &str) -> RegistrationId {
         let request_id = self.request_id();
-        self.answer("a registration", &Command::Register { request_id, name, server }, &[], |reply| match reply {
-            Reply::Registered { request_id: n, registration } if *n == request_id => Some(*registration),
+        self.answer("a registration", &samples::register(request_id, name, server), &[], |reply| match reply {
+            Reply::Operated { request_id: n, outcome: Outcome::Registered { registration } } if *n == request_id => {
+                Some(*registration)
+            }
             _ => None,
         })
     }
@@ -179,8 +182,12 @@ impl Raw {
     #[track_caller]
     pub fn open_producer(&mut self, name: &str) -> ProducerId {
         let request_id = self.request_id();
-        self.answer("a producer", &Command::OpenProducer { request_id, name }, &[], |reply| match reply {
-            Reply::ProducerOpened { request_id: n, producer: stream, .. } if *n == request_id => Some(*stream),
+        self.answer("a producer", &samples::open_producer(request_id, name), &[], |reply| match reply {
+            Reply::Operated { request_id: n, outcome: Outcome::ProducerOpened { producer: stream, .. } }
+                if *n == request_id =>
+            {
+                Some(*stream)
+            }
             _ => None,
         })
     }

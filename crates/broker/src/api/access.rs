@@ -1,23 +1,20 @@
-//! What every operation needs. `docs/reference/permissions.md` has the same rules as a table.
+//! What every request needs. `docs/reference/permissions.md` has the same rules as a table.
 //!
-//! The matches are exhaustive on purpose: a new command, operation or query does not compile until it has a rule here.
+//! The matches are exhaustive on purpose: a new command or query does not compile until it has a rule here, nor an
+//! operation until it has one in `Operation::authorize`.
 //! A [`Checker`] decides whether a caller has what a rule names.
 
-use restante_proto::access::{AccessChange, AccessQuery};
-use restante_proto::auth::TokenId;
+use restante_proto::access::AccessQuery;
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerSource};
 use restante_proto::history::Subject;
-use restante_proto::operation::Operation;
-use restante_proto::permission::{Action, Kind};
+use restante_proto::permission::{Action, Authorizer, Kind, Need, check_subscription, not_for_clients, on_address};
 use restante_proto::query::Query;
-use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::session::{SessionChange, Source, is_assigned_name, plain_filters};
-use restante_proto::sharing::{Address, ClientUpdate, Delivered, Recipients, Target, WhenFull};
-use restante_proto::{ConsumerId, ErrorCode, Name, ProducerId, RegistrationId};
+use restante_proto::sharing::{Delivered, Recipients, Target};
+use restante_proto::{ErrorCode, Name};
 
 use crate::api::checker::Checker;
-use crate::cluster::admin::AdminRequest;
 use crate::message::OutgoingMessage;
 
 /// Something that a client asks the broker to do.
@@ -40,7 +37,7 @@ pub(crate) enum Request<'a> {
     ReadProducer,
     /// Reads a server's status, metrics or events.
     Monitor,
-    Admin(&'a AdminRequest),
+    TransferLeadership,
     Backup,
     /// Sets or removes the password of this user.
     SetPassword(&'a Name),
@@ -48,41 +45,6 @@ pub(crate) enum Request<'a> {
     CreateToken(&'a Name),
     /// Starts or ends a console session, or creates a ticket. Neither allows more than the caller's own login.
     DeriveLogin,
-}
-
-/// One thing that a caller must have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Need<'a> {
-    /// A permission on a name or a topic filter. A reply inbox has rules of its own.
-    On(Action, Kind, &'a str),
-    /// A permission on all clients.
-    OnAllClients(Action),
-    /// A permission on all queues.
-    OnAllQueues(Action),
-    /// The right to send under this name.
-    Sender(&'a str),
-    /// [`Self::Sender`] for the name of this producer, if it is the caller's.
-    Producer(ProducerId),
-    /// `consume` on this inbox, if it is in the caller's namespace.
-    Inbox(RegistrationId),
-    /// `consume` on the queue of this consumer, if it is the caller's.
-    Consumer(ConsumerId),
-    /// `manage` on the topic, or else `subscribe` if no other user owns the cursor.
-    Cursor {
-        topic: &'a str,
-        name: &'a str,
-    },
-    /// To be this user, or an administrator.
-    User(&'a Name),
-    /// Like [`Self::User`], for the user of this token.
-    TokenUser(TokenId),
-    /// Like [`Self::User`], but the user must have logged in with a password.
-    PasswordLogin(&'a Name),
-    /// Like [`Self::PasswordLogin`], or with a certificate.
-    PrimaryLogin(&'a Name),
-    Admin,
-    ClusterAdmin,
-    MonitorCluster,
 }
 
 /// Checks everything that `request` needs.
@@ -105,15 +67,7 @@ pub(crate) fn check_request(checker: &mut Checker<'_>, request: Request<'_>) -> 
         Request::ConsumeInbox(name) => checker.require(Need::On(Action::Consume, Kind::Client, name)),
         Request::ConsumeQueue(name) => checker.require(Need::On(Action::Consume, Kind::Queue, name)),
         Request::Monitor => checker.require(Need::MonitorCluster),
-        Request::Admin(
-            AdminRequest::AddServer { .. }
-            | AdminRequest::RemoveServer { .. }
-            | AdminRequest::SetDrained { .. }
-            | AdminRequest::SetInboxQuota { .. }
-            | AdminRequest::UpdateQuotas { .. }
-            | AdminRequest::TransferLeadership { .. },
-        )
-        | Request::Backup => checker.require(Need::ClusterAdmin),
+        Request::TransferLeadership | Request::Backup => checker.require(Need::ClusterAdmin),
         Request::SetPassword(user) => checker.require(Need::PasswordLogin(user)),
         Request::CreateToken(user) => checker.require(Need::PrimaryLogin(user)),
     }
@@ -124,11 +78,6 @@ fn is_plain_ack_of(sender: &str, message: &OutgoingMessage) -> bool {
     let Recipients::AckAndSend(operation) = &message.to else { return false };
     operation.results.is_empty()
         && matches!(&operation.ack, Delivered::Inbox { client, .. } if client.as_str() == sender)
-}
-
-/// The error for a command that only servers may propose, whatever the caller's permissions.
-pub(crate) fn not_for_clients() -> ErrorCode {
-    ErrorCode::Malformed("clients may not send this command".to_owned())
 }
 
 fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8]) -> Result<(), ErrorCode> {
@@ -146,44 +95,16 @@ fn check_command(checker: &mut Checker<'_>, command: &Command<'_>, content: &[u8
             check_send(checker, to, &[])?;
             checker.check_reply_addresses(sizes.iter().copied(), content)
         }
-        Command::OpenProducer { name, .. } => checker.require(Need::Sender(name)),
         Command::Receive { queue, .. } => checker.require(Need::On(Action::Consume, Kind::Queue, queue)),
         Command::Settle { consumer, .. } => checker.require(Need::Consumer(*consumer)),
         Command::Attach(attach) => check_attach(checker, attach, content),
         Command::Ack { name: Some(name), .. } => checker.require(Need::On(Action::Consume, Kind::Client, name)),
         Command::Ack { registration, .. } => checker.require(Need::Inbox(*registration)),
         // The state machine lets only their owner use these, and no one is kept from freeing what they hold.
-        Command::Confirm { .. }
-        | Command::CollectReceipts { .. }
-        | Command::CloseProducer { .. }
-        | Command::Detach { .. } => Ok(()),
-        Command::Deregister { name, .. } if restante_proto::internal::is_reply_name(name) => Ok(()),
-        Command::Register { name, .. } | Command::Deregister { name, .. } | Command::AssignServer { name, .. } => {
-            checker.require(Need::On(Action::Manage, Kind::Client, name))
-        }
-        Command::UpdateClient { name, change, .. } => {
-            checker.require(Need::On(Action::Manage, Kind::Client, name))?;
-            match change {
-                ClientUpdate::Subscribe(filter, when_full) | ClientUpdate::SubscribeFilter(filter, when_full) => {
-                    check_subscription(checker, filter, *when_full)
-                }
-                ClientUpdate::Unsubscribe(_) | ClientUpdate::UnsubscribeFilter(_) | ClientUpdate::SetInbox(_) => Ok(()),
-            }
-        }
-        Command::CreateTopic { topic, .. } | Command::DeleteTopic { topic, .. } => {
-            checker.require(Need::On(Action::Manage, Kind::Topic, topic))
-        }
-        Command::Operate { operation, .. } => check_operation(checker, operation),
+        Command::Confirm { .. } | Command::CollectReceipts { .. } | Command::Detach { .. } => Ok(()),
+        Command::Operate { operation, .. } => operation.authorize(checker),
         Command::UpdateSession { change, .. } => check_session_change(checker, change),
-        Command::ReadClock { .. } => Ok(()),
-        // Clients change the server list through `AdminRequest`, which checks the quorum before it proposes.
-        Command::AddServer { .. }
-        | Command::RemoveServer { .. }
-        | Command::SetDrained { .. }
-        | Command::Join { .. }
-        | Command::SetQuotas(_)
-        | Command::SetInboxQuota { .. }
-        | Command::UpdateQuotas { .. }
+        Command::Join { .. }
         | Command::Tick
         | Command::ConsumerLost { .. }
         | Command::DeclareFeatureLevel { .. }
@@ -252,97 +173,6 @@ fn check_send(checker: &mut Checker<'_>, to: &Target<'_>, content: &[u8]) -> Res
     checker.check_reply_addresses([content.len() as u32].into_iter(), content)
 }
 
-fn check_operation(checker: &mut Checker<'_>, operation: &Operation) -> Result<(), ErrorCode> {
-    let manage_queue = |queue| Need::On(Action::Manage, Kind::Queue, queue);
-    match operation {
-        Operation::CreateQueue { queue, settings } | Operation::UpdateQueue { queue, settings } => {
-            checker.require(manage_queue(queue))?;
-            settings.iter().try_for_each(|setting| match setting {
-                QueueSetting::Retry(setting) => check_retry_setting(checker, (Kind::Queue, queue), setting),
-                QueueSetting::LeaseMs(_)
-                | QueueSetting::GraceMs(_)
-                | QueueSetting::TtlMs(_)
-                | QueueSetting::MaxMessages(_)
-                | QueueSetting::MaxBytes(_)
-                | QueueSetting::Overflow(_)
-                | QueueSetting::Paused(_) => Ok(()),
-            })
-        }
-        Operation::UpdateInboxRetry { client, settings } => {
-            checker.require(Need::On(Action::Manage, Kind::Client, client))?;
-            settings.iter().try_for_each(|setting| check_retry_setting(checker, (Kind::Client, client), setting))
-        }
-        Operation::DeleteQueue { queue }
-        | Operation::DeleteMessage { queue, .. }
-        | Operation::UnsubscribeQueue { queue, .. } => checker.require(manage_queue(queue)),
-        Operation::Redrive { queue, to, .. } => {
-            checker.require(manage_queue(queue))?;
-            to.iter().try_for_each(|to| check_move(checker, (Kind::Queue, queue), to))
-        }
-        Operation::SubscribeQueue { queue, filter, when_full } => {
-            checker.require(manage_queue(queue))?;
-            check_subscription(checker, filter, *when_full)
-        }
-        Operation::Purge(address) | Operation::CancelScheduled { to: address, .. } => {
-            checker.require(on_address(address, Action::Manage, Action::Manage))
-        }
-        Operation::NackInbox { client, .. } => checker.require(Need::On(Action::Consume, Kind::Client, client)),
-        Operation::SetRetention { topic, .. } => checker.require(Need::On(Action::Manage, Kind::Topic, topic)),
-        Operation::CommitCursor { cursor, .. } => {
-            checker.require(Need::On(Action::Subscribe, Kind::Topic, &cursor.topic))
-        }
-        Operation::MoveCursor { topic, name, .. } | Operation::DeleteCursor { topic, name } => {
-            checker.require(Need::Cursor { topic, name })
-        }
-        Operation::SetIdempotencyWindow { .. } => checker.require(Need::ClusterAdmin),
-        Operation::Access(change) => check_access_change(checker, change),
-    }
-}
-
-/// A subscription that rejects publishes can stop the topic for all other subscribers, so it also needs `manage`.
-fn check_subscription(checker: &mut Checker<'_>, filter: &str, when_full: WhenFull) -> Result<(), ErrorCode> {
-    checker.require(Need::On(Action::Subscribe, Kind::Topic, filter))?;
-    match when_full {
-        WhenFull::Skip => Ok(()),
-        WhenFull::Reject => checker.require(Need::On(Action::Manage, Kind::Topic, filter)),
-    }
-}
-
-fn check_retry_setting(checker: &mut Checker<'_>, of: (Kind, &str), setting: &RetrySetting) -> Result<(), ErrorCode> {
-    match setting {
-        RetrySetting::DeadLetterQueue(Some(to)) => check_move(checker, of, to),
-        RetrySetting::DeadLetterQueue(None)
-        | RetrySetting::MaxAttempts(_)
-        | RetrySetting::BackoffMs(_)
-        | RetrySetting::MaxBackoffMs(_) => Ok(()),
-    }
-}
-
-/// Anyone who has the server move messages to the queue `to` must be able to receive and resend them.
-fn check_move(checker: &mut Checker<'_>, (kind, from): (Kind, &str), to: &str) -> Result<(), ErrorCode> {
-    checker.require(Need::On(Action::Consume, kind, from))?;
-    checker.require(Need::On(Action::Send, Kind::Queue, to))
-}
-
-fn check_access_change(checker: &mut Checker<'_>, change: &AccessChange) -> Result<(), ErrorCode> {
-    match change {
-        AccessChange::CreateUser { .. }
-        | AccessChange::UpdateUser { .. }
-        | AccessChange::DeleteUser { .. }
-        | AccessChange::CreateRole { .. }
-        | AccessChange::UpdateRole { .. }
-        | AccessChange::DeleteRole { .. } => checker.require(Need::Admin),
-        AccessChange::RevokeToken { token } => checker.require(Need::TokenUser(*token)),
-        AccessChange::CreateNamespace { .. }
-        | AccessChange::UpdateNamespace { .. }
-        | AccessChange::DeleteNamespace { .. } => checker.require(Need::ClusterAdmin),
-        // A hash or a login that a client chose could stand for anyone.
-        AccessChange::SetPasswordHash { .. }
-        | AccessChange::AddToken { .. }
-        | AccessChange::InstallAdminToken { .. } => Err(not_for_clients()),
-    }
-}
-
 fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode> {
     let need = match query {
         // The answer leaves out what the caller may not see.
@@ -396,14 +226,4 @@ fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode
         },
     };
     checker.require(need)
-}
-
-/// `action` on an inbox, a queue or all inboxes, or `on_topic` on a topic.
-fn on_address(address: &Address, action: Action, on_topic: Action) -> Need<'_> {
-    match address {
-        Address::Inbox(client) => Need::On(action, Kind::Client, client),
-        Address::Queue(queue) => Need::On(action, Kind::Queue, queue),
-        Address::Topic(topic) => Need::On(on_topic, Kind::Topic, topic),
-        Address::Broadcast => Need::OnAllClients(action),
-    }
 }

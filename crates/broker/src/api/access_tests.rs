@@ -8,20 +8,19 @@ use restante_proto::auth::{Actor, AuthFailure, Credentials, Secret, TokenHash};
 use restante_proto::client::{Reply, SendFailure};
 use restante_proto::command::{Command, REPLY_TO, encode_content};
 use restante_proto::consumer::{Attach, Link};
-use restante_proto::operation::Operation;
-use restante_proto::permission::Permission;
+use restante_proto::operation::{MembershipChange, Operation, Outcome};
+use restante_proto::permission::{Permission, not_for_clients};
 use restante_proto::query::{Answer, Page, Query};
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::retention::{Retention, Start};
-use restante_proto::sharing::{ClientUpdate, Recipients, Target, WhenFull};
+use restante_proto::sharing::{Address, Recipients, Target, WhenFull};
 use restante_proto::{
     Epoch, ErrorCode, ExceededQuota, FeatureLevel, Id, Offset, ProducerId, SendOutcome, SendRejection, Sequence,
-    Timestamp, frame, limits,
+    Timestamp, frame, limits, samples,
 };
 use restante_runtime as runtime;
 use restante_state::TokenUse;
 
-use super::access::not_for_clients;
 use super::tests::{LONG, Server, jobs, message, name};
 use crate::metrics::limits::Limit;
 use crate::metrics::sampler::SampleReader;
@@ -132,8 +131,8 @@ impl Connection {
     }
 
     async fn open_producer(&mut self, name: &str) -> ProducerId {
-        match self.ask(Command::OpenProducer { request_id: 1, name }).await {
-            Reply::ProducerOpened { producer, .. } => producer,
+        match self.ask(samples::open_producer(1, name)).await {
+            Reply::Operated { outcome: Outcome::ProducerOpened { producer, .. }, .. } => producer,
             other => panic!("{other:?}"),
         }
     }
@@ -179,7 +178,8 @@ async fn not_even_an_administrator_can_submit_the_commands_of_servers() {
         },
         Command::DeclareFeatureLevel { supported: FeatureLevel(2) },
         Command::RaiseFeatureLevel { level: FeatureLevel(2) },
-        Command::RemoveServer { request_id: 1, server: "b" },
+        Operation::Membership(MembershipChange::RemoveServer { server: "b".parse().expect("a name"), force: false })
+            .command(1),
     ];
     for operation in changes.map(Operation::Access) {
         assert_eq!(server.session().operate(operation.clone()).await, Err(RequestError::Rejected(not_for_clients())));
@@ -195,7 +195,7 @@ async fn not_even_an_administrator_can_submit_the_commands_of_servers() {
 async fn denied_sends_use_up_their_sequences_and_the_connection_stays_open() {
     let server = start().await;
     let mut alice = Connection::open(&user(&server.caller, "alice", &["send queue:jobs"]).await);
-    let denied = alice.ask(Command::OpenProducer { request_id: 9, name: "bob" }).await;
+    let denied = alice.ask(samples::open_producer(9, "bob")).await;
     assert!(matches!(denied, Reply::Rejected { request_id: Some(9), error_code: ErrorCode::PermissionDenied { .. } }));
     let producer = alice.open_producer("anonymous").await;
     let with_reply_to = |client: &str| encode_content(&vec![(REPLY_TO.to_owned(), client.to_owned())], b"");
@@ -227,8 +227,11 @@ async fn producer_stops_sending_under_a_name_that_its_user_has_lost() {
     let mut connection = Connection::open(&alice);
     connection.pipeline.submit(&[run_to(Target::Queue("jobs"), producer, 1, &[b"\0"])]).await.unwrap();
     assert_eq!(connection.outcomes(1).await, (vec![DENIED], vec!["manage client:alice".to_owned()]));
-    let closed = connection.ask(Command::CloseProducer { request_id: 5, producer }).await;
-    assert_eq!((closed, server.session().state().producer(producer)), (Reply::ProducerClosed { request_id: 5 }, None));
+    let closed = connection.ask(Operation::CloseProducer { producer }.command(5)).await;
+    assert_eq!(
+        (closed, server.session().state().producer(producer)),
+        (Reply::Operated { request_id: 5, outcome: Outcome::Done }, None)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -271,7 +274,7 @@ async fn ids_of_another_user_neither_leak_nor_disturb() {
         assert_eq!(other.send((producer, Sequence(1), Sequence(0)), &to_bob).await, Err(closed.clone()));
         let acked = other.ack(&name("bob"), (registration, epoch), Offset(9), Vec::new()).await;
         assert!(matches!(acked, Err(RequestError::Rejected(_))), "{acked:?}");
-        other.create_topic(&name("news")).await.unwrap();
+        other.operate(Operation::CreateTopic { topic: name("news") }).await.unwrap();
         let subscribers = Query::Subscribers { topic: name("news"), after: Some(registration), limit: 1 };
         let listed = other.query(&subscribers, Duration::ZERO).await;
         assert_eq!(listed.err(), Some(RequestError::Rejected(ErrorCode::RegistrationEnded)));
@@ -357,8 +360,12 @@ async fn indirect_routes_to_messages_need_the_permissions_of_direct_ones() {
     for operation in &moves {
         assert_eq!(missing(session(&ops).operate(operation.clone()).await), "send queue:mine");
     }
-    let subscribe = ClientUpdate::SubscribeFilter("news.>", WhenFull::Skip);
-    assert_eq!(missing(session(&ops).update_client(&name("ops"), subscribe).await), "subscribe topic:news.>");
+    let subscribe = Operation::Subscribe {
+        subscriber: Address::Inbox(name("ops")),
+        filter: name("news.>"),
+        when_full: WhenFull::Skip,
+    };
+    assert_eq!(missing(session(&ops).operate(subscribe).await), "subscribe topic:news.>");
 }
 
 #[tokio::test(start_paused = true)]

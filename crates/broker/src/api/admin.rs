@@ -1,56 +1,59 @@
 //! Cluster administration and backups, and how the audit log describes administration.
 
-use std::time::Duration;
-
 use restante_proto::command::Command;
-use restante_proto::operation::Operation;
-use restante_proto::{ErrorCode, FeatureLevel, RequestId};
+use restante_proto::operation::{MembershipChange, Operation};
+use restante_proto::{ErrorCode, Name, RequestId};
 
 use crate::api::access::Request;
 use crate::api::error::RequestError;
 use crate::api::session::Session;
-use crate::api::validate::validate_settings;
 use crate::auth::audit;
 use crate::backup::export::BackupReader;
-use crate::cluster::admin::{AdminRequest, execute_admin, wait_until};
+use crate::cluster::admin::{change_membership, transfer_leadership};
 use crate::metrics::limits::Limit;
 
-/// How long a request waits for its feature level before it is rejected.
-const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(4);
-
 impl Session {
-    /// Executes an administrative request and waits until it has taken effect. A retry with the same `request_id` is
-    /// deduplicated. It has its own timeouts instead of the session's deadline.
+    /// Changes the cluster's servers, unless `request_id` has done so already, and waits until the change has taken
+    /// effect. It has its own timeouts instead of the session's deadline.
     ///
     /// # Errors
     /// [`RequestError::Rejected`] if the change is invalid or unsafe, or [`RequestError::Unknown`] if no leader
     /// confirmed it in time.
-    pub async fn administer(&self, request_id: RequestId, request: AdminRequest) -> Result<(), RequestError> {
-        self.authorize(Request::Admin(&request)).await?;
-        if let AdminRequest::UpdateQuotas { changes } = &request {
-            validate_settings(changes.len()).map_err(RequestError::Rejected)?;
-            changes.iter().try_for_each(|change| change.check()).map_err(RequestError::Rejected)?;
-            self.require_feature_level(FeatureLevel::QUOTA_UPDATES).await?;
-        }
-        let record = self.caller.begin_administration(describe_admin(&request));
-        let result = execute_admin(&self.node.replica, &self.node.registry, request_id, request).await.map_err(
-            |code| match code {
-                ErrorCode::NoLeader => RequestError::Unknown,
-                code => RequestError::Rejected(code),
-            },
-        );
-        record.finish_with(&result);
-        result
+    pub async fn change_membership(&self, request_id: RequestId, change: MembershipChange) -> Result<(), RequestError> {
+        let operation = Operation::Membership(change.clone());
+        let command = operation.clone().command(request_id);
+        self.authorize(Request::Command(&command, &[])).await?;
+        operation.validate().map_err(RequestError::Rejected)?;
+        let change = change_membership(&self.node.replica, &self.node.registry, request_id, &change);
+        self.administer(describe_administration(&command), change).await
     }
 
-    /// Waits briefly for the cluster to reach `level`. A new or just upgraded cluster needs a few log entries for that.
-    async fn require_feature_level(&self, level: FeatureLevel) -> Result<(), RequestError> {
-        let check = || self.node.replica.check_feature_level(level);
-        if wait_until(FEATURE_LEVEL_TIMEOUT, || check().is_ok()).await.is_err() {
-            // Only a current state can show that the level is too low. The wait has used up the session's deadline.
-            self.with_new_deadline().catch_up().await?;
-        }
-        check().map_err(RequestError::Rejected)
+    /// Makes `server` the leader, and waits until it leads.
+    ///
+    /// # Errors
+    /// As for [`Self::change_membership`].
+    pub async fn transfer_leadership(&self, server: &Name) -> Result<(), RequestError> {
+        self.authorize(Request::TransferLeadership).await?;
+        self.administer(
+            Some(format!("transfer leadership to {server}")),
+            transfer_leadership(&self.node.replica, server),
+        )
+        .await
+    }
+
+    /// Runs `change`, and records it in the audit log as `action`.
+    async fn administer(
+        &self,
+        action: Option<String>,
+        change: impl Future<Output = Result<(), ErrorCode>>,
+    ) -> Result<(), RequestError> {
+        let record = action.map(|action| self.caller.begin_administration(action));
+        let result = change.await.map_err(|code| match code {
+            ErrorCode::NoLeader => RequestError::Unknown,
+            code => RequestError::Rejected(code),
+        });
+        record.into_iter().for_each(|record| record.finish_with(&result));
+        result
     }
 
     /// Starts a backup that contains every operation acked before now. The reader may outlive the session; drop it if
@@ -71,33 +74,30 @@ impl Session {
     }
 }
 
-fn describe_admin(request: &AdminRequest) -> String {
-    match request {
-        AdminRequest::AddServer { server } => format!("add server {} at {}", server.name, server.address),
-        AdminRequest::RemoveServer { server, force: false } => format!("remove server {server}"),
-        AdminRequest::RemoveServer { server, force: true } => format!("remove server {server} by force"),
-        AdminRequest::SetDrained { server, drained: true } => format!("drain server {server}"),
-        AdminRequest::SetDrained { server, drained: false } => format!("undrain server {server}"),
-        AdminRequest::TransferLeadership { server } => format!("transfer leadership to {server}"),
-        AdminRequest::SetInboxQuota { quota } => format!(
-            "set the inbox quota: max_bytes={} {}",
-            quota.max_bytes,
-            audit::describe_limit("max_messages", quota.max_messages)
-        ),
-        AdminRequest::UpdateQuotas { changes } => {
+/// Describes a command if it is administration. The description has neither secrets nor their hashes.
+pub(super) fn describe_administration(command: &Command<'_>) -> Option<String> {
+    let Command::Operate { operation, .. } = command else { return None };
+    Some(match operation {
+        Operation::Access(change) => audit::describe(change),
+        Operation::Membership(MembershipChange::AddServer { server, address }) => {
+            format!("add server {server} at {address}")
+        }
+        Operation::Membership(MembershipChange::RemoveServer { server, force: false }) => {
+            format!("remove server {server}")
+        }
+        Operation::Membership(MembershipChange::RemoveServer { server, force: true }) => {
+            format!("remove server {server} by force")
+        }
+        Operation::Membership(MembershipChange::SetDrained { server, drained: true }) => {
+            format!("drain server {server}")
+        }
+        Operation::Membership(MembershipChange::SetDrained { server, drained: false }) => {
+            format!("undrain server {server}")
+        }
+        Operation::UpdateQuotas(changes) => {
             let values = changes.iter().map(|change| format!(" {}={}", change.flag(), change.flag_value()));
             format!("set the quotas:{}", values.collect::<String>())
         }
-    }
-}
-
-/// Describes a command if it is administration. The description has neither secrets nor their hashes.
-pub(super) fn describe_administration(command: &Command<'_>) -> Option<String> {
-    match command {
-        Command::Operate { operation: Operation::Access(change), .. } => Some(audit::describe(change)),
-        Command::Operate { operation: Operation::SetIdempotencyWindow { window_ms }, .. } => {
-            Some(format!("set the idempotency window to {window_ms} ms"))
-        }
-        _ => None,
-    }
+        _ => return None,
+    })
 }

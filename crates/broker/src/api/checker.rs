@@ -8,12 +8,11 @@ use std::sync::Arc;
 use restante_proto::auth::{Proof, Subject};
 use restante_proto::command::REPLY_TO;
 use restante_proto::internal::{ANONYMOUS, is_reply_name, requester_of};
-use restante_proto::permission::{Action, Grants, Kind, Permission};
+use restante_proto::permission::{Action, Authorizer, Grants, Kind, Need, Permission};
 use restante_proto::session::is_assigned_name;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, frame};
 use restante_state::StateMachine;
 
-use crate::api::access::Need;
 use crate::api::caller::Caller;
 use crate::lifecycle::node::Node;
 
@@ -30,15 +29,11 @@ pub(crate) struct Checker<'a> {
     last_producer: Option<Id>,
 }
 
-impl<'a> Checker<'a> {
-    pub fn new(caller: &'a Caller, grants: Arc<Grants>, node: Option<&'a Node>, is_current: bool) -> Self {
-        Self { caller, grants, node, is_current, last_producer: None }
-    }
-
+impl Authorizer for Checker<'_> {
     /// # Errors
     /// [`ErrorCode::PermissionDenied`], which names the missing permission.
     #[inline]
-    pub fn require(&mut self, need: Need<'_>) -> Result<(), ErrorCode> {
+    fn require(&mut self, need: Need<'_>) -> Result<(), ErrorCode> {
         let grants = &*self.grants;
         match need {
             Need::ClusterAdmin if grants.is_cluster_admin() => Ok(()),
@@ -100,6 +95,12 @@ impl<'a> Checker<'a> {
             ),
             Need::Admin => self.admin_unless(false),
         }
+    }
+}
+
+impl<'a> Checker<'a> {
+    pub fn new(caller: &'a Caller, grants: Arc<Grants>, node: Option<&'a Node>, is_current: bool) -> Self {
+        Self { caller, grants, node, is_current, last_producer: None }
     }
 
     /// Checks the `reply-to` headers of the messages in `contents`, which have these `sizes` and are well formed. A

@@ -1,8 +1,8 @@
 //! Registering, finding and reassigning clients.
 
 use restante_proto::client::ClientInfo;
-use restante_proto::command::Command;
 use restante_proto::internal::{ANONYMOUS, is_reply_name};
+use restante_proto::operation::Operation;
 use restante_proto::peer::LeaderRequest;
 use restante_proto::{ErrorCode, Name, RegistrationId, ServerAddress};
 use restante_state::RegistrationView;
@@ -11,7 +11,6 @@ use crate::api::access::Request;
 use crate::api::error::RequestError;
 use crate::api::session::Session;
 use crate::cluster::leader::ask_leader;
-use crate::random::new_request_id;
 
 /// Attempts for an operation that conflicts with concurrent changes.
 const MAX_ATTEMPTS: u32 = 8;
@@ -48,8 +47,7 @@ impl Session {
             Some(assigned_server) => self.resolve_server(&ServerSelector::Server(assigned_server.clone())).await?.name,
             None => self.node.replica.me.name.clone(),
         };
-        let request_id = new_request_id();
-        let created = match self.propose(request_id, &Command::Register { request_id, name, server: &at }).await {
+        let created = match self.operate(Operation::Register { name: name.clone(), server: at.clone() }).await {
             Ok(_) => true,
             Err(RequestError::Rejected(ErrorCode::AlreadyRegistered { .. })) => false,
             Err(failure) => return Err(failure),
@@ -68,8 +66,7 @@ impl Session {
         if registration.is_some_and(|expected| expected != current) {
             return Err(RequestError::Rejected(ErrorCode::RegistrationEnded));
         }
-        let (request_id, registration) = (new_request_id(), Some(current));
-        self.propose(request_id, &Command::Deregister { request_id, name, registration }).await.map(drop)
+        self.operate(Operation::Deregister { name: name.clone(), registration: Some(current) }).await.map(drop)
     }
 
     /// Looks up a client.
@@ -84,8 +81,7 @@ impl Session {
         self.authorize(Request::ManageClient(name)).await?;
         let assigned = self.resolve_server(assigned).await?;
         for _ in 0..MAX_ATTEMPTS {
-            let request_id = new_request_id();
-            match self.propose(request_id, &Command::Register { request_id, name, server: &assigned.name }).await {
+            match self.operate(Operation::Register { name: name.clone(), server: assigned.name.clone() }).await {
                 Ok(_) => return Ok(assigned),
                 Err(RequestError::Rejected(ErrorCode::AlreadyRegistered { .. })) => {}
                 Err(failure) => return Err(failure),
@@ -127,11 +123,8 @@ impl Session {
         assigned: &Name,
         instead_of: Option<&Name>,
     ) -> Result<(), RequestError> {
-        let request_id = new_request_id();
-        let instead_of = instead_of.map(Name::as_str);
-        self.propose(request_id, &Command::AssignServer { request_id, name, server: assigned, instead_of })
-            .await
-            .map(drop)
+        let (name, server, instead_of) = (name.clone(), assigned.clone(), instead_of.cloned());
+        self.operate(Operation::AssignServer { name, server, instead_of }).await.map(drop)
     }
 
     async fn is_down(&self, server: &Name) -> Result<bool, RequestError> {

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use restante_proto::access::{AccessChange, TokenKind};
 use restante_proto::auth::{Actor, AuthFailure, Login, Proof, Secret, TokenId};
-use restante_proto::command::Command;
 use restante_proto::operation::Operation;
 use restante_proto::{ErrorCode, Name, RequestId, Timestamp};
 use restante_runtime as runtime;
@@ -13,7 +12,6 @@ use restante_state::TokenUse;
 use crate::api::access::Request;
 use crate::api::error::RequestError;
 use crate::api::session::Session;
-use crate::api::validate::validate_access_change;
 use crate::auth::{audit, hash_token};
 use crate::random::new_request_id;
 use crate::registry::author::Author;
@@ -121,12 +119,12 @@ impl Session {
         request_id: RequestId,
         change: AccessChange,
     ) -> Result<(), RequestError> {
-        validate_access_change(&change).map_err(RequestError::Rejected)?;
+        let operation = Operation::Access(change.clone());
+        operation.validate().map_err(RequestError::Rejected)?;
         // A browser needs a ticket for every stream, and the login that uses it is recorded.
         let is_ticket = matches!(change, AccessChange::AddToken { kind: TokenKind::Ticket(_), .. });
         let record = (!is_ticket).then(|| self.caller.begin_administration(audit::describe(&change)));
-        let command = Command::Operate { request_id, operation: Operation::Access(change) };
-        let result = self.propose_authorized(author, request_id, &command).await;
+        let result = self.propose_authorized(author, &operation.command(request_id)).await;
         record.into_iter().for_each(|record| record.finish_with(&result));
         result.map(drop)
     }

@@ -15,14 +15,15 @@ use restante_proto::client::{Reply, SendFailure};
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::internal::is_internal_request_id;
-use restante_proto::operation;
+use restante_proto::operation::Operation;
+use restante_proto::permission::not_for_clients;
 use restante_proto::sharing::Target;
-use restante_proto::{ErrorCode, ExceededQuota, Id, ProducerId, RequestId, Sequence, frame};
+use restante_proto::{ErrorCode, ExceededQuota, Id, ProducerId, Sequence, frame};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Probe};
 use restante_state::Response;
 
-use crate::api::access::{Request, check_request, not_for_clients};
+use crate::api::access::{Request, check_request};
 use crate::api::admin::describe_administration;
 use crate::api::checker::Checker;
 use crate::api::error::RequestError;
@@ -33,8 +34,6 @@ use crate::message::{OutgoingMessage, describe, first_send, send_count};
 use crate::metrics::limits::Limit;
 use crate::registry::SessionId;
 use crate::registry::author::Author;
-use crate::registry::batcher::is_replay_unsafe;
-use crate::registry::cancel::CancelOnDrop;
 use crate::registry::commands::EncodedCommand;
 use crate::registry::reserve::may_overtake;
 use crate::registry::routes::Results;
@@ -57,16 +56,19 @@ fn validate_encoded<'a>(encoded: &'a [u8], this_server: &str) -> Result<(Command
             )))
         }
         // Only the `Session` methods may build these, because they check the state first.
-        Command::AssignServer { .. }
+        Command::Operate { operation: Operation::AssignServer { .. } | Operation::Membership(_), .. }
         | Command::Attach(Attach {
             source: ConsumerSource::Inbox { .. },
             transport: Transport::Poll | Transport::Stream(_),
             ..
         })
         | Command::Ack { name: Some(_), .. }
-        | Command::UpdateQuotas { .. }
         | Command::Receive { .. } => Err(not_for_clients()),
-        Command::OpenProducer { request_id, .. } if is_internal_request_id(request_id) => Err(not_for_clients()),
+        Command::Operate { request_id, operation: Operation::OpenProducer { .. } }
+            if is_internal_request_id(request_id) =>
+        {
+            Err(not_for_clients())
+        }
         command => Ok((command, content)),
     }
 }
@@ -109,18 +111,9 @@ fn flow_sample(command: &Command<'_>) -> Option<(ProducerId, String)> {
     }
 }
 
-/// Whether a command is safe to propose again. One that names its target only by name could hit a newer object of that
-/// name.
-fn is_retry_safe(command: &Command<'_>) -> bool {
-    !matches!(command, Command::Deregister { registration: None, .. } | Command::DeleteTopic { .. })
-}
-
-/// Whether a rejection of a repeated command shows that its first copy had no effect either.
-fn is_first_result(command: &Command<'_>, code: &ErrorCode) -> bool {
-    match command {
-        Command::Operate { operation, .. } => !matches!(operation, operation::Operation::CommitCursor { .. }),
-        _ => matches!(code, ErrorCode::AlreadyRegistered { .. }),
-    }
+/// Whether a repeated command returns the result of its first copy.
+fn is_remembered(command: &Command<'_>) -> bool {
+    matches!(command, Command::Operate { operation, .. } if operation.is_remembered())
 }
 
 impl Session {
@@ -189,11 +182,11 @@ impl Session {
     }
 
     /// Proposes a command and waits for its answer. Retries are deduplicated by request id.
-    pub(crate) async fn propose(&self, request_id: RequestId, command: &Command<'_>) -> Result<Response, RequestError> {
+    pub(crate) async fn propose(&self, command: &Command<'_>) -> Result<Response, RequestError> {
         self.validate(command, &[]).map_err(RequestError::Rejected)?;
         self.authorize(Request::Command(command, &[])).await?;
         let record = describe_administration(command).map(|action| self.caller.begin_administration(action));
-        let result = self.propose_authorized(self.author(), request_id, command).await;
+        let result = self.propose_authorized(self.author(), command).await;
         record.into_iter().for_each(|record| record.finish_with(&result));
         result
     }
@@ -202,30 +195,29 @@ impl Session {
     pub(crate) async fn propose_authorized(
         &self,
         author: &Author,
-        request_id: RequestId,
         command: &Command<'_>,
     ) -> Result<Response, RequestError> {
         if !self.node.registry.lock().fits_reserve(command) {
             self.wait_for_capacity().await?;
         }
-        let request = is_replay_unsafe(command).then_some((author.principal(), request_id));
-        let mut cancel = CancelOnDrop { registry: &self.node.registry, request };
         let mut retried = false;
         loop {
             let answered = self.with_deadline(self.node.registry.propose(author, command).response()).await;
-            if matches!(answered, Ok(Some(_))) {
-                cancel.request = None;
-            }
             match answered {
+                // The command expired on its way to the log, and did nothing.
+                Ok(Some(Response::Rejected(ErrorCode::NoLeader))) if self.is_expired() => {
+                    return Err(RequestError::Unknown);
+                }
+                Ok(Some(Response::Rejected(ErrorCode::NoLeader))) => {}
                 // The first attempt may have succeeded, with the rejection caused by later changes.
-                Ok(Some(Response::Rejected(code))) if retried && !is_first_result(command, &code) => {
+                Ok(Some(Response::Rejected(_))) if retried && !is_remembered(command) => {
                     return Err(RequestError::Unknown);
                 }
                 Ok(Some(Response::Rejected(ErrorCode::Busy))) => return Err(RequestError::Busy),
                 Ok(Some(Response::Rejected(code))) => return Err(RequestError::Rejected(code)),
                 Ok(Some(answer)) => return Ok(answer),
                 // A snapshot replaced the state, so the answer was lost.
-                Ok(None) if !self.is_expired() && is_retry_safe(command) => retried = true,
+                Ok(None) if !self.is_expired() => retried = true,
                 Ok(None) | Err(_) => return Err(RequestError::Unknown),
             }
         }
@@ -506,13 +498,8 @@ impl Session {
                     && registry.submit_to_reserve(id, self.author(), &(command, encoded));
                 if submitted { Overtake::Submitted } else { Overtake::Blocks }
             }
-            // These change which inbox or queue a later command refers to.
-            Ok(
-                Command::Register { .. }
-                | Command::Deregister { .. }
-                | Command::Operate { operation: operation::Operation::CreateQueue { .. }, .. },
-            )
-            | Err(_) => Overtake::Blocks,
+            Ok(Command::Operate { operation, .. }) if operation.rebinds_name() => Overtake::Blocks,
+            Err(_) => Overtake::Blocks,
             Ok(_) => Overtake::Waits,
         }
     }
@@ -591,7 +578,8 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use bytes::BytesMut;
-    use restante_proto::{Epoch, command, limits};
+    use restante_proto::operation::MembershipChange;
+    use restante_proto::{Epoch, command, limits, samples};
 
     use super::*;
 
@@ -649,8 +637,18 @@ mod tests {
         assert!(error_for(attach("b")).is_some());
         for command in [
             Command::Receive { request_id: 1, queue: "jobs", max_messages: 1, max_bytes: 1, lease_ms: None },
-            Command::OpenProducer { request_id: RequestId::MAX, name: "bob" },
-            Command::AssignServer { request_id: 1, name: "bob", server: "b", instead_of: None },
+            Operation::Membership(MembershipChange::RemoveServer {
+                server: "b".parse().expect("a name"),
+                force: false,
+            })
+            .command(1),
+            samples::open_producer(u128::MAX, "bob"),
+            Operation::AssignServer {
+                name: "bob".parse().expect("a name"),
+                server: "b".parse().expect("a name"),
+                instead_of: None,
+            }
+            .command(1),
         ] {
             assert_eq!(error_for(command), Some(not_for_clients()));
         }

@@ -306,7 +306,7 @@ impl Session {
     }
 
     async fn propose_attach(&self, attach: Attach<'_>, expected: Epoch) -> Result<Attached, RequestError> {
-        match self.propose(attach.request_id, &attach.at(expected)).await? {
+        match self.propose(&attach.at(expected)).await? {
             Response::Attached(attached) => Ok(attached),
             _ => Err(RequestError::Unknown),
         }
@@ -347,9 +347,7 @@ impl Session {
             return Err(RequestError::Rejected(ErrorCode::AttachedBySession));
         }
         let (request_id, delivered) = (new_request_id(), delivered.map(|offset| offset.0));
-        self.propose(request_id, &Command::Detach { request_id, consumer: registration, epoch, delivered })
-            .await
-            .map(drop)
+        self.propose(&Command::Detach { request_id, consumer: registration, epoch, delivered }).await.map(drop)
     }
 
     /// Detaches a consumer without waiting for the result. If the command is lost, the next attach fences the consumer.
@@ -382,7 +380,7 @@ impl Session {
         let covered: Vec<_> = std::iter::once((Offset(0), up_to)).chain(ranges.iter().copied()).collect();
         let command =
             Command::Ack { registration, epoch, up_to, ranges, request_id: Some(request_id), name: Some(name) };
-        let Response::Acked { up_to: mut floor, .. } = self.propose(request_id, &command).await? else {
+        let Response::Acked { up_to: mut floor, .. } = self.propose(&command).await? else {
             return Err(RequestError::Unknown);
         };
         if floor < last {

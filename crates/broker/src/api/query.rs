@@ -102,10 +102,13 @@ impl Session {
         request_id: RequestId,
         mut operation: Operation,
     ) -> Result<Outcome, RequestError> {
+        if let Operation::Membership(change) = operation {
+            return Box::pin(self.change_membership(request_id, change)).await.map(|()| Outcome::Done);
+        }
         if let Operation::NackInbox { nack, .. } = &mut operation {
             truncate_error(nack);
         }
-        match self.propose(request_id, &Command::Operate { request_id, operation }).await? {
+        match self.propose(&Command::Operate { request_id, operation }).await? {
             Response::Operated(outcome) => Ok(outcome),
             _ => Err(RequestError::Unknown),
         }

@@ -180,8 +180,7 @@ impl Session {
         let (request_id, max_messages) = (new_request_id(), claim.messages as u32);
         let max_bytes = self.response_limits().1 as u32;
         let command = Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms };
-        let Response::Attached(Attached { link: Link { consumer, .. }, lease_ms, .. }) =
-            self.propose(request_id, &command).await?
+        let Response::Attached(Attached { link: Link { consumer, .. }, lease_ms, .. }) = self.propose(&command).await?
         else {
             return Err(RequestError::Unknown);
         };
@@ -231,7 +230,7 @@ impl Session {
             }
         }
         let request_id = new_request_id();
-        match self.propose(request_id, &Command::Settle { request_id, consumer, started: Tag(0), settlements }).await? {
+        match self.propose(&Command::Settle { request_id, consumer, started: Tag(0), settlements }).await? {
             Response::Settled { lease_ms, statuses } => Ok(Settled { lease_ms, statuses }),
             _ => Err(RequestError::Unknown),
         }

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use restante_proto::client::Delivery;
-use restante_proto::command::{CORRELATION_ID, Command, DEADLINE_MS, Headers, REPLY_TO, decode_content};
+use restante_proto::command::{CORRELATION_ID, DEADLINE_MS, Headers, REPLY_TO, decode_content};
+use restante_proto::operation::Operation;
 use restante_proto::{Name, Offset, Time};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
@@ -32,11 +33,8 @@ pub struct ReplyInbox<'a> {
 impl Drop for ReplyInbox<'_> {
     fn drop(&mut self) {
         // The name is unique, so deregistering by name alone cannot affect another client.
-        self.session.propose_and_forget(&Command::Deregister {
-            request_id: new_request_id(),
-            name: self.name,
-            registration: None,
-        });
+        let deregister = Operation::Deregister { name: self.name.clone(), registration: None };
+        self.session.propose_and_forget(&deregister.command(new_request_id()));
     }
 }
 
@@ -76,8 +74,8 @@ impl Session {
         let messages = std::slice::from_ref(message);
         self.check_sends(Request::SendAs(from, messages), messages).await?;
         let inbox = ReplyInbox { session: self, name: reply_to };
-        let (request_id, server) = (new_request_id(), &self.node.replica.me.name);
-        let registered = self.propose(request_id, &Command::Register { request_id, name: reply_to, server }).await;
+        let server = self.node.replica.me.name.clone();
+        let registered = self.operate(Operation::Register { name: reply_to.clone(), server }).await;
         // Whatever became of the reply inbox, the request has not been sent.
         registered.map_err(|error| if error == RequestError::Unknown { RequestError::Busy } else { error })?;
         // The registration was just applied, so the state's time is current.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
 use restante_proto::internal::ANONYMOUS;
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{
     ErrorCode, Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence, Timestamp, limits,
@@ -184,8 +185,8 @@ impl Session {
         name: &Name,
         request_id: RequestId,
     ) -> Result<(ProducerId, RegistrationId, Sequence), RequestError> {
-        let Response::ProducerOpened { producer, registration } =
-            self.propose(request_id, &Command::OpenProducer { request_id, name }).await?
+        let Response::Operated(Outcome::ProducerOpened { producer, registration }) =
+            self.propose(&Operation::OpenProducer { name: name.clone() }.command(request_id)).await?
         else {
             return Err(RequestError::Unknown);
         };
@@ -197,7 +198,7 @@ impl Session {
     pub async fn close_producer(&self, producer: ProducerId) -> Result<(), RequestError> {
         self.check_not_internal(producer)?;
         let request_id = new_request_id();
-        self.propose(request_id, &Command::CloseProducer { request_id, producer }).await.map(drop)
+        self.propose(&Operation::CloseProducer { producer }.command(request_id)).await.map(drop)
     }
 
     /// Treats an internal producer as closed. Its id appears in the messages that it sent, and a caller that used or

@@ -16,9 +16,10 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
 use restante_proto::consumer::Attach;
-use restante_proto::sharing::{ClientUpdate, SendOptions, Target};
+use restante_proto::operation::{MembershipChange, Operation, Outcome};
+use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{
-    ClusterId, Epoch, Id, IdBase, Name, NamespaceId, Offset, Origin, ProducerId, SendOutcome, Sequence, Time,
+    ClusterId, Epoch, Id, IdBase, Name, NamespaceId, Offset, Origin, ProducerId, SendOutcome, Sequence, Time, samples,
 };
 use restante_runtime::{Disk, File, OpenMode};
 use restante_state::{Effect, IdRenewal, Response, StateMachine};
@@ -37,7 +38,14 @@ fn run(
     let mut frames = BytesMut::new();
     command.put(&mut frames, content);
     let sequence = state.last_sequence(origin) + 1;
-    let header = BatchHeader { scope: Default::default(), origin, sequence, bytes: frames.len() as u32, commands: 1 };
+    let header = BatchHeader {
+        scope: Default::default(),
+        origin,
+        sequence,
+        bytes: frames.len() as u32,
+        commands: 1,
+        formed_at: Some(Time(u64::MAX)),
+    };
     let entry = encode_entry(Time(1000), &[Batch { header, frames: frames.freeze() }]);
     let (mut answers, mut sent) = (Vec::new(), Vec::new());
     state
@@ -63,12 +71,13 @@ fn sample_state() -> (StateMachine, ProducerId) {
     let initial_servers = [(1, "a"), (2, "b")].map(|(n, name)| (n, Name::new(name).unwrap(), format!("{name}:1")));
     state.bootstrap(initial_servers.into_iter(), None);
     let mut ask = |command: Command<'_>| run(&mut state, ORIGIN, &command, b"").0.remove(0);
-    ask(Command::Register { request_id: 1, name: "alice", server: "a" });
-    ask(Command::Register { request_id: 2, name: "bob", server: "a" });
-    let Response::ProducerOpened { producer, .. } = ask(Command::OpenProducer { request_id: 3, name: "alice" }) else {
+    ask(samples::register(1, "alice", "a"));
+    ask(samples::register(2, "bob", "a"));
+    let Response::Operated(Outcome::ProducerOpened { producer, .. }) = ask(samples::open_producer(3, "alice")) else {
         panic!()
     };
-    ask(Command::RemoveServer { request_id: 4, server: "b" });
+    ask(Operation::Membership(MembershipChange::RemoveServer { server: "b".parse().expect("a name"), force: false })
+        .command(4));
     ask(Attach::inbox(5, "bob", "a", 1).at(Epoch(0)));
     for sequence in 1..=3 {
         let sent = send(&mut state, ORIGIN, producer, sequence, format!("message {sequence}").as_bytes());
@@ -270,14 +279,8 @@ fn renewed_ids_keep_receipts_delayed_messages_and_subscriptions_connected() {
             (old_producer, Sequence(sequence), Sequence(0), Target::Client("bob"));
         run(&mut old, ORIGIN, &Command::SendWithOptions { producer, sequence, confirmed, to, options }, b"");
     }
-    run(&mut old, ORIGIN, &Command::CreateTopic { request_id: 6, topic: "news" }, b"");
-    let change = ClientUpdate::Subscribe("news", Default::default());
-    run(
-        &mut old,
-        ORIGIN,
-        &Command::UpdateClient { request_id: 7, name: "bob", expected: old_bob.0, writer: 1, change },
-        b"",
-    );
+    run(&mut old, ORIGIN, &samples::create_topic(6, "news"), b"");
+    run(&mut old, ORIGIN, &samples::subscribe(7, "bob", "news", Default::default()), b"");
     let checkpoint = Checkpoint::open(Arc::new(FaultDisk::new())).unwrap();
     checkpoint.flush(&old.take_changes().unwrap(), &CheckpointMeta::default().encode()).unwrap();
     let renew = |base| {
@@ -296,10 +299,7 @@ fn renewed_ids_keep_receipts_delayed_messages_and_subscriptions_connected() {
 
     assert_eq!(send(&mut state, ORIGIN, old_producer, 6, b""), Err(SendFailure::ProducerClosed));
     assert_eq!(send(&mut state, ORIGIN, producer, 2, b"message 2"), Ok(SendOutcome::Accepted(Offset(2))));
-    assert_eq!(
-        state.subscriptions(NamespaceId::DEFAULT, "bob"),
-        Some((bob.0, vec![Name::new("news").unwrap()], Vec::new()))
-    );
+    assert_eq!(state.subscriptions(NamespaceId::DEFAULT, "bob"), Some((vec![Name::new("news").unwrap()], Vec::new())));
     let ack = |registration| Command::Ack {
         registration,
         epoch: Epoch(1),

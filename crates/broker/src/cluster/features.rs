@@ -64,7 +64,8 @@ mod tests {
             let mut frames = BytesMut::new();
             next_command(&state, replica_id, new, None).expect("a declaration").put(&mut frames, b"");
             let (scope, origin, bytes) = (Scope::DEFAULT, Origin { replica_id, boot: 1 }, frames.len() as u32);
-            let header = BatchHeader { scope, origin, sequence: 1, bytes, commands: 1 };
+            let header =
+                BatchHeader { scope, origin, sequence: 1, bytes, commands: 1, formed_at: Some(Time(u64::MAX)) };
             let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
             state.apply_entry(replica_id, &entry, &mut |_| {}).unwrap();
         }

@@ -17,7 +17,6 @@ use crate::cluster::leader::ask_leader;
 use crate::raft::link::LinkError;
 use crate::registry::SessionRegistry;
 use crate::registry::author::Author;
-use crate::registry::cancel::CancelOnDrop;
 use crate::replica::Replica;
 
 /// Timeout for allocating a replica id through the log.
@@ -45,12 +44,7 @@ pub(crate) async fn answer_as_member(
             BootstrapReply::Rejected(format!("invalid address {address:?}: check --cluster"))
         }
         Bootstrap::Join { disk, address } => match may_replace(replica, peer_name, disk).await {
-            Ok(()) => {
-                // The peer may be wiped again before it joins. A delayed copy of this command would then evict its
-                // newer disk.
-                let _cancel = CancelOnDrop { registry, request: Some((Author::SERVER.principal(), disk)) };
-                allocate_replica_id(replica, registry, peer_name, disk, &address).await
-            }
+            Ok(()) => allocate_replica_id(replica, registry, peer_name, disk, &address).await,
             Err(reason) => BootstrapReply::Rejected(reason),
         },
     }

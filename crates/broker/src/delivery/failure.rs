@@ -98,9 +98,8 @@ impl ReadFailure {
 mod tests {
     use std::sync::Arc;
 
-    use restante_proto::command::Command;
     use restante_proto::records::Change;
-    use restante_proto::{Id, Offset};
+    use restante_proto::{Id, Offset, samples};
     use restante_storage::testing::FaultDisk;
 
     use super::*;
@@ -134,7 +133,7 @@ mod tests {
         let (store, missing) = store_without_contents().await;
         assert!(store.start_checkpoint());
         assert_eq!(check(&store, missing), Err(ReadFailure::Transient));
-        apply(&store, 4, &Command::Deregister { request_id: 4, name: "bob", registration: None }, b"").await;
+        apply(&store, 4, &samples::deregister(4, "bob", None), b"").await;
         assert_eq!((check(&store, missing), store.damage()), (Ok(()), None));
     }
 }

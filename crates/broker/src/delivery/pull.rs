@@ -210,7 +210,7 @@ mod tests {
     use restante_proto::batch::{Batch, BatchHeader, encode_entry};
     use restante_proto::command::Command;
     use restante_proto::consumer::Attach;
-    use restante_proto::{ClusterId, Epoch, Name, Origin, Sequence, limits};
+    use restante_proto::{ClusterId, Epoch, Name, Origin, Sequence, limits, samples};
 
     use super::*;
     use crate::config::batch_limits::BatchLimits;
@@ -225,16 +225,22 @@ mod tests {
         let (session, _) = registry.open_session(ClusterId(1), Author::SERVER).unwrap();
         let (inbox, producer) = (Id::at(1, 0), Id::at(1, 1));
         let mut frames = BytesMut::new();
-        Command::Register { request_id: 1, name: "bob", server: "a" }.put(&mut frames, b"");
-        Command::OpenProducer { request_id: 2, name: "bob" }.put(&mut frames, b"");
+        samples::register(1, "bob", "a").put(&mut frames, b"");
+        samples::open_producer(2, "bob").put(&mut frames, b"");
         let attach = Attach::inbox(3, "bob", "a", 8).at(Epoch(0));
         attach.put(&mut frames, b"");
         registry.lock().submit(session, Author::SERVER, &(attach, &[]), &mut None);
         registry.next_batch(restante_runtime::now());
         Command::Send { producer, sequence: Sequence(1), confirmed: Sequence(0), to: "bob" }
             .put(&mut frames, &[0; 101]);
-        let header =
-            BatchHeader { scope: Default::default(), origin, sequence: 1, bytes: frames.len() as u32, commands: 4 };
+        let header = BatchHeader {
+            scope: Default::default(),
+            origin,
+            sequence: 1,
+            bytes: frames.len() as u32,
+            commands: 4,
+            formed_at: Some(Time(u64::MAX)),
+        };
         let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
         let mut state_machine = StateMachine::new();
         state_machine.apply_entry(1, &entry, &mut |effect| registry.effect(&effect)).unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use restante_proto::auth::Actor;
 use restante_proto::client::ClientInfo;
-use restante_proto::command::Command;
+use restante_proto::operation::Operation;
 use restante_proto::{Name, NamespaceId, Time};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
@@ -43,7 +43,7 @@ pub(crate) async fn reap_reply_inboxes(replica: Arc<Replica>, registry: Arc<Sess
             runtime::probe(Probe::AbandonedReplyInboxRemoved);
             let (request_id, registration) = (new_request_id(), Some(client.registration));
             let author = Author::new(&Actor { namespace: *namespace, subject: None });
-            let deregister = Command::Deregister { request_id, name: &client.name, registration };
+            let deregister = Operation::Deregister { name: client.name.clone(), registration }.command(request_id);
             last_batch = registry.lock().batcher.push_as(&author, &deregister);
             registry.forward.notify_one();
         }

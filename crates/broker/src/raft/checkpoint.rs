@@ -287,6 +287,7 @@ fn backoff_deadline(started: Instant) -> Instant {
 mod tests {
     use super::*;
     use crate::raft::fixtures::{apply, open_store, register, send_to_bob, store_with_inbox};
+    use restante_proto::samples;
     use restante_runtime::Disk;
     use restante_storage::testing::{FaultDisk, TestRuntime};
 
@@ -335,7 +336,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn removal_beyond_the_maximum_recovers_a_full_disk() {
         let (_disk, store) = store_on_full_disk(2000).await;
-        apply(&store, 4, &Command::Deregister { request_id: 4, name: "bob", registration: None }, b"").await;
+        apply(&store, 4, &samples::deregister(4, "bob", None), b"").await;
         store.checkpoint().await.unwrap();
         assert!(store.stored() == 4 && !store.is_waiting_for_space());
     }

@@ -7,7 +7,7 @@ use openraft::EntryPayload;
 use openraft::storage::RaftStateMachine as _;
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::command::Command;
-use restante_proto::{Id, Origin, Sequence, Time};
+use restante_proto::{Id, Origin, Sequence, Time, samples};
 use restante_runtime::Disk;
 use restante_state::{Effect, StateMachine};
 use restante_storage::Checkpoint;
@@ -35,8 +35,8 @@ pub(crate) async fn store_with_inbox(disk: &FaultDisk, unflushed_limit: u64, unf
     TestRuntime::install(1);
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     let store = Arc::new(open_store(&disk, unflushed_limit).with_unflushed_max(unflushed_max));
-    apply(&store, 1, &Command::Register { request_id: 1, name: "bob", server: "a" }, b"").await;
-    apply(&store, 2, &Command::OpenProducer { request_id: 2, name: "bob" }, b"").await;
+    apply(&store, 1, &samples::register(1, "bob", "a"), b"").await;
+    apply(&store, 2, &samples::open_producer(2, "bob"), b"").await;
     store
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn send_to_bob(sequence: u64) -> Command<'static> {
 /// Applies entry `index`, which registers a client.
 pub(crate) async fn register(store: &Arc<StateStore>, index: u64) {
     let name = format!("client-{index}");
-    apply(store, index, &Command::Register { request_id: index.into(), name: &name, server: "a" }, b"").await;
+    apply(store, index, &samples::register(index.into(), &name, "a"), b"").await;
 }
 
 /// Applies entry `index`, which holds one command.
@@ -55,8 +55,14 @@ pub(crate) async fn apply(store: &Arc<StateStore>, index: u64, command: &Command
     let mut frames = BytesMut::new();
     command.put(&mut frames, content);
     let origin = Origin { replica_id: 1, boot: 1 };
-    let header =
-        BatchHeader { scope: Default::default(), origin, sequence: index, bytes: frames.len() as u32, commands: 1 };
+    let header = BatchHeader {
+        scope: Default::default(),
+        origin,
+        sequence: index,
+        bytes: frames.len() as u32,
+        commands: 1,
+        formed_at: Some(Time(u64::MAX)),
+    };
     let body = EntryBody(encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]));
     let log_id = LogId { leader_id: CommittedLeaderId { term: 1 }, index };
     let entry = Entry { log_id, payload: EntryPayload::Normal(body) };

@@ -242,13 +242,12 @@ impl StateStore {
         match entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Normal(EntryBody(body)) => {
-                let repeats = state_machine.duplicates();
+                let (repeats, server_changes) = (state_machine.duplicates(), state_machine.server_changes());
                 let mut effect_log = runtime::wants_entry(id.index).then(Vec::new);
                 let applied = state_machine.apply_entry(id.index, &body, &mut |effect| {
                     if let Some(effect_log) = &mut effect_log {
                         effect_log.push(format!("{effect:?}"));
                     }
-                    servers_changed |= effect.changes_servers();
                     probe_of(&effect).into_iter().for_each(runtime::probe);
                     self.listener.effect(effect);
                 });
@@ -259,6 +258,7 @@ impl StateStore {
                 if let Some(effect_log) = effect_log {
                     runtime::observe(|| describe_entry(&state_machine, &body, effect_log));
                 }
+                servers_changed = state_machine.server_changes() != server_changes;
                 if state_machine.duplicates() > repeats {
                     runtime::probe(Probe::SendDeduplicated);
                 }

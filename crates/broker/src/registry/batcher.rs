@@ -12,19 +12,20 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use restante_proto::batch::{Batch, BatchHeader};
 use restante_proto::command::Command;
-use restante_proto::consumer::Attach;
-use restante_proto::operation::Operation;
-use restante_proto::{Origin, command, frame, limits};
+use restante_proto::{Origin, Time, command, frame, limits};
 use restante_runtime::Instant;
-use restante_state::{BatchOutcome, Principal};
+use restante_state::BatchOutcome;
 
-use crate::registry::author::{Author, RequestKey};
+use crate::registry::author::Author;
 
 /// A pipeline with this many commands in flight is busy.
 const BUSY_COMMANDS: u64 = 128;
 /// How long a non-urgent command may wait for other commands to share its batch. Every log entry costs each server a
 /// write, an fsync and messages, however small it is.
 const LINGER: Duration = Duration::from_millis(5);
+/// The requests of a batch that has to be resent are abandoned at this age, at which their callers have timed out. See
+/// [`Batcher::abandon_requests`].
+const ABANDON_AFTER: Duration = Duration::from_secs(4);
 /// Initial capacity of the open batch's buffer. Consecutive small batches share one allocation.
 const INITIAL_BUFFER_BYTES: usize = 64 << 10;
 
@@ -62,8 +63,14 @@ pub(crate) struct Batcher {
     /// Batch sequence and size of each unapplied command that counts against the reserve, in order.
     reserved: VecDeque<(u64, usize)>,
     reserve_bytes: usize,
-    /// Batch sequence and request of each unapplied [`is_replay_unsafe`] command, in order.
-    cancellable: VecDeque<(u64, RequestKey)>,
+    /// The time of this server's state. See [`BatchHeader::formed_at`].
+    pub time: Time,
+    /// [`Self::time`] when the first command entered the open batch.
+    open_formed_at: Time,
+    /// When the first command entered each unapplied batch, oldest first. The open batch is included.
+    started: VecDeque<Instant>,
+    /// Sequence of the last batch that was unapplied when forwarding was last interrupted.
+    interrupted: u64,
     /// Sequence of the next batch to forward. At most `sequence + 1`.
     cursor: u64,
     /// A batch with this origin was applied before it was sealed here, so a copy of this disk must have sent it.
@@ -87,7 +94,10 @@ impl Batcher {
             applied_bytes: 0,
             reserved: VecDeque::new(),
             reserve_bytes: 0,
-            cancellable: VecDeque::new(),
+            time: Time(0),
+            open_formed_at: Time(0),
+            started: VecDeque::new(),
+            interrupted: 0,
             cursor: 1,
             foreign_batch_seen: false,
         }
@@ -112,6 +122,10 @@ impl Batcher {
             || (self.open_commands + ids) as usize > self.commands_max
         {
             self.seal();
+        }
+        if self.started.len() == self.sealed.len() {
+            self.open_formed_at = self.time;
+            self.started.push_back(restante_runtime::now());
         }
         if !self.author.is_same_actor(author) {
             author.put(&mut self.open);
@@ -141,9 +155,6 @@ impl Batcher {
     pub fn push_encoded(&mut self, author: &Author, command: &Command<'_>, payload: &[u8]) {
         self.append(author, command.id_count(), payload);
         self.urgent = true;
-        if let Some(request_id) = command.request_id().filter(|_| is_replay_unsafe(command)) {
-            self.cancellable.push_back((self.next_sequence(), (author.principal(), request_id)));
-        }
     }
 
     /// The sequence that the open batch will have.
@@ -166,6 +177,7 @@ impl Batcher {
             sequence: self.sequence,
             bytes: frames.len() as u32,
             commands: std::mem::take(&mut self.open_commands),
+            formed_at: Some(self.open_formed_at),
         };
         self.sealed_bytes += frames.len();
         self.sealed.push_back(Batch { header, frames });
@@ -205,14 +217,18 @@ impl Batcher {
         if is_due && in_flight == self.sealed.len() && self.may_seal_early() {
             self.seal();
         }
-        let batch = self.sealed.get(in_flight)?.clone();
+        let batch = self.sealed.get_mut(in_flight)?;
+        if batch.header.sequence <= self.interrupted && now >= self.started[in_flight] + ABANDON_AFTER {
+            batch.header.formed_at = None;
+        }
         self.cursor += 1;
-        Some(batch)
+        Some(batch.clone())
     }
 
     /// Restarts forwarding from the oldest unapplied batch.
     pub fn rewind(&mut self) {
         self.cursor = self.first_unapplied();
+        self.interrupted = self.sequence + u64::from(self.open_commands > 0);
     }
 
     pub fn is_applied(&self, sequence: u64) -> bool {
@@ -255,41 +271,21 @@ impl Batcher {
             self.sealed_bytes -= batch.frames.len();
             self.applied_bytes += batch.frames.len() as u64;
             self.sealed.pop_front();
+            self.started.pop_front();
         }
         while let Some((_, bytes)) = self.reserved.pop_front_if(|(at, _)| *at <= sequence) {
             self.reserve_bytes -= bytes;
         }
-        while self.cancellable.front().is_some_and(|(at, _)| *at <= sequence) {
-            self.cancellable.pop_front();
-        }
         self.cursor = self.cursor.max(self.first_unapplied());
     }
 
-    /// Replaces the selected unapplied [`is_replay_unsafe`] commands with ticks and returns their requests. A copy
-    /// that was already forwarded may still be applied, but the command is never resent.
-    pub fn cancel(&mut self, should_cancel: impl Fn(RequestKey) -> bool) -> Vec<RequestKey> {
-        let (mut cancelled, mut batches) = (Vec::new(), Vec::new());
-        self.cancellable.retain(|(sequence, request)| {
-            let keep = !should_cancel(*request);
-            if !keep {
-                cancelled.push(*request);
-                batches.push(*sequence);
-            }
-            keep
-        });
-        batches.dedup();
-        let first = self.first_unapplied();
-        for sequence in batches {
-            let Some(batch) = self.sealed.get_mut((sequence - first) as usize) else {
-                self.open = replace_with_ticks(&self.open, &should_cancel);
-                continue;
-            };
-            let frames = replace_with_ticks(&batch.frames, &should_cancel);
-            self.sealed_bytes = self.sealed_bytes + frames.len() - batch.frames.len();
-            batch.header.bytes = frames.len() as u32;
-            batch.frames = frames.freeze();
-        }
-        cancelled
+    /// Makes the unapplied batches [stale](BatchHeader::formed_at). A copy that was already forwarded is not affected.
+    ///
+    /// A partitioned server keeps its batches until it reconnects. By then their callers may have repeated a request
+    /// elsewhere under another id, which the request table cannot recognize, and then undone it.
+    pub fn abandon_requests(&mut self) {
+        self.seal();
+        self.sealed.iter_mut().for_each(|batch| batch.header.formed_at = None);
     }
 
     /// Total size of the batches applied so far, in bytes.
@@ -307,7 +303,7 @@ impl Batcher {
         self.open.len() + self.sealed_bytes
     }
 
-    /// Size of the unapplied commands in the reserve, in bytes. A cancelled command keeps its original size.
+    /// Size of the unapplied commands in the reserve, in bytes.
     pub fn reserve_bytes(&self) -> usize {
         self.reserve_bytes
     }
@@ -318,58 +314,6 @@ impl Batcher {
         self.reserved.push_back((self.next_sequence(), bytes));
         self.reserve_bytes += bytes;
     }
-}
-
-/// Whether a delayed copy of `command` could do harm: recreate something that was deleted since, delete a newer object
-/// of the same name, displace a consumer or replica, or undo a later administrative change. The state machine
-/// recognises delayed copies of most other commands by their sequence, epoch or registration. It recognises an
-/// operation only if that was retried under the same request id, and a late receive leases messages that no caller gets.
-pub(crate) fn is_replay_unsafe(command: &Command<'_>) -> bool {
-    if let Command::Operate { operation, .. } = command {
-        return !matches!(operation, Operation::CommitCursor { .. });
-    }
-    matches!(
-        command,
-        Command::Register { .. }
-            | Command::CreateTopic { .. }
-            | Command::DeleteTopic { .. }
-            | Command::Attach(Attach { resumes: None, .. })
-            | Command::Receive { .. }
-            | Command::Join { .. }
-            | Command::AddServer { .. }
-            | Command::RemoveServer { .. }
-            | Command::SetDrained { .. }
-            | Command::SetInboxQuota { .. }
-            | Command::UpdateQuotas { .. }
-    )
-}
-
-/// Copies `frames`, replacing each selected replay-unsafe command with a tick.
-fn replace_with_ticks(frames: &[u8], should_cancel: impl Fn(RequestKey) -> bool) -> BytesMut {
-    let (mut kept, mut principal) = (BytesMut::with_capacity(frames.len()), Principal::default());
-    for whole in whole_frames(frames) {
-        let command = frame::take::<Command<'_>>(&whole[frame::HEADER_BYTES..]).ok().map(|(command, _)| command);
-        if let Some(Command::ActAs(actor)) = &command {
-            principal = Principal::of(actor);
-        }
-        let request_id = command.filter(is_replay_unsafe).and_then(|command| command.request_id());
-        if request_id.is_some_and(|request_id| should_cancel((principal, request_id))) {
-            Command::Tick.put(&mut kept, &[]);
-        } else {
-            kept.put_slice(whole);
-        }
-    }
-    kept
-}
-
-/// Splits a batch into frames, headers included.
-fn whole_frames(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || {
-        let length = u32::from_le_bytes(*rest.first_chunk::<4>()?) as usize;
-        let (whole, tail) = rest.split_at_checked(4 + length)?;
-        rest = tail;
-        Some(whole)
-    })
 }
 
 #[cfg(test)]
@@ -497,33 +441,44 @@ mod tests {
         assert_eq!(forwarded(&mut batches), [3, 4]);
     }
 
+    fn formed_at(batches: &mut Batcher, now: Instant) -> Vec<Option<Time>> {
+        std::iter::from_fn(|| batches.next(now)).map(|batch| batch.header.formed_at).collect()
+    }
+
     #[test]
-    fn cancelled_commands_are_not_resent() {
+    fn batch_has_the_time_of_its_first_command_until_it_is_abandoned() {
         let mut batches = batcher();
-        let register = |request_id| Command::Register { request_id, name: "bob", server: "a" };
-        let close = Command::CloseProducer { request_id: 3, producer: restante_proto::Id(7) };
-        for command in [register(1), close.clone(), register(2)] {
-            batches.push(&command);
+        for time in [5, 6] {
+            batches.time = Time(time);
+            batches.push(&Command::Tick);
         }
-        assert_eq!(forwarded(&mut batches), [1]);
-        batches.push(&register(4));
-        assert_eq!(batches.cancel(|(_, request_id)| request_id != 2), [(Principal(0), 1), (Principal(0), 4)]);
-        assert_eq!(batches.cancel(|(_, request_id)| request_id != 2), []);
+        assert_eq!(formed_at(&mut batches, now()), [Some(Time(5))]);
+        batches.push(&Command::Tick);
+        batches.abandon_requests();
+        batches.push(&Command::Tick);
         batches.rewind();
-        let (mut left, mut bytes) = (BytesMut::new(), 0);
-        while let Some(Batch { header, frames }) = batches.next(now()) {
-            let counted = (frames.len(), whole_frames(&frames).count());
-            assert_eq!((header.bytes as usize, header.commands as usize), counted);
-            left.extend_from_slice(&frames);
-            bytes += frames.len();
-        }
-        let mut expected = BytesMut::new();
-        for command in [Command::Tick, close, register(2), Command::Tick] {
-            command.put(&mut expected, &[]);
-        }
-        assert_eq!((left, bytes), (expected, batches.bytes()));
-        batches.applied_up_to(2);
-        assert!(batches.cancellable.is_empty(), "applied commands cannot be cancelled");
+        let start = batches.started[0];
+        assert_eq!(formed_at(&mut batches, start), [None, None, Some(Time(6))]);
+    }
+
+    #[test]
+    fn old_batch_is_abandoned_only_if_forwarding_was_interrupted() {
+        let mut batches = batcher();
+        batches.push(&Command::Tick);
+        assert_eq!(formed_at(&mut batches, now() + ABANDON_AFTER), [Some(Time(0))], "the link is merely slow");
+        batches.push(&Command::Tick);
+        batches.rewind();
+        assert_eq!(formed_at(&mut batches, now() + ABANDON_AFTER), [None, None]);
+    }
+
+    /// Splits a batch into frames, headers included.
+    fn whole_frames(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
+        std::iter::from_fn(move || {
+            let length = u32::from_le_bytes(*rest.first_chunk::<4>()?) as usize;
+            let (whole, tail) = rest.split_at_checked(4 + length)?;
+            rest = tail;
+            Some(whole)
+        })
     }
 
     fn tenant(id: u32) -> Actor {
@@ -550,19 +505,6 @@ mod tests {
             author.put(&mut frame);
             assert_eq!(author.frame_bytes(), frame.len());
         }
-    }
-
-    #[test]
-    fn cancelling_spares_the_same_request_id_of_another_actor() {
-        let mut batches = batcher();
-        let create = || Command::CreateTopic { request_id: 1, topic: "news" };
-        for id in [1, 2] {
-            batches.push_as(&Author::new(&tenant(id)), &create());
-        }
-        let second = (Principal::of(&tenant(2)), 1);
-        assert_eq!(batches.cancel(|request| request == second), [second]);
-        let expected = [Command::ActAs(tenant(1)), create(), Command::ActAs(tenant(2)), Command::Tick];
-        assert_eq!(commands(&batches.next(now()).unwrap()), expected);
     }
 
     #[test]

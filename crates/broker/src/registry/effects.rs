@@ -1,6 +1,7 @@
 //! Routes the effects of applied entries to waiting sessions.
 
 use restante_proto::client::{OutcomeRun, PresenceChange, Reply, SendFailure};
+use restante_proto::operation::Outcome;
 use restante_proto::{ErrorCode, Sequence};
 use restante_state::{Effect, Response, StateMachine, Sweep};
 
@@ -139,26 +140,19 @@ impl RegistryState {
             self.on_attached(id, principal, attached, route.closed_by_client);
         }
         let reply = match answer {
-            Response::Registered { registration } => Reply::Registered { request_id, registration: *registration },
-            Response::Deregistered => Reply::Deregistered { request_id },
-            Response::ProducerOpened { producer, registration } => {
-                self.route_producer((principal, *producer), id);
-                Reply::ProducerOpened { request_id, producer: *producer, registration: *registration }
-            }
-            Response::ProducerClosed => Reply::ProducerClosed { request_id },
             Response::Attached(attached) => Reply::Attached { request_id, attached: attached.clone() },
             Response::SessionUpdated(copied) => Reply::SessionUpdated { request_id, copied: copied.clone() },
             Response::Detached => Reply::Detached { request_id },
-            Response::Clock(time) => Reply::Clock { request_id, time: *time },
-            Response::Done | Response::Acked { .. } => Reply::Done { request_id },
-            Response::Operated(outcome) => Reply::Operated { request_id, outcome: *outcome },
+            Response::Acked { .. } => Reply::Done { request_id },
+            Response::Operated(outcome) => {
+                if let Outcome::ProducerOpened { producer, .. } = outcome {
+                    self.route_producer((principal, *producer), id);
+                }
+                Reply::Operated { request_id, outcome: *outcome }
+            }
             Response::Settled { lease_ms, statuses } => return self.on_settled(id, request_id, *lease_ms, statuses),
-            // Only servers propose the commands that have these answers.
-            Response::Joined { .. }
-            | Response::ServerAdded
-            | Response::ServerRemoved
-            | Response::ServerDrained
-            | Response::ServerAssigned { .. } => return,
+            // Only servers propose a join.
+            Response::Joined { .. } => return,
             Response::Rejected(code) => Reply::Rejected { request_id: Some(request_id), error_code: code.clone() },
         };
         self.reply(id, reply);

@@ -14,7 +14,6 @@ pub(crate) mod accounting;
 pub(crate) mod author;
 pub(crate) mod backpressure;
 pub(crate) mod batcher;
-pub(crate) mod cancel;
 pub(crate) mod commands;
 pub(crate) mod consumers;
 pub(crate) mod effects;
@@ -246,7 +245,7 @@ impl SessionRegistry {
         let mut registry = self.lock();
         if let Some(reason) = &reason {
             if *reason == ErrorCode::NoLeader {
-                registry.cancel_session_commands();
+                registry.batcher.abandon_requests();
             }
             registry.redirect_sessions(reason);
             registry.wake();

@@ -9,8 +9,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_proto::command::Command;
 use restante_proto::internal::internal_request_id;
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::{ErrorCode, Name, ProducerId, Sequence, frame};
 use restante_runtime as runtime;
 use restante_state::{Principal, Response};
@@ -79,12 +79,12 @@ impl InternalProducer {
 
     async fn propose_open(&self, registry: &SessionRegistry) -> Result<ProducerId, ErrorCode> {
         let request_id = internal_request_id(new_request_id());
-        let open = Command::OpenProducer { request_id, name: &self.name };
+        let open = Operation::OpenProducer { name: self.name.clone() }.command(request_id);
         let propose = || registry.propose(&self.author, &open).response();
         let mut response = std::pin::pin!(propose());
         loop {
             match runtime::timeout(STOP_POLL_INTERVAL, response.as_mut()).await {
-                Ok(Some(Response::ProducerOpened { producer, .. })) => return Ok(producer),
+                Ok(Some(Response::Operated(Outcome::ProducerOpened { producer, .. }))) => return Ok(producer),
                 Ok(Some(Response::Rejected(code))) => return Err(code),
                 Ok(Some(other)) => return Err(ErrorCode::Malformed(format!("unexpected response: {other:?}"))),
                 // A snapshot hid the response. Repeating the command returns the same producer.
@@ -104,7 +104,7 @@ impl Drop for InternalProducer {
     fn drop(&mut self) {
         let (Some(producer), Some(registry)) = (self.id(), self.registry.upgrade()) else { return };
         // Nobody waits for the close, so it lingers and usually shares a log entry with the next command.
-        let close = frame::encode(&Command::CloseProducer { request_id: new_request_id(), producer });
+        let close = frame::encode(&Operation::CloseProducer { producer }.command(new_request_id()));
         registry.lock().batcher.push_lingering(&self.author, &close, runtime::now());
         registry.forward.notify_one();
     }

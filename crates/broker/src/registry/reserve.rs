@@ -7,7 +7,7 @@
 use restante_proto::command::Command;
 use restante_proto::consumer::ConsumerSource;
 use restante_proto::limits;
-use restante_proto::operation::Operation;
+use restante_proto::operation::Admission;
 use restante_proto::session::SessionChange;
 
 use crate::registry::author::Author;
@@ -22,16 +22,7 @@ pub(crate) fn may_overtake(command: &Command<'_>) -> bool {
         Command::Attach(attach) => !matches!(attach.source, ConsumerSource::Session { .. }),
         Command::Ack { .. } | Command::Settle { .. } | Command::Detach { .. } => true,
         Command::UpdateSession { change, .. } => matches!(change, SessionChange::Progress { .. }),
-        Command::Operate { operation, .. } => matches!(
-            operation,
-            Operation::NackInbox { .. }
-                | Operation::CommitCursor { .. }
-                | Operation::DeleteCursor { .. }
-                | Operation::Purge(_)
-                | Operation::DeleteQueue { .. }
-                | Operation::DeleteMessage { .. }
-                | Operation::CancelScheduled { .. }
-        ),
+        Command::Operate { operation, .. } => operation.admission() == Admission::Overtakes,
         _ => false,
     }
 }
@@ -39,15 +30,8 @@ pub(crate) fn may_overtake(command: &Command<'_>) -> bool {
 /// Whether a command releases resources, or lets a consumer do so.
 fn is_releasing(command: &Command<'_>) -> bool {
     may_overtake(command)
-        || matches!(
-            command,
-            Command::Receive { .. }
-                | Command::Confirm { .. }
-                | Command::CollectReceipts { .. }
-                | Command::CloseProducer { .. }
-                | Command::Deregister { .. }
-                | Command::DeleteTopic { .. }
-        )
+        || matches!(command, Command::Operate { operation, .. } if operation.admission() == Admission::Reserved)
+        || matches!(command, Command::Receive { .. } | Command::Confirm { .. } | Command::CollectReceipts { .. })
 }
 
 impl SessionRegistry {
@@ -76,7 +60,7 @@ impl RegistryState {
 
 #[cfg(test)]
 mod tests {
-    use restante_proto::{ClusterId, Epoch, Id, Name, Offset, Origin, frame};
+    use restante_proto::{ClusterId, Epoch, Id, Name, Offset, Origin, frame, samples};
 
     use super::*;
     use crate::config::batch_limits::BatchLimits;
@@ -89,7 +73,7 @@ mod tests {
         let submit = |command: &Command<'_>| {
             registry.submit_to_reserve(id, Author::SERVER, &(command.clone(), &frame::encode(command)))
         };
-        assert!(!submit(&Command::CreateTopic { request_id: 1, topic: "news" }), "it releases nothing");
+        assert!(!submit(&samples::create_topic(1, "news")), "it releases nothing");
         let ranges = vec![(Offset(u64::MAX), Offset(u64::MAX)); 100];
         let ack = Command::Ack {
             registration: Id(7),

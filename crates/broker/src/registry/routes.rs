@@ -75,12 +75,13 @@ pub(super) struct Route {
 }
 
 impl Route {
-    pub fn pipeline(&self) -> Option<SessionId> {
-        if let ReplyTo::Pipeline(id) = self.to { Some(id) } else { None }
-    }
-
+    #[cfg(test)]
     pub fn request(&self) -> Option<RequestKey> {
         if let Awaited::Request(id) = self.awaited { Some((self.principal, id)) } else { None }
+    }
+
+    pub fn pipeline(&self) -> Option<SessionId> {
+        if let ReplyTo::Pipeline(id) = self.to { Some(id) } else { None }
     }
 }
 

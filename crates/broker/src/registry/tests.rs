@@ -2,9 +2,10 @@ use futures::FutureExt;
 use restante_proto::client::{OutcomeRun, SendFailure};
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, Attached, ConsumerSource, Transport};
+use restante_proto::operation::Outcome;
 use restante_proto::queue::Tags;
 use restante_proto::sharing::Target;
-use restante_proto::{Epoch, Id, Offset, RequestId, SendOutcome, Sequence, Tag, frame};
+use restante_proto::{Epoch, Id, Offset, RequestId, SendOutcome, Sequence, Tag, frame, samples};
 use restante_state::{Effect, Principal, Response, StateMachine};
 
 use super::*;
@@ -93,19 +94,14 @@ fn consumer_attached_after_its_session_closed_is_reported_lost() {
 }
 
 #[test]
-fn losing_the_leader_cancels_replay_unsafe_session_commands() {
-    let (registry, id) = attaching_session();
-    let register = |request_id| Command::Register { request_id, name: "bob", server: "a" };
-    submit(&registry, id, &register(6));
-    let _waits = registry.propose(Author::SERVER, &register(7));
-    // A delayed copy of this attach would fence the current consumer, although its own client may be gone.
-    let (expected, resumes) = (Epoch(4), None);
-    registry.lock().batcher.push(&Attach { resumes, ..Attach::inbox(REQUEST_ID, "bob", "a", 1) }.at(expected));
-    registry.set_unavailable(Some(ErrorCode::NoLeader));
-    assert_eq!(proposed(&registry), [Command::Tick, register(7), Command::Tick].map(|command| format!("{command:?}")));
-    registry.cancel((Principal(0), 7));
-    registry.rewind();
-    assert_eq!(proposed(&registry), ["Tick", "Tick", "Tick"]);
+fn losing_the_leader_abandons_the_pending_requests() {
+    for (reason, is_abandoned) in [(ErrorCode::NoLeader, true), (ErrorCode::Drained, false)] {
+        let (registry, id) = attaching_session();
+        submit(&registry, id, &samples::register(6, "bob", "a"));
+        registry.set_unavailable(Some(reason));
+        let batch = registry.next_batch(restante_runtime::now()).unwrap();
+        assert_eq!(batch.header.formed_at.is_none(), is_abandoned);
+    }
 }
 
 #[test]
@@ -293,7 +289,10 @@ async fn abandoned_producer_is_closed_once_opened() {
     registry.lock().on_snapshot_installed(2, &StateMachine::new());
     assert_eq!(next_commands().await, open, "the snapshot hid the response");
     let request = registry.lock().routes[0].request().expect("a request");
-    registry.lock().route_response(request, &Response::ProducerOpened { producer: PRODUCER, registration: INBOX });
+    registry.lock().route_response(
+        request,
+        &Response::Operated(Outcome::ProducerOpened { producer: PRODUCER, registration: INBOX }),
+    );
     let commands = next_commands().await;
     assert!(matches!(&commands[..], [one] if one.contains("CloseProducer") && one.contains("Id(9)")), "{commands:?}");
 }

@@ -64,6 +64,7 @@ impl crate::raft::ApplyListener for EffectRouter {
         self.record_entry(state);
         let mut registry = self.registry.lock();
         registry.forget_applied_routes();
+        registry.batcher.time = state.time();
         registry.wake();
         let presence = registry.journal.applied(id.index);
         // Wake the forwarder only if it can send a batch or must update its resend timer.
@@ -91,6 +92,7 @@ impl crate::raft::ApplyListener for EffectRouter {
         self.clock.record_applied(state.stamp(), last.map_or(0, |id| id.leader_id.term));
         self.counters.installed(state);
         let mut registry = self.registry.lock();
+        registry.batcher.time = state.time();
         let applied = state.last_sequence(registry.batcher.origin);
         registry.on_snapshot_installed(applied, state);
         registry.journal.installed(last.map_or(0, |id| id.index));

@@ -6,7 +6,7 @@ use restante_proto::access::{
     UserInfo,
 };
 use restante_proto::auth::{Secret, TokenId};
-use restante_proto::operation::Operation;
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::permission::Permission;
 use restante_proto::query::{Answer, Page, Query};
 use restante_proto::{ErrorCode, Name, Timestamp, limits};
@@ -15,7 +15,7 @@ use restante_runtime as runtime;
 use super::client::{Client, unexpected};
 use super::manage::{PAGE_SIZE, mismatch};
 use crate::error::Error;
-use crate::session::{Response, SecretRequest};
+use crate::session::{AdminRequest, Response};
 
 /// Manages the users, roles and tokens of the client's namespace, and the cluster's namespaces. Created by
 /// [`Client::access`].
@@ -157,8 +157,8 @@ impl Access {
         if password.is_some_and(|password| !(min..=max).contains(&password.len())) {
             return Err(ErrorCode::InvalidSetting(format!("a password has {min} to {max} bytes")).into());
         }
-        let request = SecretRequest::SetPassword { user: Name::new(user)?, password: password.map(Secret::new) };
-        self.client.request(|session, now, token| session.secret_request(now, request, token)).await.map(drop)
+        let request = AdminRequest::SetPassword { user: Name::new(user)?, password: password.map(Secret::new) };
+        self.client.request(|session, now, token| session.admin_request(now, request, token)).await.map(drop)
     }
 
     /// Deletes a user with its tokens, and closes its connections.
@@ -267,9 +267,10 @@ impl Access {
         let mut random = [0; 32];
         runtime::rng().fill_bytes(&mut random);
         let (user, secret, description) = (Name::new(user)?, Secret::token(random), description.to_owned());
-        let request = SecretRequest::CreateToken { user, token: secret.clone(), description, expires_at };
-        match self.client.request(|session, now, token| session.secret_request(now, request, token)).await? {
-            Response::TokenCreated(id) => Ok(NewToken { id, secret }),
+        let request = AdminRequest::CreateToken { user, token: secret.clone(), description, expires_at };
+        match self.client.request(|session, now, token| session.admin_request(now, request, token)).await? {
+            Response::Operated(Outcome::TokenCreated(id)) => Ok(NewToken { id, secret }),
+            Response::Operated(other) => Err(mismatch(&other)),
             other => unexpected(&other),
         }
     }

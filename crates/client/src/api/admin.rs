@@ -2,9 +2,10 @@
 
 use restante_proto::client::{Status, StatusDetail};
 use restante_proto::cluster::ClusterView;
+use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::query::{Answer, Query};
 use restante_proto::quota::ClusterQuota;
-use restante_proto::{InboxQuota, Name, Quotas, ServerAddress};
+use restante_proto::{InboxQuota, Name, Quotas};
 
 use super::client::{Client, unexpected};
 use super::manage::mismatch;
@@ -86,7 +87,7 @@ impl Admin {
     /// [`Error::Rejected`], for example if the name or address is already in use, or a timeout.
     pub async fn add_server(&self, name: &str, address: impl Into<String>) -> Result<(), Error> {
         let name = Name::server(name)?;
-        self.execute(AdminRequest::Add(ServerAddress { name, address: address.into() })).await
+        self.execute(Operation::Membership(MembershipChange::AddServer { server: name, address: address.into() })).await
     }
 
     /// Removes a server from the cluster. Idempotent.
@@ -97,7 +98,7 @@ impl Admin {
     /// [`Error::Rejected`], for example with `WouldLoseQuorum`, or a timeout.
     pub async fn remove_server(&self, name: &str) -> Result<(), Error> {
         let name = Name::server(name)?;
-        self.execute(AdminRequest::Remove { server: name, force: false }).await
+        self.execute(Operation::Membership(MembershipChange::RemoveServer { server: name, force: false })).await
     }
 
     /// Removes a server even if the reachable remaining servers are not a quorum.
@@ -109,7 +110,7 @@ impl Admin {
     /// [`Error::Rejected`], but never with `WouldLoseQuorum`, or a timeout.
     pub async fn remove_server_by_force(&self, name: &str) -> Result<(), Error> {
         let name = Name::server(name)?;
-        self.execute(AdminRequest::Remove { server: name, force: true }).await
+        self.execute(Operation::Membership(MembershipChange::RemoveServer { server: name, force: true })).await
     }
 
     /// Makes the named server the leader. Idempotent.
@@ -118,7 +119,8 @@ impl Admin {
     /// [`Error::Rejected`] with `NoSuchServer` or `CannotLead`, or a timeout.
     pub async fn transfer_leadership(&self, name: &str) -> Result<(), Error> {
         let name = Name::server(name)?;
-        self.execute(AdminRequest::Transfer(name)).await
+        let request = AdminRequest::Transfer(name);
+        self.client.request(|session, now, token| session.admin_request(now, request, token)).await.map(drop)
     }
 
     /// Drains a server: it gives up leadership and redirects its clients. Idempotent.
@@ -130,7 +132,7 @@ impl Admin {
     /// [`Error::Rejected`], for example if no other server could serve clients, or a timeout.
     pub async fn drain_server(&self, name: &str) -> Result<(), Error> {
         let name = Name::server(name)?;
-        self.execute(AdminRequest::Drain { server: name, drained: true }).await
+        self.execute(Operation::Membership(MembershipChange::SetDrained { server: name, drained: true })).await
     }
 
     /// Allows a drained server to serve clients and lead again. Idempotent.
@@ -139,7 +141,7 @@ impl Admin {
     /// [`Error::Rejected`] with `NoSuchServer`, or a timeout.
     pub async fn undrain_server(&self, name: &str) -> Result<(), Error> {
         let name = Name::server(name)?;
-        self.execute(AdminRequest::Drain { server: name, drained: false }).await
+        self.execute(Operation::Membership(MembershipChange::SetDrained { server: name, drained: false })).await
     }
 
     /// Returns the cluster's quotas. Linearizable.
@@ -162,7 +164,7 @@ impl Admin {
     /// [`Error::Rejected`] with `InvalidSetting` if a value is out of range, or with `FeatureLevel` or `Version` until
     /// all servers are upgraded; or a timeout.
     pub async fn update_quotas(&self, changes: &[ClusterQuota]) -> Result<(), Error> {
-        self.execute(AdminRequest::UpdateQuotas(changes.to_vec())).await
+        self.execute(Operation::UpdateQuotas(changes.to_vec())).await
     }
 
     /// Changes the cluster's limits for inboxes, which [`Status::inbox_quota`] shows. An inbox with a byte limit of its
@@ -172,10 +174,14 @@ impl Admin {
     /// # Errors
     /// [`Error::Rejected`] if a limit is 0, or a timeout.
     pub async fn set_inbox_quota(&self, quota: InboxQuota) -> Result<(), Error> {
-        self.execute(AdminRequest::SetInboxQuota(quota)).await
+        self.update_quotas(&[
+            ClusterQuota::InboxBytes(quota.max_bytes),
+            ClusterQuota::InboxMessages(quota.max_messages),
+        ])
+        .await
     }
 
-    async fn execute(&self, operation: AdminRequest) -> Result<(), Error> {
-        self.client.request(|session, now, token| session.admin_request(now, operation, token)).await.map(drop)
+    async fn execute(&self, operation: Operation) -> Result<(), Error> {
+        self.client.operate(operation).await.map(drop)
     }
 }

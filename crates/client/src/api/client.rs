@@ -15,6 +15,7 @@ use crate::session::{Response, Session};
 use crate::settings::ClientSettings;
 use restante_proto::client::ClientInfo;
 use restante_proto::internal::is_reply_name;
+use restante_proto::operation::Operation;
 use restante_proto::query::{Answer, Query};
 use restante_proto::{ErrorCode, Name, ServerAddress};
 use restante_runtime as runtime;
@@ -161,9 +162,7 @@ impl Client {
         let name = Name::new(name)?;
         let response = async {
             let registration = self.inbox_info(&name).await?.registration;
-            self.request(|session, now, token| session.deregister(now, &name, Some(registration), token))
-                .await
-                .map(drop)
+            self.operate(Operation::Deregister { name: name.clone(), registration: Some(registration) }).await.map(drop)
         };
         let timed_out = |_| Err(self.handle.0.with(|state, _| state.session.timeout_error_for("deregistering")));
         runtime::timeout(self.timeout, response).await.unwrap_or_else(timed_out)
@@ -176,7 +175,7 @@ impl Client {
     /// [`Error::Rejected`] if the user may not manage that client, or a timeout.
     pub async fn deregister_exactly(&self, registration: &Registration) -> Result<(), Error> {
         let Registration { name, id, .. } = registration;
-        self.request(|session, now, token| session.deregister(now, name, Some(*id), token)).await.map(drop)
+        self.operate(Operation::Deregister { name: name.clone(), registration: Some(*id) }).await.map(drop)
     }
 
     /// Lists all registered clients, sorted by name.

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use super::client::{Client, unexpected};
+use super::client::Client;
+use super::manage::mismatch;
 use crate::error::Error;
-use crate::session::Response;
 use restante_proto::Time;
+use restante_proto::operation::{Operation, Outcome};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 
@@ -35,9 +36,9 @@ impl ClusterClock {
     /// Takes a reading, which costs a log entry.
     pub async fn read(client: &Client) -> Result<Self, Error> {
         let asked = runtime::now();
-        match client.request(|session, now, token| session.read_clock(now, token)).await? {
-            Response::Clock(time) => Ok(Self { time, asked, answered: runtime::now() }),
-            other => unexpected(&other),
+        match client.operate(Operation::ReadClock).await? {
+            Outcome::Clock(time) => Ok(Self { time, asked, answered: runtime::now() }),
+            other => Err(mismatch(&other)),
         }
     }
 

@@ -7,7 +7,6 @@ use super::manage::mismatch;
 use super::options::RetryOptions;
 use crate::error::Error;
 use crate::message::Delivery;
-use crate::session::ClientChange;
 use restante_proto::limits;
 use restante_proto::operation::Operation;
 use restante_proto::query::{Answer, InboxInfo, Query};
@@ -25,7 +24,7 @@ impl Client {
         if settings.retain_messages > limits::RETAINED_MESSAGES_MAX {
             return Err(Error::RetentionTooLarge { requested: settings.retain_messages });
         }
-        self.update_client(name, ClientChange::SetInbox(settings)).await
+        self.operate(Operation::SetInbox { client: name, settings }).await.map(drop)
     }
 
     /// Returns an inbox's settings and the number of acked messages it currently retains.

@@ -10,6 +10,7 @@ use restante_proto::history::{History, Subject};
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::overview::{Overview, OverviewQuery};
 use restante_proto::query::{Answer, Counters, Page, Query, Subscription};
+use restante_proto::quota::ClusterQuota;
 use restante_proto::sharing::{Address, is_filter};
 use restante_proto::{ErrorCode, Name, limits};
 
@@ -72,7 +73,7 @@ impl Client {
     /// # Errors
     /// [`Error::Rejected`] if `window` is zero, or a timeout.
     pub async fn set_idempotency_window(&self, window: Duration) -> Result<(), Error> {
-        self.operate(Operation::SetIdempotencyWindow { window_ms: millis_rounded_up(window) }).await.map(drop)
+        self.admin().update_quotas(&[ClusterQuota::IdempotencyWindowMs(millis_rounded_up(window))]).await
     }
 
     /// Fetches all pages of a listing. `query` is given the last result so far.

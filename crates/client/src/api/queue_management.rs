@@ -167,13 +167,16 @@ impl Queue {
     /// Otherwise like [`Client::subscribe_with`].
     pub async fn subscribe(&self, filter: &str, when_full: WhenFull) -> Result<(), Error> {
         let (queue, filter) = (self.name()?, parse_filter(filter)?);
-        self.client.operate(Operation::SubscribeQueue { queue, filter, when_full }).await.map(drop)
+        self.client
+            .operate(Operation::Subscribe { subscriber: Address::Queue(queue), filter, when_full })
+            .await
+            .map(drop)
     }
 
     /// Removes the subscription to a topic or a filter, if there is one.
     pub async fn unsubscribe(&self, filter: &str) -> Result<(), Error> {
         let (queue, filter) = (self.name()?, parse_filter(filter)?);
-        self.client.operate(Operation::UnsubscribeQueue { queue, filter }).await.map(drop)
+        self.client.operate(Operation::Unsubscribe { subscriber: Address::Queue(queue), filter }).await.map(drop)
     }
 
     /// Lists the queue's subscriptions.

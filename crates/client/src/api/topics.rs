@@ -3,13 +3,12 @@
 use super::client::Client;
 use super::manage::{PAGE_SIZE, mismatch, parse_filter};
 use crate::error::Error;
-use crate::session::{ClientChange, TopicRequest};
 use restante_proto::client::TopicInfo;
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{Answer, CursorInfo, Query, Subscription, TopicDetails};
 use restante_proto::retention::{Bookmark, Retention, Start};
-use restante_proto::sharing::{Address, WhenFull, is_topic};
-use restante_proto::{BadName, ErrorCode, Name};
+use restante_proto::sharing::{Address, WhenFull};
+use restante_proto::{BadName, Name};
 
 /// A topic, by name. It need not exist: publishing needs no topic, and subscribing or retaining creates it.
 ///
@@ -60,12 +59,8 @@ impl Client {
     /// # Errors
     /// The same as [`Client::subscribe`].
     pub async fn subscribe_with(&self, name: &str, filter: &str, when_full: WhenFull) -> Result<(), Error> {
-        let (name, filter) = (Name::new(name)?, parse_filter(filter)?);
-        let change = match is_topic(&filter) {
-            true => ClientChange::Subscribe(filter, when_full),
-            false => ClientChange::SubscribeFilter(filter.to_string(), when_full),
-        };
-        self.update_client(name, change).await
+        let (subscriber, filter) = (Address::Inbox(Name::new(name)?), parse_filter(filter)?);
+        self.operate(Operation::Subscribe { subscriber, filter, when_full }).await.map(drop)
     }
 
     /// Removes the subscription of client `name` to a topic or a filter, if there is one.
@@ -73,15 +68,8 @@ impl Client {
     /// # Errors
     /// [`Error::InvalidFilter`], [`Error::Rejected`] if the name is not registered, or a timeout.
     pub async fn unsubscribe(&self, name: &str, filter: &str) -> Result<(), Error> {
-        let (name, filter) = (Name::new(name)?, parse_filter(filter)?);
-        if is_topic(&filter) {
-            match self.update_client(name.clone(), ClientChange::Unsubscribe(filter.clone())).await {
-                // Other protocols can subscribe with a filter that has no wildcards, which creates no topic.
-                Err(Error::Rejected(ErrorCode::NoSuchTopic)) => {}
-                result => return result,
-            }
-        }
-        self.update_client(name, ClientChange::UnsubscribeFilter(filter.to_string())).await
+        let (subscriber, filter) = (Address::Inbox(Name::new(name)?), parse_filter(filter)?);
+        self.operate(Operation::Unsubscribe { subscriber, filter }).await.map(drop)
     }
 
     /// Lists the subscriptions of client `name`.
@@ -90,14 +78,6 @@ impl Client {
     /// [`Error::Rejected`] if the name is not registered, or a timeout.
     pub async fn subscriptions(&self, name: &str) -> Result<Vec<Subscription>, Error> {
         self.subscriptions_of(Address::Inbox(Name::new(name)?)).await
-    }
-
-    pub(super) async fn update_client(&self, name: Name, change: ClientChange) -> Result<(), Error> {
-        self.topic_request(TopicRequest::UpdateClient { name, change, expected: 0 }).await
-    }
-
-    async fn topic_request(&self, request: TopicRequest) -> Result<(), Error> {
-        self.request(|session, now, token| session.topic_request(now, request, token)).await.map(drop)
     }
 }
 
@@ -112,17 +92,16 @@ impl Topic {
     /// # Errors
     /// [`Error::Rejected`] with `TopicExists`.
     pub async fn create(&self) -> Result<(), Error> {
-        self.client.topic_request(TopicRequest::Create(self.name()?)).await
+        self.client.operate(Operation::CreateTopic { topic: self.name()? }).await.map(drop)
     }
 
     /// Deletes the topic with its retained and scheduled messages, its cursors, and the subscriptions that name it.
     /// Filters stay, and so do messages that have reached an inbox or a queue.
     ///
     /// # Errors
-    /// [`Error::Rejected`] with `NoSuchTopic`. [`Error::Unknown`] if the connection was lost: the request is not
-    /// retried, because a retry could delete a newer topic with the same name.
+    /// [`Error::Rejected`] with `NoSuchTopic`, or a timeout.
     pub async fn delete(&self) -> Result<(), Error> {
-        self.client.topic_request(TopicRequest::Delete(self.name()?)).await
+        self.client.operate(Operation::DeleteTopic { topic: self.name()? }).await.map(drop)
     }
 
     /// Makes the topic keep the messages that are published from now on, so that they can be [read](Topic::read) later.

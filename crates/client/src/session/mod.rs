@@ -47,12 +47,11 @@ pub use self::nacks::Hold;
 pub use self::producer::DestinationKind;
 use self::producers::Producers;
 pub use self::producers::SendAttempt;
-pub use self::requests::{AdminRequest, ClientChange, SecretRequest, TopicRequest};
+pub use self::requests::AdminRequest;
 use self::requests::{RequestKind, Requests};
 use crate::error::{AbortReason, Error, ReceiptError, SendError};
 use crate::message::{Delivery, PublishAck, Registration};
 use crate::settings::ClientSettings;
-use restante_proto::auth::TokenId;
 use restante_proto::client::{REPLY_KIND, Reply, Status, StatusDetail};
 use restante_proto::frame::Frame;
 use restante_proto::operation::Outcome;
@@ -114,8 +113,6 @@ pub enum Response {
     Done,
     Status(Box<Status>),
     Cluster(Box<restante_proto::cluster::ClusterView>),
-    Clock(restante_proto::Time),
-    TokenCreated(TokenId),
     /// The id with which to read the backup.
     BackupStarted(RequestId),
     BackupPart {
@@ -143,8 +140,6 @@ pub struct Session {
     producers: Producers,
     consumers: Consumers,
     jobs: Jobs,
-    /// Identifies the current connection in client updates, whose order only one connection preserves.
-    writer: u64,
     /// Encoded request frames, which are transmitted ahead of sends.
     control: BytesMut,
     outputs: VecDeque<Output>,
@@ -166,7 +161,6 @@ impl Session {
             producers: Producers::default(),
             consumers: Consumers::default(),
             jobs: Jobs::default(),
-            writer: 0,
             control: BytesMut::new(),
             outputs: VecDeque::new(),
             due: None,
@@ -234,26 +228,8 @@ impl Session {
             Reply::Rejected { request_id: Some(request_id), error_code } => {
                 self.on_request_rejected(now, request_id, error_code)
             }
-            Reply::Registered { request_id, registration } => {
-                let request = self.requests.take_as(request_id, |kind| matches!(kind, RequestKind::Register { .. }))?;
-                if let Some((token, RequestKind::Register { name })) =
-                    request.map(|request| (request.token, request.kind))
-                {
-                    let server = self.link.server_name().clone();
-                    self.respond(token, Ok(Response::Registered(Registration { name, id: registration, server })));
-                }
-            }
-            Reply::Deregistered { request_id } => {
-                self.take_done(request_id, |kind| matches!(kind, RequestKind::Deregister { .. }))?
-            }
-            Reply::ProducerClosed { request_id } => {
-                self.take_done(request_id, |kind| matches!(kind, RequestKind::CloseProducer { .. }))?;
-            }
             Reply::Detached { request_id } => {
                 self.take_done(request_id, |kind| matches!(kind, RequestKind::Detach { .. }))?
-            }
-            Reply::ProducerOpened { request_id, producer, registration } => {
-                self.on_producer_opened(now, request_id, producer, registration)?;
             }
             Reply::PublishAcks { producer, first, outcomes } => {
                 self.on_publish_acks(now, producer, first, &outcomes)?
@@ -277,18 +253,9 @@ impl Session {
                     Response::Cluster(view),
                 )?;
             }
-            Reply::Clock { request_id, time } => {
-                self.respond_to(request_id, |kind| matches!(kind, RequestKind::ReadClock), Response::Clock(time))?;
+            Reply::Done { request_id } => {
+                self.take_done(request_id, |kind| matches!(kind, RequestKind::Barrier { .. }))?
             }
-            Reply::Done { request_id } => self.take_done(request_id, |kind| {
-                matches!(
-                    kind,
-                    RequestKind::Admin(_)
-                        | RequestKind::Topic(_)
-                        | RequestKind::Barrier { .. }
-                        | RequestKind::Secret(SecretRequest::SetPassword { .. })
-                )
-            })?,
             Reply::BackupStarted { request_id } => {
                 self.respond_to(
                     request_id,
@@ -303,7 +270,7 @@ impl Session {
             Reply::DeliveryReceipt { producer, receipt_index, sequence, outcome } => {
                 self.on_delivery_receipt(now, producer, receipt_index, sequence, outcome)?;
             }
-            Reply::Operated { request_id, outcome } => self.on_operated(request_id, outcome)?,
+            Reply::Operated { request_id, outcome } => self.on_operated(now, request_id, outcome)?,
             Reply::Answer { request_id, answer, messages } => {
                 self.on_answer(request_id, answer, &messages, contents)?
             }
@@ -313,11 +280,6 @@ impl Session {
             Reply::Settled { request_id, lease_ms, statuses } => self.on_settled(request_id, lease_ms, &statuses)?,
             Reply::LeasesExpired { consumer, tags } => self.on_leases_expired(consumer, tags),
             Reply::ConsumerDetached(link) => self.on_consumer_detached(link),
-            Reply::TokenCreated { request_id, id } => self.respond_to(
-                request_id,
-                |kind| matches!(kind, RequestKind::Secret(SecretRequest::CreateToken { .. })),
-                Response::TokenCreated(id),
-            )?,
             Reply::SendDenied { producer, first, count, permission, .. } => {
                 self.on_send_denied(producer, first, count, permission)
             }
@@ -437,20 +399,17 @@ impl Session {
         self.outputs.push_back(Output::Finish);
     }
 
-    /// Marks unanswered operations for resending after a disconnect, and fails those that are unsafe to retry.
+    /// Marks unanswered operations for resending after a disconnect.
     fn reset_connection_state(&mut self) {
         self.control.clear();
         self.rewind_producers();
         self.consumers.keys().into_iter().for_each(|key| self.resume(key));
         self.rewind_leases();
-        for request in self.requests.on_disconnect() {
-            self.respond(request.token, Err(Error::Unknown { operation: request.kind.description(), cause: None }));
-        }
+        self.requests.on_disconnect();
     }
 
     /// Resends everything outstanding after a successful handshake.
     fn resend_all(&mut self) {
-        self.writer = self.rng.next_u64();
         for id in self.requests.ids() {
             self.put_request(id);
         }
@@ -519,31 +478,8 @@ impl Session {
         self.request(now, RequestKind::Register { name: name.clone() }, token);
     }
 
-    pub fn deregister(
-        &mut self,
-        now: Duration,
-        name: &Name,
-        exactly: Option<restante_proto::RegistrationId>,
-        token: Token,
-    ) {
-        self.request(now, RequestKind::Deregister { name: name.clone(), registration: exactly }, token);
-    }
-
-    /// Reads the cluster's elapsed time. Completes with [`Response::Clock`].
-    pub fn read_clock(&mut self, now: Duration, token: Token) {
-        self.request(now, RequestKind::ReadClock, token);
-    }
-
-    pub fn topic_request(&mut self, now: Duration, request: TopicRequest, token: Token) {
-        self.request(now, RequestKind::Topic(request), token);
-    }
-
     pub fn admin_request(&mut self, now: Duration, operation: AdminRequest, token: Token) {
         self.request(now, RequestKind::Admin(operation), token);
-    }
-
-    pub fn secret_request(&mut self, now: Duration, request: SecretRequest, token: Token) {
-        self.request(now, RequestKind::Secret(request), token);
     }
 
     pub fn backup(&mut self, now: Duration, token: Token) {

@@ -9,7 +9,7 @@ use super::{Error, Response, Session, Token};
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::queue::Nack;
 use restante_proto::sharing::Delivered;
-use restante_proto::{ErrorCode, Offset, RequestId};
+use restante_proto::{ErrorCode, Offset};
 
 /// One hold of a message.
 #[derive(Debug, Clone, Copy)]
@@ -83,18 +83,6 @@ impl Session {
     /// Nacks a held message and ends the hold. Completes with [`Response::Operated`], and has no timeout.
     pub fn nack(&mut self, hold: Hold, nack: Nack, token: Token) {
         self.request_with(RequestKind::Nack { hold, nack }, Some(token), None);
-    }
-
-    /// Handles the reply to an operation.
-    pub(super) fn on_operated(&mut self, request_id: RequestId, outcome: Outcome) -> Result<(), &'static str> {
-        let is_operation = |kind: &RequestKind| matches!(kind, RequestKind::Operate(_) | RequestKind::Nack { .. });
-        match self.requests.take_as(request_id, is_operation)? {
-            Some(request @ PendingRequest { kind: RequestKind::Nack { hold, .. }, .. }) => {
-                self.on_nacked(request, hold, Ok(outcome));
-            }
-            request => self.respond(request.and_then(|request| request.token), Ok(Response::Operated(outcome))),
-        }
-        Ok(())
     }
 
     /// Handles the answer to a nack.

@@ -7,7 +7,7 @@ use super::requests::RequestKind;
 use super::{AbortReason, Error, Output, Response, SendError, Session, Token};
 use crate::error::ReceiptError;
 use restante_proto::client::SendFailure;
-use restante_proto::command::Command;
+use restante_proto::operation::Operation;
 use restante_proto::{ErrorCode, ProducerId, RegistrationId, RequestId, Sequence};
 
 impl Session {
@@ -95,7 +95,7 @@ impl Session {
         let request = self.requests.take_as(request_id, |kind| matches!(kind, RequestKind::OpenProducer { .. }))?;
         let Some(request) = request else {
             // The request has timed out, so no handle will ever close this producer. Close it here.
-            self.put_cleanup(|request_id| Command::CloseProducer { request_id, producer: id });
+            self.put_cleanup(|request_id| Operation::CloseProducer { producer: id }.command(request_id));
             return Ok(());
         };
         let RequestKind::OpenProducer { producer: key } = request.kind else {
@@ -106,7 +106,7 @@ impl Session {
             // The name was registered again. Queued messages must not be sent as the new registration.
             let error = Error::RegistrationEnded { name: producer.name.clone() };
             self.lose_producer(now, key, error, &SendError::Failed(SendFailure::ProducerClosed));
-            self.put_cleanup(|request_id| Command::CloseProducer { request_id, producer: id });
+            self.put_cleanup(|request_id| Operation::CloseProducer { producer: id }.command(request_id));
             return Ok(());
         }
         self.producers.by_id.insert(id, key);

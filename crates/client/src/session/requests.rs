@@ -5,17 +5,14 @@ use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 
-use super::{Error, Hold, RETRY_DELAY, Response, Session, Token, ends_login, is_transient};
+use super::{Error, Hold, RETRY_DELAY, Registration, Response, Session, Token, ends_login, is_transient};
 use restante_proto::auth::Secret;
 use restante_proto::client::{REQUEST_KIND, Request, StatusDetail};
 use restante_proto::command::Command;
-use restante_proto::operation::Operation;
+use restante_proto::operation::{MembershipChange, Operation, Outcome};
 use restante_proto::queue::Nack;
-use restante_proto::quota::ClusterQuota;
-use restante_proto::sharing::{ClientUpdate, InboxSettings, WhenFull};
 use restante_proto::{
-    CLIENT_VERSIONS, ErrorCode, Id, InboxQuota, Name, Offset, ProducerId, RegistrationId, RequestId, ServerAddress,
-    Timestamp, VersionRange, frame,
+    CLIENT_VERSIONS, ErrorCode, Id, Name, Offset, ProducerId, RequestId, Timestamp, VersionRange, frame,
 };
 
 /// The operation that a request performs.
@@ -25,10 +22,6 @@ pub(super) enum RequestKind {
     Start,
     Register {
         name: Name,
-    },
-    Deregister {
-        name: Name,
-        registration: Option<RegistrationId>,
     },
     OpenProducer {
         producer: usize,
@@ -55,8 +48,6 @@ pub(super) enum RequestKind {
         digest: bool,
     },
     Admin(AdminRequest),
-    Secret(SecretRequest),
-    Topic(TopicRequest),
     Operate(Box<Operation>),
     /// Nacks a message in an inbox.
     Nack {
@@ -69,7 +60,6 @@ pub(super) enum RequestKind {
         wait: Duration,
         until: Duration,
     },
-    ReadClock,
     Backup,
     /// Rejected by any server other than the one that started the backup.
     ReadBackup {
@@ -78,57 +68,13 @@ pub(super) enum RequestKind {
     },
 }
 
-/// A cluster administration request.
+/// A change that is not an [`Operation`], because it must not enter the log: the cluster stores only the hash of a
+/// secret, and nothing about a transfer of leadership.
 #[derive(Debug, Clone)]
 pub enum AdminRequest {
-    Add(ServerAddress),
-    Remove { server: Name, force: bool },
     Transfer(Name),
-    Drain { server: Name, drained: bool },
-    SetInboxQuota(InboxQuota),
-    UpdateQuotas(Vec<ClusterQuota>),
-}
-
-/// A change that carries a secret, of which the cluster stores only a hash.
-#[derive(Debug, Clone)]
-pub enum SecretRequest {
     SetPassword { user: Name, password: Option<Secret> },
     CreateToken { user: Name, token: Secret, description: String, expires_at: Option<Timestamp> },
-}
-
-/// A change to topics, subscriptions or inbox settings.
-#[derive(Debug, Clone)]
-pub enum TopicRequest {
-    Create(Name),
-    Delete(Name),
-    UpdateClient {
-        name: Name,
-        change: ClientChange,
-        /// The revision of the client's configuration, as learned from the last rejection.
-        expected: u64,
-    },
-}
-
-/// An owned version of [`ClientUpdate`].
-#[derive(Debug, Clone)]
-pub enum ClientChange {
-    Subscribe(Name, WhenFull),
-    Unsubscribe(Name),
-    SubscribeFilter(String, WhenFull),
-    UnsubscribeFilter(String),
-    SetInbox(InboxSettings),
-}
-
-impl ClientChange {
-    fn wire(&self) -> ClientUpdate<'_> {
-        match self {
-            ClientChange::Subscribe(topic, when_full) => ClientUpdate::Subscribe(topic, *when_full),
-            ClientChange::Unsubscribe(topic) => ClientUpdate::Unsubscribe(topic),
-            ClientChange::SubscribeFilter(filter, when_full) => ClientUpdate::SubscribeFilter(filter, *when_full),
-            ClientChange::UnsubscribeFilter(filter) => ClientUpdate::UnsubscribeFilter(filter),
-            ClientChange::SetInbox(settings) => ClientUpdate::SetInbox(*settings),
-        }
-    }
 }
 
 impl RequestKind {
@@ -136,34 +82,33 @@ impl RequestKind {
         match self {
             RequestKind::Start => "connecting",
             RequestKind::Register { .. } => "registering",
-            RequestKind::Deregister { .. } => "deregistering",
             RequestKind::OpenProducer { .. } => "opening a producer",
             RequestKind::CloseProducer { .. } => "closing a producer",
             RequestKind::Attach { .. } => "attaching",
             RequestKind::Detach { .. } => "detaching",
             RequestKind::Barrier { .. } => "flushing acks",
             RequestKind::Status(_) | RequestKind::Cluster { .. } => "reading the status",
-            RequestKind::Topic(TopicRequest::Create(_)) => "creating a topic",
-            RequestKind::Topic(TopicRequest::Delete(_)) => "deleting a topic",
-            RequestKind::Topic(TopicRequest::UpdateClient { change: ClientChange::SetInbox(_), .. }) => {
-                "changing inbox settings"
-            }
-            RequestKind::Topic(TopicRequest::UpdateClient { .. }) => "changing a subscription",
-            RequestKind::Operate(_) => "applying the operation",
+            RequestKind::Operate(operation) => match **operation {
+                Operation::Deregister { .. } => "deregistering",
+                Operation::CreateTopic { .. } => "creating a topic",
+                Operation::DeleteTopic { .. } => "deleting a topic",
+                Operation::SetInbox { .. } => "changing inbox settings",
+                Operation::Subscribe { .. } | Operation::Unsubscribe { .. } => "changing a subscription",
+                Operation::ReadClock => "reading the cluster's clock",
+                Operation::Membership(MembershipChange::AddServer { .. }) => "adding a server",
+                Operation::Membership(MembershipChange::RemoveServer { .. }) => "removing a server",
+                Operation::UpdateQuotas(_) => "changing the quotas",
+                Operation::Membership(MembershipChange::SetDrained { drained: true, .. }) => "draining a server",
+                Operation::Membership(MembershipChange::SetDrained { drained: false, .. }) => "undraining a server",
+                _ => "applying the operation",
+            },
             RequestKind::Query { .. } => "the query",
             RequestKind::Nack { .. } => "nacking",
-            RequestKind::Secret(SecretRequest::SetPassword { .. }) => "setting a password",
-            RequestKind::Secret(SecretRequest::CreateToken { .. }) => "creating a token",
-            RequestKind::ReadClock => "reading the cluster's clock",
+            RequestKind::Admin(AdminRequest::SetPassword { .. }) => "setting a password",
+            RequestKind::Admin(AdminRequest::CreateToken { .. }) => "creating a token",
             RequestKind::Backup => "starting a backup",
             RequestKind::ReadBackup { .. } => "reading a backup",
-            RequestKind::Admin(AdminRequest::Add(_)) => "adding a server",
-            RequestKind::Admin(AdminRequest::Remove { .. }) => "removing a server",
-            RequestKind::Admin(AdminRequest::SetInboxQuota(_)) => "changing the inbox quota",
-            RequestKind::Admin(AdminRequest::UpdateQuotas(_)) => "changing the quotas",
             RequestKind::Admin(AdminRequest::Transfer(_)) => "transferring leadership",
-            RequestKind::Admin(AdminRequest::Drain { drained: true, .. }) => "draining a server",
-            RequestKind::Admin(AdminRequest::Drain { drained: false, .. }) => "undraining a server",
         }
     }
 
@@ -176,10 +121,9 @@ impl RequestKind {
                 | RequestKind::Status(_)
                 | RequestKind::Cluster { .. }
                 | RequestKind::Query { .. }
-                | RequestKind::ReadClock
                 | RequestKind::Backup
                 | RequestKind::ReadBackup { .. }
-        )
+        ) || matches!(self, RequestKind::Operate(operation) if **operation == Operation::ReadClock)
     }
 
     /// The consumer whose acks must be transmitted before this request, if any.
@@ -301,20 +245,12 @@ impl Requests {
         self.pending.keys().copied().collect()
     }
 
-    /// Marks all requests as unsent. Removes and returns those that are unsafe to retry because their target name may
-    /// have been reused.
-    pub(super) fn on_disconnect(&mut self) -> Vec<PendingRequest> {
+    /// Marks all requests as unsent.
+    pub(super) fn on_disconnect(&mut self) {
         for pending in self.pending.values_mut() {
             pending.maybe_applied |= std::mem::take(&mut pending.sent);
             pending.retry = None;
         }
-        self.take_if(|pending| {
-            let any = matches!(
-                pending.kind,
-                RequestKind::Deregister { registration: None, .. } | RequestKind::Topic(TopicRequest::Delete(_))
-            );
-            pending.maybe_applied && any
-        })
     }
 
     /// Whether an unsent request is waiting to follow this consumer's acks.
@@ -395,12 +331,11 @@ impl Session {
         let (request_id, control) = (pending.request_id, &mut self.control);
         match &pending.kind {
             RequestKind::Start => return Ok(()),
-            RequestKind::Register { name } => Command::Register { request_id, name, server }.put(control, &[]),
-            RequestKind::Deregister { name, registration } => {
-                Command::Deregister { request_id, name, registration: *registration }.put(control, &[]);
+            RequestKind::Register { name } => {
+                Operation::Register { name: name.clone(), server: server.clone() }.command(request_id).put(control, &[])
             }
             RequestKind::OpenProducer { producer } => match self.producers.name(*producer) {
-                Some(name) => Command::OpenProducer { request_id, name }.put(control, &[]),
+                Some(name) => Operation::OpenProducer { name: name.clone() }.command(request_id).put(control, &[]),
                 None => return Ok(()),
             },
             RequestKind::CloseProducer { id, producer } => {
@@ -410,7 +345,7 @@ impl Session {
                 {
                     producer.tracking.put(Duration::ZERO, *id, control);
                 }
-                Command::CloseProducer { request_id, producer: *id }.put(control, &[]);
+                Operation::CloseProducer { producer: *id }.command(request_id).put(control, &[]);
             }
             RequestKind::Attach { consumer } => {
                 self.consumers.all[*consumer].attach_command(request_id, server).put(control, &[]);
@@ -430,56 +365,30 @@ impl Session {
             RequestKind::Cluster { digest } => {
                 put_supported(control, versions, &Request::Cluster { request_id, digest: *digest })?;
             }
-            RequestKind::Topic(TopicRequest::Create(topic)) => {
-                Command::CreateTopic { request_id, topic }.put(control, &[])
-            }
-            RequestKind::Topic(TopicRequest::Delete(topic)) => {
-                Command::DeleteTopic { request_id, topic }.put(control, &[])
-            }
-            RequestKind::Topic(TopicRequest::UpdateClient { name, change, expected }) => {
-                Command::UpdateClient {
-                    request_id,
-                    name,
-                    expected: *expected,
-                    writer: self.writer,
-                    change: change.wire(),
+            RequestKind::Operate(operation) => match Operation::clone(operation) {
+                Operation::Membership(change) => {
+                    put_supported(control, versions, &Request::ChangeMembership { request_id, change })?
                 }
-                .put(control, &[]);
-            }
-            RequestKind::Operate(operation) => {
-                Command::Operate { request_id, operation: Operation::clone(operation) }.put(control, &[]);
-            }
+                operation => operation.command(request_id).put(control, &[]),
+            },
             RequestKind::Query { query, wait, until } => {
                 // On a new connection, the server's `Welcome` has just arrived.
                 let wait_ms = until.saturating_sub(self.link.alive_at()).min(*wait).as_millis() as u32;
                 let request = Request::Query { request_id, query: (**query).clone(), wait_ms };
                 put_supported(control, versions, &request)?;
             }
-            RequestKind::ReadClock => Command::ReadClock { request_id }.put(control, &[]),
             RequestKind::Backup => put_supported(control, versions, &Request::Backup { request_id })?,
             RequestKind::ReadBackup { backup, offset } => {
                 let request = Request::ReadBackup { request_id, backup: *backup, offset: *offset };
                 put_supported(control, versions, &request)?;
             }
-            RequestKind::Secret(request) => {
+            RequestKind::Admin(request) => {
                 let request = match request.clone() {
-                    SecretRequest::SetPassword { user, password } => {
-                        Request::SetPassword { request_id, user, password }
-                    }
-                    SecretRequest::CreateToken { user, token, description, expires_at } => {
+                    AdminRequest::Transfer(server) => Request::TransferLeadership { request_id, server },
+                    AdminRequest::SetPassword { user, password } => Request::SetPassword { request_id, user, password },
+                    AdminRequest::CreateToken { user, token, description, expires_at } => {
                         Request::CreateToken { request_id, user, token, description, expires_at }
                     }
-                };
-                put_supported(control, versions, &request)?;
-            }
-            RequestKind::Admin(operation) => {
-                let request = match operation.clone() {
-                    AdminRequest::Add(server) => Request::AddServer { request_id, server },
-                    AdminRequest::Remove { server, force } => Request::RemoveServer { request_id, server, force },
-                    AdminRequest::SetInboxQuota(quota) => Request::SetInboxQuota { request_id, quota },
-                    AdminRequest::UpdateQuotas(changes) => Request::UpdateQuotas { request_id, changes },
-                    AdminRequest::Transfer(server) => Request::TransferLeadership { request_id, server },
-                    AdminRequest::Drain { server, drained } => Request::SetDrained { request_id, server, drained },
                 };
                 put_supported(control, versions, &request)?;
             }
@@ -528,7 +437,7 @@ impl Session {
             return self.drop_link(now, error_code.to_string());
         }
         let is_retried = match pending.kind {
-            RequestKind::Query { .. } | RequestKind::Secret(_) => error_code == ErrorCode::Busy,
+            RequestKind::Query { .. } | RequestKind::Admin(_) => error_code == ErrorCode::Busy,
             // These and internal requests are retried until they get a definite answer.
             RequestKind::Detach { .. } | RequestKind::Barrier { .. } | RequestKind::Nack { .. } => {
                 is_transient(&error_code)
@@ -540,15 +449,6 @@ impl Session {
             pending.sent = false;
             self.requests.add(pending);
             return self.arm(now + RETRY_DELAY);
-        }
-        if let (
-            RequestKind::Topic(TopicRequest::UpdateClient { expected, .. }),
-            ErrorCode::RevisionMismatch { current },
-        ) = (&mut pending.kind, &error_code)
-        {
-            // Retry until the request's deadline: each further conflict means that a concurrent update succeeded.
-            *expected = *current;
-            return self.retry_with_new_id(pending);
         }
         match pending.kind {
             RequestKind::OpenProducer { producer } => self.on_open_rejected(now, pending.token, producer, error_code),
@@ -565,15 +465,36 @@ impl Session {
             }
             // Any other permanent rejection also achieves the goal: the producer is closed, or the consumer is detached.
             RequestKind::CloseProducer { .. } | RequestKind::Detach { .. } => self.done(pending),
-            RequestKind::Deregister { .. }
-                if pending.maybe_applied
-                    && matches!(error_code, ErrorCode::NotRegistered | ErrorCode::RegistrationEnded) =>
-            {
-                // An earlier attempt of this request ended the registration.
-                self.done(pending);
-            }
             _ => self.respond(pending.token, Err(pending.failure(error_code.into()))),
         }
+    }
+
+    /// Handles the outcome of an operation.
+    pub(super) fn on_operated(
+        &mut self,
+        now: Duration,
+        request_id: RequestId,
+        outcome: Outcome,
+    ) -> Result<(), &'static str> {
+        let response = match (self.requests.kind_of(request_id), outcome) {
+            (Some(RequestKind::Operate(_) | RequestKind::Admin(_)), _) => Response::Operated(outcome),
+            (_, Outcome::ProducerOpened { producer, registration }) => {
+                return self.on_producer_opened(now, request_id, producer, registration);
+            }
+            (Some(RequestKind::Register { name }), Outcome::Registered { registration: id }) => {
+                Response::Registered(Registration { name: name.clone(), id, server: self.link.server_name().clone() })
+            }
+            (Some(&RequestKind::Nack { hold, .. }), _) => {
+                if let Some(request) = self.requests.take(request_id) {
+                    self.on_nacked(request, hold, Ok(outcome));
+                }
+                return Ok(());
+            }
+            _ => {
+                return self.take_done(request_id, |kind| matches!(kind, RequestKind::CloseProducer { .. }));
+            }
+        };
+        self.respond_to(request_id, |_| true, response)
     }
 
     /// Handles a success reply that carries no value.

@@ -9,6 +9,7 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::{OutcomeRun, REPLY_KIND, REQUEST_KIND, Reply, Request, SendFailure};
 use restante_proto::command::{self, Command};
 use restante_proto::consumer::{Attached, Link};
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::permission::Grants;
 use restante_proto::query::Query;
 use restante_proto::{
@@ -49,6 +50,7 @@ impl Replica {
             sequence: index,
             bytes: frames.len() as u32,
             commands: command.id_count(),
+            formed_at: Some(Time(u64::MAX)),
         };
         let entry = encode_entry(Time(0), &[Batch { header, frames: frames.freeze() }]);
         let mut replies = Vec::new();
@@ -67,15 +69,8 @@ fn reply_for(effect: Effect<'_>) -> Option<Reply> {
         }
         Effect::Acked { registration, epoch, up_to } => Reply::Acked { registration, epoch, up_to },
         Effect::Responded { request_id, response, .. } => match response {
-            Response::Registered { registration } => Reply::Registered { request_id, registration },
-            Response::Deregistered => Reply::Deregistered { request_id },
-            Response::ProducerOpened { producer, registration } => {
-                Reply::ProducerOpened { request_id, producer, registration }
-            }
-            Response::ProducerClosed => Reply::ProducerClosed { request_id },
             Response::Attached(attached) => Reply::Attached { request_id, attached },
             Response::Detached => Reply::Detached { request_id },
-            Response::Clock(time) => Reply::Clock { request_id, time },
             Response::Operated(outcome) => Reply::Operated { request_id, outcome },
             Response::Settled { lease_ms, statuses } => Reply::Settled { request_id, lease_ms, statuses },
             Response::Rejected(error_code) => Reply::Rejected { request_id: Some(request_id), error_code },
@@ -176,7 +171,7 @@ impl Cluster {
     pub(super) fn expire_producers(&self) {
         let mut replica = self.replica.lock();
         for producer in std::mem::take(&mut replica.producers) {
-            replica.apply(&Command::CloseProducer { request_id: 1, producer }, &[]);
+            replica.apply(&Operation::CloseProducer { producer }.command(1), &[]);
         }
     }
 
@@ -339,7 +334,9 @@ impl Handler {
         }
         for reply in replica.apply(command, content) {
             match reply {
-                Reply::ProducerOpened { producer, .. } => replica.producers.push(producer),
+                Reply::Operated { outcome: Outcome::ProducerOpened { producer, .. }, .. } => {
+                    replica.producers.push(producer)
+                }
                 Reply::Attached { attached: Attached { link, .. }, .. } if link.is_queue() => {
                     self.queue_consumers.push((link.consumer, link.connection, Tag(1)));
                 }

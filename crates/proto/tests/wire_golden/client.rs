@@ -10,10 +10,9 @@ use restante_proto::cluster::{
     ServerView, Severity,
 };
 use restante_proto::consumer::{Attached, Link};
-use restante_proto::operation::Outcome;
+use restante_proto::operation::{MembershipChange, Outcome};
 use restante_proto::query::{Answer, Query};
 use restante_proto::queue::{DeadLetter, History, LeaseStatus, Tags};
-use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::Bookmark;
 use restante_proto::session::{Copied, Copies, SessionState, SessionSubscription, Source};
 use restante_proto::sharing::WhenFull;
@@ -30,10 +29,8 @@ const QUOTA: InboxQuota = InboxQuota { max_bytes: 1 << 40, max_messages: Some(30
 mod requests {
     use super::*;
     variants!(Request:
-        Hello, Ping, Status, Goodbye, AddServer, RemoveServer, TransferLeadership, Backup, ReadBackup, SetDrained,
-        Flush,
-        SetInboxQuota, Query, SetPassword, CreateToken,
-        UpdateQuotas, Cluster,
+    Hello, Ping, Status, Goodbye, ChangeMembership, TransferLeadership, Backup, ReadBackup, Flush, Query, SetPassword,
+    CreateToken, Cluster,
     );
 
     #[test]
@@ -84,16 +81,16 @@ mod requests {
                 },
             ),
             ("", Request::Flush),
-            ("", Request::AddServer { request_id: REQUEST_ID, server: server("d", 8083) }),
-            ("", Request::RemoveServer { request_id: REQUEST_ID, server: name("a"), force: false }),
-            (".force", Request::RemoveServer { request_id: REQUEST_ID, server: name("a"), force: true }),
-            ("", Request::UpdateQuotas { request_id: REQUEST_ID, changes: vec![ClusterQuota::Clients(300)] }),
-            ("", Request::SetInboxQuota { request_id: REQUEST_ID, quota: QUOTA }),
+            (
+                "",
+                Request::ChangeMembership {
+                    request_id: REQUEST_ID,
+                    change: MembershipChange::RemoveServer { server: name("a"), force: false },
+                },
+            ),
             ("", Request::TransferLeadership { request_id: REQUEST_ID, server: name("b") }),
             ("", Request::Backup { request_id: REQUEST_ID }),
             ("", Request::ReadBackup { request_id: REQUEST_ID, backup: 1, offset: 300 }),
-            (".on", Request::SetDrained { request_id: REQUEST_ID, server: name("b"), drained: true }),
-            (".off", Request::SetDrained { request_id: REQUEST_ID, server: name("b"), drained: false }),
             ("", Request::Query { request_id: REQUEST_ID, query: Query::Queue(name("jobs")), wait_ms: 300 }),
         ] {
             golden.frame(&format!("{}{note}", variant(&value)), REQUEST_KIND, &value, b"");
@@ -106,11 +103,11 @@ mod requests {
 mod replies {
     use super::*;
     variants!(Reply:
-        Welcome, Pong, Registered, Deregistered, ProducerOpened, ProducerClosed, PublishAcks, SendFailed, Attached, Detached,
+        Welcome, Pong, PublishAcks, SendFailed, Attached, Detached,
         Deliver, Acked, Fenced, Rejected, Redirect, Status, Done, Servers,
         BackupStarted, BackupPart, DeliveryReceipt, Withdrawn,
-        Clock, Operated, Answer, Leased, Settled, LeasesExpired,
-        ConsumerDetached, TokenCreated, SendDenied, AckDenied, Cluster, SessionUpdated,
+        Operated, Answer, Leased, Settled, LeasesExpired,
+        ConsumerDetached, SendDenied, AckDenied, Cluster, SessionUpdated,
     );
 
     fn session_state() -> SessionState {
@@ -338,7 +335,7 @@ mod replies {
             ),
             ("", Reply::Pong(300), b""),
             ("", Reply::Cluster { request_id, view: Box::new(cluster_view()) }, b""),
-            ("", Reply::TokenCreated { request_id: REQUEST_ID, id: TokenId(300) }, b""),
+            ("", Reply::Operated { request_id: REQUEST_ID, outcome: Outcome::TokenCreated(TokenId(300)) }, b""),
             (
                 "",
                 Reply::SendDenied {
@@ -350,10 +347,6 @@ mod replies {
                 },
                 b"",
             ),
-            ("", Reply::Registered { request_id, registration }, b""),
-            ("", Reply::Deregistered { request_id }, b""),
-            ("", Reply::ProducerOpened { request_id, producer, registration }, b""),
-            ("", Reply::ProducerClosed { request_id }, b""),
             ("", Reply::PublishAcks { producer, first: Sequence(40), outcomes }, b""),
             ("", Reply::SendFailed { producer, sequence: Sequence(3), reason: SendFailure::ProducerClosed }, b""),
             (
@@ -403,9 +396,7 @@ mod replies {
                 Reply::DeliveryReceipt { producer, receipt_index: 1, sequence: Sequence(1), outcome: dropped },
                 b"",
             ),
-            ("", Reply::Clock { request_id, time: Time(300) }, b""),
             (".topic-and-receipt", Reply::Deliver { registration, epoch, deliveries: shared }, b"\x00x"),
-            ("", Reply::Operated { request_id, outcome: Outcome::Created }, b""),
             ("", Reply::Answer { request_id, answer, messages: vec![delivery(3, false, 2).into()] }, b"\x00x"),
             (".queue", Reply::Attached { request_id, attached: Attached::queue(consumer, 0, 300) }, b""),
             ("", Reply::Leased { consumer, lease_ms: 300, deliveries: vec![(Tag(2), leased.into())] }, b"\x00x"),
@@ -540,7 +531,7 @@ mod error_codes {
         NoLeader, DiskFull, TooManyConnections, Version, WrongCluster, Malformed, NoSuchServer,
         AddressMismatch, AddressTaken, TooManyServers, LastServer, WouldLoseQuorum, CannotLead, DiskRetired,
         AttachedElsewhere, TooManyBackups, BackupAborted, ServerMismatch, AttachedBySession, ServerIsUp, Drained, NoOtherServer,
-        DrainedCannotLead, NoSuchTopic, TopicExists, TooManyTopics, TopicFull, TooManySubscriptions, RevisionMismatch,
+        DrainedCannotLead, NoSuchTopic, TopicExists, TooManyTopics, TopicFull, TooManySubscriptions,
         Busy, TooManyRequesters, ReservedName, FeatureLevel,
         NoSuchQueue, QueueExists, TooManyQueues, InvalidSetting, NoSuchDeadLetterQueue, DeadLetterCycle,
         TooManyConsumers, ConsumerEnded, NoSuchMessage, MessageLeased, NotRetained, LogReplaced, OffsetOutOfRange,
@@ -587,7 +578,6 @@ mod error_codes {
             ErrorCode::TooManyTopics { limit: 65_536 },
             ErrorCode::TopicFull { limit: 16_384 },
             ErrorCode::TooManySubscriptions { limit: 1024 },
-            ErrorCode::RevisionMismatch { current: 300 },
             ErrorCode::Busy,
             ErrorCode::TooManyRequesters { limit: 4096 },
             ErrorCode::ReservedName,

@@ -7,35 +7,22 @@ use restante_proto::command::{Command, decode_content, encode_content};
 use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
 use restante_proto::operation::Operation;
 use restante_proto::queue::{Nack, Settlement, Tags};
-use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::Start;
 use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source, Will};
-use restante_proto::sharing::{
-    AckAndSend, Address, ClientUpdate, Delivered, InboxSettings, LastValue, Overflow, ResultHeader, SendOptions,
-    Target, WhenFull,
-};
-use restante_proto::{Epoch, FeatureLevel, Offset, Quotas, Sequence, Tag, Time, Timestamp, frame};
+use restante_proto::sharing::{AckAndSend, Address, Delivered, LastValue, ResultHeader, SendOptions, Target, WhenFull};
+use restante_proto::{Epoch, FeatureLevel, Offset, Sequence, Tag, Time, Timestamp, frame};
 
 use crate::{Golden, ID, REQUEST_ID, access, name, queues, variants};
 
 variants!(Command:
-    Send, Ack, Confirm, Register, Deregister, OpenProducer, CloseProducer, Attach, Detach, Join, SetQuotas, Tick,
-        ConsumerLost, AddServer, RemoveServer, AssignServer, ReassignClients, SetDrained,
-        SendWithOptions, CollectReceipts, CreateTopic, DeleteTopic, UpdateClient, ReadClock, SendBatch,
-        DeclareFeatureLevel, RaiseFeatureLevel, SetInboxQuota, Operate, Receive, Settle,
-        ActAs, DenySends, UpdateQuotas, UpdateSession,
+    Send, Ack, Confirm, Attach, Detach, Join, Tick,
+        ConsumerLost, ReassignClients,
+        SendWithOptions, CollectReceipts, SendBatch,
+        DeclareFeatureLevel, RaiseFeatureLevel, Operate, Receive, Settle,
+        ActAs, DenySends, UpdateSession,
 );
 
 fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
-    let quotas = Quotas {
-        inbox_messages: 1,
-        inbox_bytes: 300,
-        producers_per_client: 70_000,
-        producer_max_in_flight: 4,
-        clients: u64::MAX,
-        producer_idle_ms: 6,
-        idempotency_window_ms: 7,
-    };
     let attach =
         |expected, resumes| Attach { resumes, ..Attach::inbox(REQUEST_ID, "bob", "b", 1024) }.at(Epoch(expected));
     let detach = |delivered| Command::Detach { request_id: REQUEST_ID, consumer: ID, epoch: Epoch(3), delivered };
@@ -60,14 +47,6 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
     let send_to = |to, receipt| send_with(to, SendOptions { receipt, ttl_ms: 300, ..SendOptions::default() });
     let delayed = SendOptions { receipt: true, delay_ms: 300, ..SendOptions::default() };
     let scheduled = SendOptions { deliver_at: Some(Timestamp(1_700_000_000_000)), ..SendOptions::default() };
-    let settings = InboxSettings {
-        overflow: Overflow::DropOldest,
-        retain_messages: 300,
-        retain_ms: 5000,
-        max_bytes: Some(1 << 40),
-    };
-    let update =
-        |change| Command::UpdateClient { request_id: REQUEST_ID, name: "alice", expected: 300, writer: 7, change };
     let keyed =
         SendOptions { priority: 2, idempotency_key: Some(REQUEST_ID), mandatory: true, ..SendOptions::default() };
     let ack_and_send = |ack| {
@@ -115,17 +94,11 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
             b"",
         ),
         ("", Command::Confirm { producer: ID, confirmed: Sequence(127) }, b""),
-        ("", Command::Register { request_id: REQUEST_ID, name: "alice", server: "a" }, b""),
-        ("any", Command::Deregister { request_id: REQUEST_ID, name: "alice", registration: None }, b""),
-        ("one", Command::Deregister { request_id: REQUEST_ID, name: "alice", registration: Some(ID) }, b""),
-        ("", Command::OpenProducer { request_id: REQUEST_ID, name: "alice" }, b""),
-        ("", Command::CloseProducer { request_id: u128::MAX, producer: ID }, b""),
         ("first", attach(0, None), b""),
         ("resumes", attach(7, Some(ID)), b""),
         ("clean", detach(Some(9)), b""),
         ("lost", detach(None), b""),
         ("", Command::Join { server: "c", address: "127.0.0.1:8082", disk: REQUEST_ID }, b""),
-        ("", Command::SetQuotas(quotas), b""),
         ("", Command::Tick, b""),
         (
             "",
@@ -134,14 +107,6 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
                 server: "a",
                 closed_by_client: false,
             },
-            b"",
-        ),
-        ("", Command::AddServer { request_id: REQUEST_ID, server: "d", address: "127.0.0.1:8083" }, b""),
-        ("", Command::RemoveServer { request_id: REQUEST_ID, server: "a" }, b""),
-        ("any", Command::AssignServer { request_id: REQUEST_ID, name: "alice", server: "b", instead_of: None }, b""),
-        (
-            "from",
-            Command::AssignServer { request_id: REQUEST_ID, name: "alice", server: "b", instead_of: Some("a") },
             b"",
         ),
         ("", Command::ReassignClients { from: "a", to: vec!["b", "c"], until: Time(2000) }, b""),
@@ -159,8 +124,6 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
             },
             b"",
         ),
-        ("on", Command::SetDrained { request_id: REQUEST_ID, server: "b", drained: true }, b""),
-        ("off", Command::SetDrained { request_id: REQUEST_ID, server: "b", drained: false }, b""),
         ("client", send_to(Target::Client("bob"), true), b"\x00hello"),
         ("clients", send_to(Target::Clients(vec!["bob", "carol"]), false), b"\x00hello"),
         ("topic", send_to(Target::Topic("orders.new.eu"), false), b"\x00hello"),
@@ -168,16 +131,7 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("scheduled", send_with(Target::Client("bob"), scheduled), b"\x00hello"),
         ("delayed", send_with(Target::Client("bob"), delayed), b"\x00hello"),
         ("", Command::CollectReceipts { producer: ID, up_to: 300 }, b""),
-        ("", Command::CreateTopic { request_id: REQUEST_ID, topic: "orders.new.eu" }, b""),
-        ("", Command::DeleteTopic { request_id: REQUEST_ID, topic: "orders.new.eu" }, b""),
-        ("subscribe", update(ClientUpdate::Subscribe("orders.new.eu", WhenFull::Skip)), b""),
-        ("unsubscribe", update(ClientUpdate::Unsubscribe("orders.new.eu")), b""),
-        ("subscribe-filter", update(ClientUpdate::SubscribeFilter("orders.*.eu", WhenFull::Reject)), b""),
-        ("set-inbox", update(ClientUpdate::SetInbox(settings)), b""),
-        ("unsubscribe-filter", update(ClientUpdate::UnsubscribeFilter("orders.>")), b""),
         (".cursor", Attach::cursor(REQUEST_ID, "events", name("audit"), Start::Earliest).at(Epoch(3)), b""),
-        ("", Command::SetInboxQuota { request_id: REQUEST_ID, quota: quotas.inbox() }, b""),
-        ("", Command::ReadClock { request_id: REQUEST_ID }, b""),
         (
             "deadline",
             send_with(Target::Client("bob"), SendOptions { deadline: Some(Time(300)), ..delayed }),
@@ -196,7 +150,6 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ),
         ("", Command::DeclareFeatureLevel { supported: FeatureLevel(300) }, b""),
         ("", Command::RaiseFeatureLevel { level: FeatureLevel(2) }, b""),
-        ("wide", Command::Register { request_id: REQUEST_ID, name: "Zoë / 東京", server: "a" }, b""),
         ("queue", send_with(Target::Queue(queue), keyed), b"\x00hello"),
         ("ack-lease", ack_and_send(Delivered::Lease { consumer: ID, tag: Tag(300) }), b"\x00hello"),
         (
@@ -230,7 +183,6 @@ fn examples() -> Vec<(&'static str, Command<'static>, &'static [u8])> {
         ("", Command::Settle { request_id, consumer: ID, started: Tag(300), settlements }, b""),
         ("", Command::ActAs(access::actor()), b""),
         ("", Command::DenySends { producer: ID, sequence: Sequence(300), confirmed: Sequence(2), count: 3 }, b""),
-        ("", Command::UpdateQuotas { request_id, changes: vec![ClusterQuota::Clients(300)] }, b""),
         (".session", open_session, b"\0gone"),
         (
             "subscribe",

@@ -19,6 +19,7 @@ fn batch(sequence: u64, commands: &[Command<'_>]) -> Batch {
         sequence,
         bytes: frames.len() as u32,
         commands: commands.len() as u32,
+        formed_at: Some(Time(u64::MAX)),
     };
     Batch { header, frames: frames.freeze() }
 }

@@ -3,7 +3,7 @@
 use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery};
 use restante_proto::client::{ClientInfo, PresenceChange, PresenceEvent, Subscriber, TopicInfo};
 use restante_proto::history::{Counts, History, Latency, Point, Subject};
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::operation::{MembershipChange, Operation, Outcome};
 use restante_proto::overview::{
     self, ClientDetails, DeadLetters, Details, Item, Listing, Overview, OverviewQuery, QueueDetails, Sort,
 };
@@ -50,9 +50,10 @@ macro_rules! goldens {
 pub(crate) use goldens;
 
 goldens!(operations, "operations.hex", Operation:
-    CreateQueue, UpdateQueue, DeleteQueue, Purge, DeleteMessage, Redrive, SubscribeQueue, UnsubscribeQueue,
+    CreateQueue, UpdateQueue, DeleteQueue, Purge, DeleteMessage, Redrive, Subscribe, Unsubscribe,
     UpdateInboxRetry, NackInbox, SetRetention, MoveCursor, CommitCursor, DeleteCursor, CancelScheduled,
-    SetIdempotencyWindow, Access;
+    UpdateQuotas, Access, Register, Deregister, AssignServer, SetInbox, OpenProducer, CloseProducer, CreateTopic,
+    DeleteTopic, ReadClock, Membership;
     operation_examples());
 
 fn operation_examples() -> Vec<Operation> {
@@ -76,8 +77,12 @@ fn operation_examples() -> Vec<Operation> {
         Operation::Purge(Address::Topic(topic())),
         Operation::DeleteMessage { queue: queue(), id: Some(ID), offset: Offset(300) },
         Operation::Redrive { queue: name("jobs.dlq"), to: Some(queue()), from: Offset(2), up_to: Some(Offset(300)) },
-        Operation::SubscribeQueue { queue: queue(), filter: name("orders.>"), when_full: WhenFull::Reject },
-        Operation::UnsubscribeQueue { queue: queue(), filter: name("orders.>") },
+        Operation::Subscribe {
+            subscriber: Address::Queue(queue()),
+            filter: name("orders.>"),
+            when_full: WhenFull::Reject,
+        },
+        Operation::Unsubscribe { subscriber: Address::Queue(queue()), filter: name("orders.>") },
         Operation::UpdateInboxRetry { client: name("bob"), settings: vec![RetrySetting::MaxAttempts(Some(3))] },
         nack(Nack::Release),
         nack(Nack::Retry { delay_ms: Some(300), error: Some("failed".into()) }),
@@ -88,12 +93,29 @@ fn operation_examples() -> Vec<Operation> {
         Operation::CommitCursor { cursor: cursor(), up_to: Offset(7), close: true },
         Operation::DeleteCursor { topic: topic(), name: name("audit") },
         Operation::CancelScheduled { to: Address::Broadcast, id: Some(ID) },
-        Operation::SetIdempotencyWindow { window_ms: 300 },
+        Operation::UpdateQuotas(vec![ClusterQuota::IdempotencyWindowMs(300)]),
         Operation::Access(AccessChange::DeleteUser { user: name("alice") }),
+        Operation::Register { name: name("Zoë / 東京"), server: name("a") },
+        Operation::Deregister { name: name("alice"), registration: Some(ID) },
+        Operation::AssignServer { name: name("alice"), server: name("b"), instead_of: Some(name("a")) },
+        Operation::SetInbox { client: name("alice"), settings: Default::default() },
+        Operation::OpenProducer { name: name("alice") },
+        Operation::CloseProducer { producer: ID },
+        Operation::CreateTopic { topic: topic() },
+        Operation::DeleteTopic { topic: topic() },
+        Operation::ReadClock,
+        Operation::Membership(MembershipChange::AddServer { server: name("d"), address: "127.0.0.1:8083".into() }),
+        Operation::Membership(MembershipChange::RemoveServer { server: name("a"), force: true }),
+        Operation::Membership(MembershipChange::SetDrained { server: name("b"), drained: true }),
     ]
 }
 
-goldens!(outcomes, "operation-outcomes.hex", Outcome: Done, Created, Removed, Redriven, Nacked, Cursor; [
+goldens!(outcomes, "operation-outcomes.hex", Outcome: Done, Created, Removed, Redriven, Nacked, Cursor, Registered,
+    ProducerOpened, Clock, TokenCreated; [
+    Outcome::Registered { registration: ID },
+    Outcome::ProducerOpened { producer: ID, registration: restante_proto::Id(7) },
+    Outcome::Clock(restante_proto::Time(300)),
+    Outcome::TokenCreated(restante_proto::auth::TokenId(300)),
     Outcome::Done,
     Outcome::Created,
     Outcome::Removed { messages: 300, more: true },

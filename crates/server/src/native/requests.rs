@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use restante_broker::metrics::limits::Limit;
-use restante_broker::{AdminRequest, Caller, Pipeline, QueryResult, Replier, RequestError};
+use restante_broker::{Caller, Pipeline, QueryResult, Replier, RequestError};
 use restante_proto::RequestId;
 use restante_proto::client::{Reply, Request};
+use restante_proto::operation::Outcome;
 use restante_proto::query::Query;
 use restante_runtime as runtime;
 use tokio::sync::Semaphore;
@@ -65,7 +66,7 @@ impl<'a> RequestHandler<'a> {
             Request::Cluster { request_id, digest } => self.survey_cluster(request_id, digest),
             Request::SetPassword { request_id, user, password } => {
                 let set = self.pipeline.session().set_password(request_id, &user, password).await;
-                self.answer(request_id, set.map(|()| Reply::Done { request_id }));
+                self.answer_done(request_id, set);
             }
             Request::CreateToken { request_id, user, token, description, expires_at } => {
                 let slot = self.token_slots.clone().acquire_owned().await;
@@ -74,28 +75,16 @@ impl<'a> RequestHandler<'a> {
                     let id = session.create_token(request_id, &user, &token, description, expires_at).await;
                     drop(slot);
                     replier.send(match id {
-                        Ok(id) => Reply::TokenCreated { request_id, id },
+                        Ok(id) => Reply::Operated { request_id, outcome: Outcome::TokenCreated(id) },
                         Err(error) => rejection(request_id, error),
                     });
                 }));
             }
-            Request::AddServer { request_id, server } => {
-                self.administer(request_id, AdminRequest::AddServer { server }).await
-            }
-            Request::RemoveServer { request_id, server, force } => {
-                self.administer(request_id, AdminRequest::RemoveServer { server, force }).await
-            }
-            Request::SetDrained { request_id, server, drained } => {
-                self.administer(request_id, AdminRequest::SetDrained { server, drained }).await
-            }
-            Request::UpdateQuotas { request_id, changes } => {
-                self.administer(request_id, AdminRequest::UpdateQuotas { changes }).await
-            }
-            Request::SetInboxQuota { request_id, quota } => {
-                self.administer(request_id, AdminRequest::SetInboxQuota { quota }).await
+            Request::ChangeMembership { request_id, change } => {
+                self.answer_done(request_id, self.pipeline.session().change_membership(request_id, change).await)
             }
             Request::TransferLeadership { request_id, server } => {
-                self.administer(request_id, AdminRequest::TransferLeadership { server }).await
+                self.answer_done(request_id, self.pipeline.session().transfer_leadership(&server).await)
             }
             Request::Query { request_id, query: query @ Query::Presence { .. }, wait_ms } => {
                 self.poll_presence(request_id, query, Duration::from_millis(wait_ms.into()))
@@ -123,9 +112,8 @@ impl<'a> RequestHandler<'a> {
         self.replier.send(reply.unwrap_or_else(|error| rejection(request_id, error)));
     }
 
-    async fn administer(&self, request_id: RequestId, request: AdminRequest) {
-        let done = self.pipeline.session().administer(request_id, request).await;
-        self.answer(request_id, done.map(|()| Reply::Done { request_id }));
+    fn answer_done(&self, request_id: RequestId, result: Result<(), RequestError>) {
+        self.answer(request_id, result.map(|()| Reply::Operated { request_id, outcome: Outcome::Done }));
     }
 
     fn poll_presence(&self, request_id: RequestId, query: Query, wait: Duration) {

@@ -6,7 +6,7 @@ use std::io;
 use restante_proto::limits::{FANOUT_ENTRY_MAX, SESSION_COPIES_MAX, SESSION_SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_MAX};
 use restante_proto::queue::{LeaseStatus, QueueSetting, RetrySetting};
 use restante_proto::session::{Copied, Copies, Replay, SessionChange, SessionSubscription, Source, plain_filters};
-use restante_proto::sharing::{ClientUpdate, WhenFull};
+use restante_proto::sharing::WhenFull;
 use restante_proto::{ConsumerId, ErrorCode, Name, Offset, ProducerId, Tag};
 
 use super::{Link, Session};
@@ -162,9 +162,7 @@ impl StateMachine {
         let Some(filter) = source.filter() else { return Ok(()) };
         for filter in plain_filters(filter, subscription.includes_parent || had_parent) {
             match if subscriber == key { session.policy_of(filter) } else { Some(subscription.when_full) } {
-                Some(policy) => {
-                    self.update_config(context, subscriber, ClientUpdate::SubscribeFilter(filter, policy))?
-                }
+                Some(policy) => self.add_filter(context, subscriber, filter, policy)?,
                 None => self.remove_filter(subscriber, filter),
             }
         }

@@ -58,7 +58,7 @@ impl StateMachine {
         // This request id is in no client's hands, so no other command can pass for a retry of this one.
         let request_id = secure_hash(&[b"session", &self.id_base.apply(context.id).0.to_le_bytes()]) >> 1;
         let found = self.registry.key_of(context.namespace(), &name);
-        let key = found.unwrap_or_else(|| self.add_client(context, request_id, &name, &server, emit));
+        let key = found.unwrap_or_else(|| self.add_client(context, &name, &server, emit));
         let attached = self.link_inbox(context, key, Attachment { request_id, ..attachment }, Admission::New, emit)?;
         let producer = self.add_producer(context, request_id, key);
 

@@ -11,8 +11,8 @@ use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
 use restante_proto::queue::{LeaseStatus, Settlement};
 use restante_proto::retention::{Retention, Start};
-use restante_proto::sharing::{ClientUpdate, SendOptions, Target, WhenFull};
-use restante_proto::{ErrorCode, Name, NamespaceId, SendOutcome, SendRejection, Tag};
+use restante_proto::sharing::{SendOptions, Target, WhenFull};
+use restante_proto::{ErrorCode, Name, NamespaceId, SendOutcome, SendRejection, Tag, Time, samples};
 
 use super::*;
 
@@ -86,13 +86,19 @@ impl Fixture {
     }
 
     fn register_as(&mut self, actor: &Actor, name: &str) -> RegistrationId {
-        let Response::Registered { registration } = self.request_as(actor, register(1, name)) else { panic!("{name}") };
+        let Response::Operated(Outcome::Registered { registration }) =
+            self.request_as(actor, register(self.new_id(), name))
+        else {
+            panic!("{name}")
+        };
         registration
     }
 
     fn open_as(&mut self, actor: &Actor) -> ProducerId {
-        let open = Command::OpenProducer { request_id: 1, name: ANONYMOUS };
-        let Response::ProducerOpened { producer, .. } = self.request_as(actor, open) else { panic!("no producer") };
+        let open = samples::open_producer(1, ANONYMOUS);
+        let Response::Operated(Outcome::ProducerOpened { producer, .. }) = self.request_as(actor, open) else {
+            panic!("no producer")
+        };
         producer
     }
 
@@ -103,12 +109,8 @@ impl Fixture {
     }
 
     fn subscribe_as(&mut self, actor: &Actor, client: &str, filter: &str) {
-        let (expected, change) = (
-            self.state.revision(actor.namespace, client).unwrap(),
-            ClientUpdate::SubscribeFilter(filter, WhenFull::Skip),
-        );
-        let update = Command::UpdateClient { request_id: 1, name: client, expected, writer: 1, change };
-        assert_eq!(self.request_as(actor, update), Response::Done);
+        let subscribe = samples::subscribe(self.new_id(), client, filter, WhenFull::Skip);
+        assert_eq!(self.request_as(actor, subscribe), Response::Operated(Outcome::Done));
     }
 
     fn login_error(&self, login: &Login) -> Option<AuthFailure> {
@@ -146,7 +148,7 @@ fn producer_and_inbox_epoch_do_not_exist_for_another_user() {
         outcomes(fixture.run_as(&eve, send(producer, 1, 0, "alice"), b"\0")),
         [Err(SendFailure::ProducerClosed)]
     );
-    fixture.request_as(&eve, Command::CloseProducer { request_id: 2, producer });
+    fixture.request_as(&eve, Operation::CloseProducer { producer }.command(2));
     fixture.send_as(&alice, producer, Target::Client("alice"), SendOptions::default());
     fixture.request_as(&alice, attach(3, "alice", 0, 10));
     fixture.run_as(&eve, ack(inbox, 1, 1, &[]), b"");
@@ -334,7 +336,10 @@ fn storage_quota_stops_a_run_at_the_same_message_as_single_sends() {
         fixture.run_as(&acme, Command::SendBatch { producer, sequence, confirmed, to, sizes: vec![1; 5] }, &[0; 5]);
     assert_eq!(outcomes(effects).pop(), Some(Ok(SendOutcome::Rejected(SendRejection::StorageQuota { limit }))));
     assert_eq!(fixture.pending(inbox).len(), 3);
-    assert!(matches!(fixture.request_as(&acme, register(2, "carol")), Response::Rejected(ErrorCode::QuotaExceeded(_))));
+    assert!(matches!(
+        fixture.request_as(&acme, register(fixture.new_id(), "carol")),
+        Response::Rejected(ErrorCode::QuotaExceeded(_))
+    ));
     fixture.register("carol");
     fixture.request_as(&acme, attach(3, "bob", 0, 10));
     fixture.run_as(&acme, ack(inbox, 1, 3, &[]), b"");
@@ -351,8 +356,11 @@ fn deleted_namespace_leaves_nothing_and_takes_no_late_command() {
     let (_, producer) = (fixture.register_as(&acme, "bob"), fixture.open_as(&acme));
     let delete = || AccessChange::DeleteNamespace { namespace: name("acme") };
     assert!(matches!(fixture.change(DEFAULT, delete()), Err(ErrorCode::InUse { .. })));
-    fixture.request_as(&acme, Command::Deregister { request_id: 2, name: "bob", registration: None });
+    fixture.request_as(&acme, samples::deregister(fixture.new_id(), "bob", None));
     fixture.change(DEFAULT, delete()).unwrap();
     assert_eq!((fixture.state.producer(producer), fixture.state.token_user(hash(1).id())), (None, None));
-    assert!(matches!(fixture.request_as(&acme, register(3, "bob")), Response::Rejected(ErrorCode::NotFound { .. })));
+    assert!(matches!(
+        fixture.request_as(&acme, register(fixture.new_id(), "bob")),
+        Response::Rejected(ErrorCode::NotFound { .. })
+    ));
 }

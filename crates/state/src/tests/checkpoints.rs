@@ -1,3 +1,6 @@
+use restante_proto::Time;
+use restante_proto::operation::{MembershipChange, Operation, Outcome};
+use restante_proto::samples;
 use std::collections::BTreeMap;
 
 use super::super::records::{self, Kind};
@@ -27,14 +30,38 @@ fn with_three_messages() -> (Fixture, ProducerId, RegistrationId) {
 fn checkpoint_round_trips() {
     let (mut fixture, producer, b) = with_three_messages();
     fixture.run(&[(ack(b, 1, 0, &[(2, 3)]), b"")]);
-    fixture.request(Command::AddServer { request_id: 1 << 90, server: "s", address: "x:1" });
-    fixture.request(Command::AddServer { request_id: 1 << 91, server: "t", address: "x:2" });
-    fixture.request(Command::RemoveServer { request_id: 1 << 92, server: "t" });
+    fixture.request(
+        Operation::Membership(MembershipChange::AddServer {
+            server: "s".parse().expect("a name"),
+            address: "x:1".into(),
+        })
+        .command(1 << 90),
+    );
+    fixture.request(
+        Operation::Membership(MembershipChange::AddServer {
+            server: "t".parse().expect("a name"),
+            address: "x:2".into(),
+        })
+        .command(1 << 91),
+    );
+    fixture.request(
+        Operation::Membership(MembershipChange::RemoveServer { server: "t".parse().expect("a name"), force: false })
+            .command(1 << 92),
+    );
     fixture.request(Command::Join { server: "s", address: "x:1", disk: 1 << 100 });
-    fixture.request(Command::AddServer { request_id: 1 << 93, server: "u", address: "x:3" });
+    fixture.request(
+        Operation::Membership(MembershipChange::AddServer {
+            server: "u".parse().expect("a name"),
+            address: "x:3".into(),
+        })
+        .command(1 << 93),
+    );
     assert_eq!(
-        fixture.request(Command::SetDrained { request_id: 1 << 94, server: "s", drained: true }),
-        Response::ServerDrained
+        fixture.request(
+            Operation::Membership(MembershipChange::SetDrained { server: "s".parse().expect("a name"), drained: true })
+                .command(1 << 94)
+        ),
+        Response::Operated(Outcome::Done)
     );
     let before = (fixture.state.applied(), fixture.state.consumer(b), fixture.state.producer(producer));
     fixture.restart();
@@ -118,9 +145,9 @@ fn short_lived_objects_are_never_written() {
     let short = fixture.open(9, "a");
     fixture.send(short, 1, "b", b"body");
     fixture.run(&[(ack(b, 1, 0, &[(4, 5)]), b"")]);
-    fixture.request(Command::CloseProducer { request_id: 1, producer: short });
+    fixture.request(Operation::CloseProducer { producer: short }.command(1));
     let gone = fixture.register("c");
-    fixture.request(Command::Deregister { request_id: 1, name: "c", registration: Some(gone) });
+    fixture.request(samples::deregister(1, "c", Some(gone)));
     let changes = fixture.flush();
     for kind in [Kind::Run, Kind::Span, Kind::Contents, Kind::Registration] {
         assert_eq!(of_kind(&changes, kind), 0, "{kind:?}");
@@ -145,8 +172,8 @@ fn failed_flush_is_repaired_by_the_next() {
         }
         fixture.state.changes_lost();
         fixture.run(&[(ack(b, 1, 2, &[(5, 5)]), b"")]);
-        fixture.request(Command::CloseProducer { request_id: 1, producer: short });
-        fixture.request(Command::Deregister { request_id: 1, name: "c", registration: None });
+        fixture.request(Operation::CloseProducer { producer: short }.command(1));
+        fixture.request(samples::deregister(fixture.new_id(), "c", None));
         fixture.restart();
     }
 }

@@ -3,9 +3,10 @@
 use restante_proto::client::PresenceChange;
 use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
 use restante_proto::internal::{internal_request_id, reply_name};
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::permission::Grants;
-use restante_proto::sharing::{ClientUpdate, DeliveryOutcome, InboxSettings, Overflow, SendOptions, Target, WhenFull};
-use restante_proto::{ErrorCode, Name, NamespaceId, Timestamp, limits};
+use restante_proto::sharing::{DeliveryOutcome, InboxSettings, Overflow, SendOptions, Target, WhenFull};
+use restante_proto::{ErrorCode, Name, NamespaceId, Time, Timestamp, limits, samples};
 
 use super::*;
 
@@ -51,11 +52,6 @@ enum End {
 }
 
 impl Fixture {
-    fn update(&mut self, name: &str, change: ClientUpdate<'_>) -> Response {
-        let expected = self.state.subscriptions(NamespaceId::DEFAULT, name).map_or(0, |(revision, ..)| revision);
-        self.request(Command::UpdateClient { request_id: expected.into(), name, expected, writer: 1, change })
-    }
-
     fn advance_to(&mut self, time: u64) {
         self.time = time;
         self.entry(&[]);
@@ -122,17 +118,16 @@ fn receipts_and_retention_hold_for_every_route_start_interruption_and_end() {
 fn check_combination(route: Route, start: Start, interruption: Interruption, end: End) {
     let case = format!("{route:?}, {start:?}, {interruption:?}, {end:?}");
     let mut fixture = Fixture::default();
-    fixture.run(&[(Command::SetQuotas(Quotas { inbox_messages: INBOX_MESSAGES, ..Quotas::default() }), b"")]);
+    fixture.run(&[(samples::set_quotas(1000, Quotas { inbox_messages: INBOX_MESSAGES, ..Quotas::default() }), b"")]);
     let [a, b, reply_inbox] = ["a", "b", REPLY_INBOX].map(|name| fixture.register(name));
-    fixture.request(Command::CreateTopic { request_id: 1, topic: "x.y" });
+    fixture.request(samples::create_topic(1, "x.y"));
     let settings = InboxSettings { overflow: Overflow::DropOldest, retain_messages: 9, ..InboxSettings::default() };
-    fixture.update("b", ClientUpdate::SetInbox(settings));
-    let subscription = if route == Route::Filter {
-        ClientUpdate::SubscribeFilter("x.*", WhenFull::Skip)
-    } else {
-        ClientUpdate::Subscribe("x.y", WhenFull::Skip)
-    };
-    assert_eq!(fixture.update("b", subscription), Response::Done);
+    fixture.request(samples::set_inbox(fixture.new_id(), "b", settings));
+    let filter = if route == Route::Filter { "x.*" } else { "x.y" };
+    assert_eq!(
+        fixture.request(samples::subscribe(fixture.new_id(), "b", filter, WhenFull::Skip)),
+        Response::Operated(Outcome::Done)
+    );
     fixture.take_over("b");
 
     let producer = fixture.open(internal_request_id(1), "a");
@@ -183,12 +178,12 @@ fn check_combination(route: Route, start: Start, interruption: Interruption, end
             expected.dropped = 1;
         }
         End::Deregistration => {
-            fixture.request(Command::Deregister { request_id: 1, name: "b", registration: Some(b) });
+            fixture.request(samples::deregister(1, "b", Some(b)));
             expected.ended = 1;
         }
     }
     fixture.advance_to(150);
-    fixture.request(Command::CloseProducer { request_id: 1, producer });
+    fixture.request(Operation::CloseProducer { producer }.command(1));
     let outcomes: Vec<_> = fixture.pending(a).iter().map(|message| Some(message.receipt?.outcome)).collect();
     assert_eq!(outcomes, [Some(expected)], "{case}: one delivery receipt");
     fixture.advance_to(20_000);
@@ -202,7 +197,7 @@ fn message_that_is_stored_or_due_after_its_deadline_expires() {
     let a = fixture.register("a");
     let producer = fixture.open(1, "a");
     fixture.time = 100;
-    assert_eq!(fixture.request(Command::ReadClock { request_id: 1 }), Response::Clock(Time(100)));
+    assert_eq!(fixture.request(Operation::ReadClock.command(1)), Response::Operated(Outcome::Clock(Time(100))));
     for (sequence, deadline, delay_ms) in [(1, 110, 20), (2, 90, 0)] {
         let options = SendOptions { ttl_ms: 9000, delay_ms, deadline: Some(Time(deadline)), ..SendOptions::default() };
         let (sequence, confirmed, to) = (Sequence(sequence), Sequence(0), Target::Client("a"));
@@ -218,7 +213,8 @@ fn message_that_is_stored_or_due_after_its_deadline_expires() {
 #[test]
 fn internal_objects_are_not_listed_counted_or_charged_to_quotas() {
     let mut fixture = Fixture::default();
-    fixture.run(&[(Command::SetQuotas(Quotas { clients: 2, producers_per_client: 1, ..Quotas::default() }), b"")]);
+    fixture
+        .run(&[(samples::set_quotas(1001, Quotas { clients: 2, producers_per_client: 1, ..Quotas::default() }), b"")]);
     fixture.register("a");
     assert_eq!(fixture.presence_of(register(1, REPLY_INBOX)), []);
     assert_eq!(fixture.presence_of(attach(1, REPLY_INBOX, 0, 9)), []);
@@ -243,9 +239,9 @@ fn internal_objects_are_not_listed_counted_or_charged_to_quotas() {
         (None, None)
     );
     let unknown = Response::Rejected(ErrorCode::NotRegistered);
-    assert_eq!(fixture.update(REPLY_INBOX, ClientUpdate::SubscribeFilter(">", WhenFull::Skip)), unknown);
-    assert_eq!(fixture.request(Command::OpenProducer { request_id: 1, name: REPLY_INBOX }), unknown);
-    assert_eq!(fixture.presence_of(Command::Deregister { request_id: 1, name: REPLY_INBOX, registration: None }), []);
+    assert_eq!(fixture.request(samples::subscribe(fixture.new_id(), REPLY_INBOX, ">", WhenFull::Skip)), unknown);
+    assert_eq!(fixture.request(samples::open_producer(1, REPLY_INBOX)), unknown);
+    assert_eq!(fixture.presence_of(samples::deregister(1, REPLY_INBOX, None)), []);
 }
 
 #[test]
@@ -257,7 +253,7 @@ fn reply_inboxes_are_limited_per_requester() {
     let rejected = Response::Rejected(ErrorCode::TooManyRequesters { limit });
     assert_eq!(fixture.request(register(1, &name("a", limit))), rejected);
     fixture.register(&name("b", 0));
-    fixture.request(Command::Deregister { request_id: 1, name: &name("a", 0), registration: None });
+    fixture.request(samples::deregister(1, &name("a", 0), None));
     fixture.register(&name("a", limit));
 }
 

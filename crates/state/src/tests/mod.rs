@@ -3,6 +3,7 @@
 mod access;
 mod checkpoints;
 mod features;
+mod requests;
 mod rules;
 mod runs;
 mod sessionless;
@@ -16,7 +17,8 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::Delivery;
 use restante_proto::command::Command;
 use restante_proto::consumer::Attach;
-use restante_proto::{Epoch, Id, Offset, Origin, ProducerId, RegistrationId, RequestId, Sequence};
+use restante_proto::operation::Outcome;
+use restante_proto::{Epoch, Id, Offset, Origin, ProducerId, RegistrationId, RequestId, Sequence, Time, samples};
 
 const ORIGIN: Origin = Origin { replica_id: 1, boot: 1 };
 
@@ -94,16 +96,21 @@ impl Fixture {
         answer
     }
 
+    /// A request id that no earlier entry has used.
+    fn new_id(&self) -> RequestId {
+        RequestId::from(self.state.applied() + 1) << 32
+    }
+
     fn register(&mut self, name: &str) -> RegistrationId {
-        match self.request(register(1, name)) {
-            Response::Registered { registration } => registration,
+        match self.request(register(self.new_id(), name)) {
+            Response::Operated(Outcome::Registered { registration }) => registration,
             other => panic!("{other:?}"),
         }
     }
 
     fn open(&mut self, request_id: RequestId, name: &str) -> ProducerId {
-        match self.request(Command::OpenProducer { request_id, name }) {
-            Response::ProducerOpened { producer, .. } => producer,
+        match self.request(samples::open_producer(request_id, name)) {
+            Response::Operated(Outcome::ProducerOpened { producer, .. }) => producer,
             other => panic!("{other:?}"),
         }
     }
@@ -124,13 +131,20 @@ impl Fixture {
 
 fn batch(origin: Origin, sequence: u64, frames: Bytes, commands: u32) -> Batch {
     Batch {
-        header: BatchHeader { scope: Default::default(), origin, sequence, bytes: frames.len() as u32, commands },
+        header: BatchHeader {
+            scope: Default::default(),
+            origin,
+            sequence,
+            bytes: frames.len() as u32,
+            commands,
+            formed_at: Some(Time(u64::MAX)),
+        },
         frames,
     }
 }
 
 fn register(request_id: RequestId, name: &str) -> Command<'_> {
-    Command::Register { request_id, name, server: "first" }
+    samples::register(request_id, name, "first")
 }
 
 fn send(producer: ProducerId, sequence: u64, confirmed: u64, to: &str) -> Command<'_> {

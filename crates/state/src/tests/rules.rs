@@ -2,9 +2,10 @@ use super::*;
 use crate::Principal;
 use restante_proto::client::SendFailure;
 use restante_proto::consumer::{Attach, Attached, Link};
+use restante_proto::operation::{MembershipChange, Operation, Outcome};
 use restante_proto::permission::Grants;
-use restante_proto::sharing::{ClientUpdate, SendOptions, Target, WhenFull};
-use restante_proto::{ErrorCode, Name, NamespaceId, SendOutcome, SendRejection};
+use restante_proto::sharing::{SendOptions, Target, WhenFull};
+use restante_proto::{ErrorCode, Name, NamespaceId, SendOutcome, SendRejection, Time, samples};
 
 fn sent(producer: ProducerId, sequence: u64, result: Result<SendOutcome, SendFailure>) -> Effect<'static> {
     Effect::Sent {
@@ -38,15 +39,14 @@ fn two_clients() -> (Fixture, ProducerId, RegistrationId) {
 #[test]
 fn register_is_idempotent_and_names_are_unique() {
     let mut fixture = Fixture::default();
-    let first = fixture.register("a");
+    let (id, first) = (fixture.new_id(), fixture.register("a"));
     assert_eq!(first, Id::at(1, 0));
-    assert_eq!(fixture.request(register(1, "a")), Response::Registered { registration: first });
+    assert_eq!(fixture.request(register(id, "a")), Response::Operated(Outcome::Registered { registration: first }));
     assert_eq!(
         fixture.request(register(2, "a")),
         Response::Rejected(ErrorCode::AlreadyRegistered { registration: first })
     );
-    assert!(matches!(fixture.request(register(2, "a\tb")), Response::Rejected(ErrorCode::Malformed(_))));
-    let bad_server = Command::Register { request_id: 2, name: "b", server: "" };
+    let bad_server = samples::register(3, "b", "a b");
     assert!(matches!(fixture.request(bad_server), Response::Rejected(ErrorCode::Malformed(_))));
     assert_eq!(fixture.state.totals().clients, 1);
 }
@@ -54,54 +54,51 @@ fn register_is_idempotent_and_names_are_unique() {
 #[test]
 fn no_more_clients_than_the_quota() {
     let mut fixture = Fixture::default();
-    fixture.run(&[(Command::SetQuotas(Quotas { clients: 1, ..Quotas::default() }), b"")]);
-    let a = fixture.register("a");
+    fixture.run(&[(samples::set_quotas(1000, Quotas { clients: 1, ..Quotas::default() }), b"")]);
+    let (id, a) = (fixture.new_id(), fixture.register("a"));
     assert_eq!(fixture.request(register(1, "b")), Response::Rejected(ErrorCode::TooManyClients { quota: 1 }));
-    assert_eq!(fixture.request(register(1, "a")), Response::Registered { registration: a }, "a retry needs no quota");
+    assert_eq!(
+        fixture.request(register(id, "a")),
+        Response::Operated(Outcome::Registered { registration: a }),
+        "a retry needs no quota"
+    );
 }
 
 #[test]
 fn no_more_producers_than_the_quota() {
     let mut fixture = Fixture::default();
-    fixture.run(&[(Command::SetQuotas(Quotas { producers_per_client: 2, ..Quotas::default() }), b"")]);
+    fixture.run(&[(samples::set_quotas(1001, Quotas { producers_per_client: 2, ..Quotas::default() }), b"")]);
     fixture.register("a");
     fixture.register("b");
     let [first, _] = [1, 2].map(|request_id| fixture.open(request_id, "a"));
-    let third = fixture.request(Command::OpenProducer { request_id: 3, name: "a" });
+    let third = fixture.request(samples::open_producer(3, "a"));
     assert_eq!(third, Response::Rejected(ErrorCode::TooManyProducers { quota: 2 }));
     assert_eq!(fixture.open(1, "a"), first, "a retry needs no quota");
     fixture.open(3, "b");
-    fixture.request(Command::CloseProducer { request_id: 4, producer: first });
+    fixture.request(Operation::CloseProducer { producer: first }.command(4));
     fixture.open(3, "a");
 }
 
 #[test]
 fn subscriptions_per_client_are_limited() {
-    /// An update for `b` that follows `others` earlier updates.
-    fn update(b: RegistrationId, others: u64, change: ClientUpdate<'_>) -> Command<'_> {
-        Command::UpdateClient {
-            request_id: RequestId::from(others + 1),
-            name: "b",
-            expected: b.0 + others,
-            writer: 1,
-            change,
-        }
-    }
-    let (mut fixture, _, b) = two_clients();
+    let (mut fixture, ..) = two_clients();
     let max = restante_proto::limits::SUBSCRIPTIONS_MAX as u64;
-    assert_eq!(fixture.request(Command::CreateTopic { request_id: 1, topic: "news" }), Response::Done);
+    assert_eq!(fixture.request(samples::create_topic(1, "news")), Response::Operated(Outcome::Done));
     let filters: Vec<String> = (0..max).map(|n| format!("p{n}.>")).collect();
-    for (others, filter) in (0..).zip(&filters) {
+    for filter in &filters {
         assert_eq!(
-            fixture.request(update(b, others, ClientUpdate::SubscribeFilter(filter, WhenFull::Skip))),
-            Response::Done
+            fixture.request(samples::subscribe(fixture.new_id(), "b", filter, WhenFull::Skip)),
+            Response::Operated(Outcome::Done)
         );
     }
     let too_many = Response::Rejected(ErrorCode::TooManySubscriptions { limit: max });
-    assert_eq!(fixture.request(update(b, max, ClientUpdate::Subscribe("news", WhenFull::Skip))), too_many);
-    assert_eq!(fixture.request(update(b, max + 1, ClientUpdate::SubscribeFilter("news", WhenFull::Skip))), too_many);
-    assert_eq!(fixture.request(update(b, max + 2, ClientUpdate::UnsubscribeFilter("p0.>"))), Response::Done);
-    assert_eq!(fixture.request(update(b, max + 3, ClientUpdate::Subscribe("news", WhenFull::Skip))), Response::Done);
+    assert_eq!(fixture.request(samples::subscribe(fixture.new_id(), "b", "news", WhenFull::Skip)), too_many);
+    assert_eq!(fixture.request(samples::subscribe(fixture.new_id(), "b", "news.*", WhenFull::Skip)), too_many);
+    assert_eq!(fixture.request(samples::unsubscribe(fixture.new_id(), "b", "p0.>")), Response::Operated(Outcome::Done));
+    assert_eq!(
+        fixture.request(samples::subscribe(fixture.new_id(), "b", "news", WhenFull::Skip)),
+        Response::Operated(Outcome::Done)
+    );
 }
 
 #[test]
@@ -130,12 +127,12 @@ fn deregistering_ends_everything_and_frees_the_name() {
     let of_b = [fixture.open(9, "b"), fixture.open(1, "b")];
     fixture.send(producer, 1, "b", b"x");
     fixture.run(&[(attach(3, "b", 0, 1), b"")]);
-    let effects = fixture.run(&[(Command::Deregister { request_id: 4, name: "b", registration: None }, b"")]);
+    let effects = fixture.run(&[(samples::deregister(4, "b", None), b"")]);
     let answer = Effect::Responded {
         principal: Principal::default(),
         origin: ORIGIN,
         request_id: 4,
-        response: Response::Deregistered,
+        response: Response::Operated(Outcome::Done),
     };
     let closed = of_b.map(|producer| Effect::ProducerClosed { principal: Principal::default(), producer });
     let fenced = Effect::Fenced { registration: b, epoch: Epoch(1), by: None };
@@ -146,19 +143,19 @@ fn deregistering_ends_everything_and_frees_the_name() {
 
     // An inbox that never had a consumer is fenced too, because a peek may be waiting on it.
     let c = fixture.register("c");
-    let effects = fixture.run(&[(Command::Deregister { request_id: 5, name: "c", registration: None }, b"")]);
+    let effects = fixture.run(&[(samples::deregister(5, "c", None), b"")]);
     assert_eq!(effects[0], Effect::Fenced { registration: c, epoch: Epoch(0), by: None });
 
     // A retry by registration succeeds; a retry by name finds no client.
-    let by_id = Command::Deregister { request_id: 4, name: "b", registration: Some(b) };
-    assert_eq!(fixture.request(by_id.clone()), Response::Deregistered);
-    let by_name = Command::Deregister { request_id: 4, name: "b", registration: None };
+    let by_id = samples::deregister(4, "b", Some(b));
+    assert_eq!(fixture.request(by_id.clone()), Response::Operated(Outcome::Done));
+    let by_name = samples::deregister(6, "b", None);
     assert_eq!(fixture.request(by_name), Response::Rejected(ErrorCode::NotRegistered));
     let again = fixture.register("b");
     assert_ne!(again, b);
-    assert_eq!(fixture.request(by_id), Response::Deregistered, "and the new registration stays");
+    assert_eq!(fixture.request(by_id), Response::Operated(Outcome::Done), "and the new registration stays");
     assert_eq!(fixture.state.registration(NamespaceId::DEFAULT, "b").map(|r| r.registration), Some(again));
-    let other = Command::Deregister { request_id: 4, name: "a", registration: Some(again) };
+    let other = samples::deregister(4, "a", Some(again));
     assert!(matches!(fixture.request(other), Response::Rejected(ErrorCode::Malformed(_))));
 }
 
@@ -192,10 +189,10 @@ fn resend_with_other_payload_or_recipient_is_a_mismatch() {
 fn rejected_send_consumes_its_sequence() {
     let (mut fixture, producer, b) = two_clients();
     fixture.run(&[(
-        Command::SetQuotas(Quotas {
-            inbox_bytes: restante_proto::limits::MESSAGE_OVERHEAD_BYTES + 3,
-            ..Quotas::default()
-        }),
+        samples::set_quotas(
+            1002,
+            Quotas { inbox_bytes: restante_proto::limits::MESSAGE_OVERHEAD_BYTES + 3, ..Quotas::default() },
+        ),
         b"",
     )]);
     let none = rejected(SendRejection::NoSuchClient);
@@ -204,7 +201,7 @@ fn rejected_send_consumes_its_sequence() {
     assert_eq!(fixture.send(producer, 2, "not a name", b"x"), [sent(producer, 2, none.clone())]);
     assert_eq!(fixture.send(producer, 3, "b", b"1234"), [sent(producer, 3, full.clone())]);
     fixture.register("unknown");
-    fixture.run(&[(Command::SetQuotas(Quotas::default()), b"")]);
+    fixture.run(&[(samples::set_quotas(1003, Quotas::default()), b"")]);
     assert_eq!(fixture.send(producer, 1, "unknown", b"x"), [sent(producer, 1, none)], "the first outcome stands");
     assert_eq!(fixture.send(producer, 3, "b", b"1234"), [sent(producer, 3, full)]);
     assert_eq!(fixture.send(producer, 4, "b", b"1234")[0], sent(producer, 4, accepted(1)));
@@ -214,7 +211,7 @@ fn rejected_send_consumes_its_sequence() {
 #[test]
 fn an_inbox_takes_as_many_messages_as_its_quota() {
     let (mut fixture, producer, b) = two_clients();
-    fixture.run(&[(Command::SetQuotas(Quotas { inbox_messages: 1, ..Quotas::default() }), b"")]);
+    fixture.run(&[(samples::set_quotas(1004, Quotas { inbox_messages: 1, ..Quotas::default() }), b"")]);
     fixture.send(producer, 1, "b", b"x");
     assert_eq!(fixture.send(producer, 2, "b", b"x"), [sent(producer, 2, rejected(SendRejection::InboxFull))]);
     fixture.run(&[(attach(1, "b", 0, 1), b""), (ack(b, 1, 1, &[]), b"")]);
@@ -225,8 +222,8 @@ fn an_inbox_takes_as_many_messages_as_its_quota() {
 fn each_message_counts_an_overhead_against_the_byte_limit() {
     let (mut fixture, producer, _) = two_clients();
     let max_bytes = 2 * restante_proto::limits::MESSAGE_OVERHEAD_BYTES + 3;
-    let quota = restante_proto::InboxQuota { max_bytes, max_messages: None };
-    assert_eq!(fixture.request(Command::SetInboxQuota { request_id: 9, quota }), Response::Done);
+    let quotas = Quotas { inbox_bytes: max_bytes, ..Quotas::default() };
+    assert_eq!(fixture.request(samples::set_quotas(9, quotas)), Response::Operated(Outcome::Done));
     let full = rejected(SendRejection::InboxFull);
     fixture.send(producer, 1, "b", b"x");
     assert_eq!(fixture.send(producer, 2, "b", b"xyz"), [sent(producer, 2, full.clone())]);
@@ -237,7 +234,7 @@ fn each_message_counts_an_overhead_against_the_byte_limit() {
 #[test]
 fn in_flight_limit_consumes_no_sequence() {
     let (mut fixture, producer, _) = two_clients();
-    fixture.run(&[(Command::SetQuotas(Quotas { producer_max_in_flight: 1, ..Quotas::default() }), b"")]);
+    fixture.run(&[(samples::set_quotas(1005, Quotas { producer_max_in_flight: 1, ..Quotas::default() }), b"")]);
     fixture.send(producer, 1, "b", b"x");
     assert_eq!(
         fixture.send(producer, 2, "b", b"x"),
@@ -256,21 +253,21 @@ fn in_flight_limit_consumes_no_sequence() {
 #[test]
 fn open_producer_is_idempotent_and_close_is_final() {
     let (mut fixture, producer, _) = two_clients();
-    fixture.run(&[(Command::SetQuotas(Quotas { producers_per_client: 2, ..Quotas::default() }), b"")]);
+    fixture.run(&[(samples::set_quotas(1006, Quotas { producers_per_client: 2, ..Quotas::default() }), b"")]);
     assert_eq!(fixture.open(5, "a"), producer);
     fixture.open(6, "a");
-    let third = Command::OpenProducer { request_id: 7, name: "a" };
+    let third = samples::open_producer(7, "a");
     assert_eq!(fixture.request(third.clone()), Response::Rejected(ErrorCode::TooManyProducers { quota: 2 }));
     assert_ne!(fixture.open(5, "b"), producer, "request ids are scoped to a client");
-    let close = Command::CloseProducer { request_id: 8, producer };
+    let close = Operation::CloseProducer { producer }.command(8);
     assert_eq!(
         fixture.run(&[(close.clone(), b"")])[0],
         Effect::ProducerClosed { principal: Principal::default(), producer }
     );
-    assert_eq!(fixture.request(close), Response::ProducerClosed);
+    assert_eq!(fixture.request(close), Response::Operated(Outcome::Done));
     assert_eq!(fixture.send(producer, 1, "b", b"x"), [sent(producer, 1, Err(SendFailure::ProducerClosed))]);
     assert_ne!(fixture.open(5, "a"), producer);
-    let unknown_client = Command::OpenProducer { request_id: 7, name: "unknown" };
+    let unknown_client = samples::open_producer(7, "unknown");
     assert_eq!(fixture.request(unknown_client), Response::Rejected(ErrorCode::NotRegistered));
 }
 
@@ -339,7 +336,7 @@ fn a_consumer_resumes_in_its_own_registration_only() {
     fixture.request(attach(1, "b", 0, 9));
     let attached = |registration, epoch| Response::Attached(Attached::exclusive(registration, epoch, 0, Offset(0)));
     assert_eq!(fixture.request(resume(1, 1, b)), attached(b, Epoch(1)));
-    fixture.request(Command::Deregister { request_id: 3, name: "b", registration: None });
+    fixture.request(samples::deregister(3, "b", None));
     assert_eq!(fixture.request(resume(6, 2, b)), Response::Rejected(ErrorCode::NotRegistered));
     let next = fixture.register("b");
     assert_eq!(fixture.request(resume(6, 2, b)), Response::Rejected(ErrorCode::RegistrationEnded));
@@ -413,7 +410,7 @@ fn detach_sets_the_redelivery_mark() {
 fn only_idle_producers_expire() {
     let (mut fixture, producer, _) = two_clients();
     let quiet = fixture.open(6, "a");
-    fixture.run(&[(Command::SetQuotas(Quotas { producer_idle_ms: 100, ..Quotas::default() }), b"")]);
+    fixture.run(&[(samples::set_quotas(1007, Quotas { producer_idle_ms: 100, ..Quotas::default() }), b"")]);
     fixture.time = 60;
     fixture.send(producer, 1, "b", b"x");
     assert_eq!(fixture.state.next_due(), Some(Time(100)));
@@ -433,16 +430,15 @@ fn only_idle_producers_expire() {
         fixture.run(&[(Command::Tick, b"")]),
         [Effect::ProducerClosed { principal: Principal::default(), producer }]
     );
-    assert_eq!(fixture.state.next_due(), None);
+    assert_eq!(fixture.state.next_due(), Some(Time(restante_proto::limits::REQUEST_WINDOW_MS)));
 }
 
 #[test]
 fn one_tick_does_bounded_work() {
     let mut fixture = Fixture::default();
     fixture.register("a");
-    fixture.run(&[(Command::SetQuotas(Quotas { producers_per_client: 9999, ..Quotas::default() }), b"")]);
-    let opens: Vec<_> =
-        (0..1500).map(|request_id| (Command::OpenProducer { request_id, name: "a" }, &b""[..])).collect();
+    fixture.run(&[(samples::set_quotas(1008, Quotas { producers_per_client: 9999, ..Quotas::default() }), b"")]);
+    let opens: Vec<_> = (0..1500).map(|request_id| (samples::open_producer(request_id, "a"), &b""[..])).collect();
     fixture.run(&opens);
     fixture.time = u64::MAX;
     assert_eq!(fixture.run(&[(Command::Tick, b"")]).len(), 1024);
@@ -457,8 +453,8 @@ fn malformed_commands_are_skipped_and_counted() {
     register(1, "a").put(&mut frames, b"");
     let good = frames.clone();
     Command::Tick.put(&mut frames, b"trailing bytes");
-    register(1, "c").put(&mut frames, b"trailing bytes");
-    register(1, "b").put(&mut frames, b"");
+    register(2, "c").put(&mut frames, b"trailing bytes");
+    register(3, "b").put(&mut frames, b"");
     frames.extend_from_slice(&[0, 0, 0, 0]); // empty frame: the rest of the batch is skipped
     frames.extend_from_slice(&good);
     let effects = fixture.run_frames(frames.freeze(), 6);
@@ -476,7 +472,7 @@ fn ids_count_over_the_batches_of_an_entry() {
     let mut fixture = Fixture::default();
     let frames = |names: &[&str]| {
         let mut frames = BytesMut::new();
-        names.iter().for_each(|name| register(1, name).put(&mut frames, b""));
+        names.iter().for_each(|name| register(name.as_bytes()[0].into(), name).put(&mut frames, b""));
         frames.freeze()
     };
     let other = Origin { replica_id: 2, boot: 1 };
@@ -554,20 +550,24 @@ fn announcing_a_new_address_keeps_the_replica_id() {
 fn servers_are_added_and_removed_by_commands() {
     let mut fixture = Fixture::default();
     fixture.state.bootstrap([(1, Name::new("a").expect("a name"), "a:1".to_owned())].into_iter(), None);
-    let add = |request_id, server, address| Command::AddServer { request_id, server, address };
-    assert_eq!(
-        fixture.request(Command::RemoveServer { request_id: 20, server: "a" }),
-        Response::Rejected(ErrorCode::LastServer)
-    );
-    assert_eq!(fixture.request(add(21, "b", "b:1")), Response::ServerAdded);
+    let remove = |request_id, server| {
+        let server = Name::new(server).expect("a name");
+        Operation::Membership(MembershipChange::RemoveServer { server, force: false }).command(request_id)
+    };
+    let add = |request_id, server: &str, address: &str| {
+        Operation::Membership(MembershipChange::AddServer {
+            server: server.parse().expect("a name"),
+            address: address.into(),
+        })
+        .command(request_id)
+    };
+    assert_eq!(fixture.request(remove(20, "a")), Response::Rejected(ErrorCode::LastServer));
+    assert_eq!(fixture.request(add(21, "b", "b:1")), Response::Operated(Outcome::Done));
     assert!(matches!(fixture.request(add(22, "c", "")), Response::Rejected(ErrorCode::Malformed(_))));
     assert!(matches!(fixture.request(add(23, "c d", "c:1")), Response::Rejected(ErrorCode::Malformed(_))));
-    assert_eq!(
-        fixture.request(Command::RemoveServer { request_id: 24, server: "c" }),
-        Response::Rejected(ErrorCode::NoSuchServer)
-    );
+    assert_eq!(fixture.request(remove(24, "c")), Response::Rejected(ErrorCode::NoSuchServer));
     fixture.request(Command::Join { server: "b", address: "b:1", disk: 7 });
-    assert_eq!(fixture.request(Command::RemoveServer { request_id: 25, server: "a" }), Response::ServerRemoved);
+    assert_eq!(fixture.request(remove(25, "a")), Response::Operated(Outcome::Done));
     assert_eq!(fixture.state.servers().map(|(name, _)| name.to_string()).collect::<Vec<_>>(), ["b"]);
     assert!(fixture.state.is_retired(1));
 }

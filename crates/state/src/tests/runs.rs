@@ -3,6 +3,7 @@
 use crate::Principal;
 use restante_proto::SendOutcome;
 use restante_proto::limits::{PREFETCH_MAX, RUN_MESSAGES_MAX};
+use restante_proto::samples;
 use restante_proto::sharing::Target;
 
 use super::*;
@@ -109,7 +110,7 @@ fn long_ack_continues_in_later_entries_and_spares_later_messages() {
 #[test]
 fn long_deregistration_continues_in_later_entries() {
     let (mut fixture, ..) = with_long_backlog();
-    fixture.request(Command::Deregister { request_id: 1, name: "b", registration: None });
+    fixture.request(samples::deregister(1, "b", None));
     assert_eq!((fixture.state.totals().backlog, fixture.state.totals().messages), (0, 5000));
     fixture.restart();
     assert_eq!(tick_until_idle(&mut fixture), 2);

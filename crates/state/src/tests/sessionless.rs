@@ -2,8 +2,9 @@
 
 use super::*;
 use restante_proto::consumer::{Attach, Attached, ConsumerSource, Link, Transport};
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::permission::Grants;
-use restante_proto::{ErrorCode, Name, NamespaceId};
+use restante_proto::{ErrorCode, Name, NamespaceId, Time, samples};
 
 fn attach_sessionless(request_id: RequestId, expected: u64, prefetch: u32) -> Command<'static> {
     Attach::new(request_id, "b", ConsumerSource::Inbox { registration: None }, Transport::Poll, prefetch)
@@ -105,15 +106,24 @@ fn sessionless_ack_requires_the_current_epoch() {
     fixture.request(Command::Detach { request_id: 3, consumer: b, epoch: Epoch(2), delivered: Some(2) });
     assert_eq!(fixture.request(ack_sessionless(b, 2, 3)), acked(b, 2, 3));
     // An ack for an ended registration is rejected even if the name is registered again.
-    fixture.request(Command::Deregister { request_id: 4, name: "b", registration: None });
-    assert!(matches!(fixture.request(register(5, "b")), Response::Registered { .. }));
+    fixture.request(samples::deregister(4, "b", None));
+    assert!(matches!(fixture.request(register(5, "b")), Response::Operated(Outcome::Registered { .. })));
     assert_eq!(fixture.request(ack_sessionless(b, 0, 4)), rejected(ErrorCode::RegistrationEnded));
 }
 
 #[test]
 fn assign_server_is_compare_and_set() {
     let (mut fixture, b) = with_backlog();
-    let set = |server, instead_of| Command::AssignServer { request_id: 9, name: "b", server, instead_of };
+    let mut request_id = 100;
+    let mut set = |server: &str, instead_of: Option<&str>| {
+        request_id += 1;
+        Operation::AssignServer {
+            name: "b".parse().expect("a name"),
+            server: server.parse().expect("a name"),
+            instead_of: instead_of.map(|server: &str| server.parse().expect("a name")),
+        }
+        .command(request_id)
+    };
     let server = |fixture: &Fixture| {
         fixture
             .state
@@ -121,15 +131,15 @@ fn assign_server_is_compare_and_set() {
             .map(|existing| existing.server.to_string())
             .unwrap_or_default()
     };
-    assert_eq!(fixture.request(set("two", None)), Response::ServerAssigned { registration: b });
+    assert_eq!(fixture.request(set("two", None)), Response::Operated(Outcome::Done));
     let moved = ErrorCode::ServerMismatch { server: Name::new("two").expect("a name") };
     assert_eq!(fixture.request(set("three", Some("first"))), Response::Rejected(moved));
     assert_eq!(
         fixture.request(set("two", Some("first"))),
-        Response::ServerAssigned { registration: b },
+        Response::Operated(Outcome::Done),
         "the client is already assigned there"
     );
-    assert_eq!(fixture.request(set("three", Some("two"))), Response::ServerAssigned { registration: b });
+    assert_eq!(fixture.request(set("three", Some("two"))), Response::Operated(Outcome::Done));
     // A connected consumer stays assigned to its session's server, so that it is found when that server fails.
     fixture.request(attach(1, "b", 0, 9));
     fixture.request(set("two", None));
@@ -144,7 +154,12 @@ fn assign_server_is_compare_and_set() {
         (server(&fixture).as_str(), fixture.state.consumer(b).map(|consumer| consumer.attached)),
         ("two", Some(false))
     );
-    let unknown_client = Command::AssignServer { request_id: 9, name: "unknown", server: "two", instead_of: None };
+    let unknown_client = Operation::AssignServer {
+        name: "unknown".parse().expect("a name"),
+        server: "two".parse().expect("a name"),
+        instead_of: None,
+    }
+    .command(9);
     assert_eq!(fixture.request(unknown_client), Response::Rejected(ErrorCode::NotRegistered));
 }
 

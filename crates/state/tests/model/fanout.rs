@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use restante_proto::limits::{IDEMPOTENCY_KEY_COST_BYTES, MESSAGE_OVERHEAD_BYTES};
+use restante_proto::limits::{REQUEST_RETRY_MS, REQUEST_WINDOW_MS};
 use restante_proto::sharing::{
     DeliveryOutcome, DeliveryReceipt, InboxSettings, Overflow, SendOptions, Target, Unreached, WhenFull, matches_filter,
 };
@@ -82,7 +83,7 @@ impl Model {
         let delayed = self.delayed.iter().map(|delayed| delayed.due);
         let elapsed = |due: Due| (i128::from(self.time) + due.left((self.time, self.utc))).max(0) as u64;
         let keys = self.keys.iter().map(|key| key.stored.saturating_add(self.quotas.idempotency_window_ms));
-        let silent = silent.chain(keys).chain(self.requests.values().copied());
+        let silent = silent.chain(keys).chain(self.requests.values().map(|(until, _)| *until));
         silent.chain(backlog.filter_map(|message| message.expires).chain(delayed).map(elapsed)).chain(retained).min()
     }
 
@@ -403,7 +404,9 @@ impl Model {
         }
         let window_ms = self.quotas.idempotency_window_ms;
         self.keys.retain(|key| key.stored.saturating_add(window_ms) > now.0);
-        self.requests.retain(|_, until| *until > now.0);
+        for (_, (until, _)) in self.requests.extract_if(.., |_, (until, _)| *until <= now.0) {
+            self.stale_before = self.stale_before.max(until - REQUEST_WINDOW_MS + REQUEST_RETRY_MS);
+        }
     }
 
     /// Replaces an inbox's settings.

@@ -154,8 +154,8 @@ fn operation(mix: Mix) -> impl Strategy<Value = Operation> {
         3 => (0usize..5, -2i64..2).prop_map(|(producer, up_to)| Operation::Collect { producer, up_to }),
         2 => (0u128..2, 0usize..4).prop_map(|(request_id, topic)| Operation::CreateTopic { request_id, topic }),
         1 => (0usize..4).prop_map(|topic| Operation::DeleteTopic { topic }),
-        5 => (0u128..4, name(), near(), 0usize..8, 0usize..5).prop_map(|(request_id, name, ahead, change, what)| {
-            Operation::UpdateClient { request_id: request_id + 1, name, ahead, change, what }
+        5 => (0u128..4, name(), 0usize..8, 0usize..5).prop_map(|(request_id, name, change, what)| {
+            Operation::UpdateClient { request_id: request_id + 1, name, change, what }
         }),
     ];
     let confirm = (0usize..5, near()).prop_map(|(producer, confirmed)| Operation::Confirm { producer, confirmed });

@@ -1,7 +1,7 @@
 //! A naive reference model of the state machine. It uses linear searches and discards as little as possible.
 //!
-//! It covers clients, inboxes, topics without retention, and servers: see [`Model::covers`]. Queues, retained topics and
-//! operations are checked by the tests in `../queues`.
+//! It covers clients, inboxes, topics without retention, and servers: see [`Model::covers`]. Queues and retained topics
+//! are checked by the tests in `../queues`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,13 @@ use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerSource, Link};
 use restante_proto::internal::is_reply_name;
 use restante_proto::limits;
-use restante_proto::sharing::{DeliveryOutcome, DeliveryReceipt, InboxSettings, SendOptions, Target, WhenFull};
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::sharing::{
+    Address, DeliveryOutcome, DeliveryReceipt, InboxSettings, SendOptions, Target, WhenFull,
+};
 use restante_proto::{
-    Epoch, Id, Name, Offset, Origin, ProducerId, Quotas, RegistrationId, RequestId, SendOutcome, SendRejection,
-    Sequence,
+    Epoch, ErrorCode, Id, Name, Offset, Origin, ProducerId, Quotas, RegistrationId, RequestId, SendOutcome,
+    SendRejection, Sequence, Time,
 };
 use restante_state::{BatchOutcome, Effect, Principal, Response};
 
@@ -39,7 +42,6 @@ pub struct Message {
 pub struct Client {
     pub id: RegistrationId,
     pub name: String,
-    pub request_id: RequestId,
     pub server: String,
     pub last_seen: u64,
     pub epoch: u64,
@@ -55,10 +57,6 @@ pub struct Client {
     /// Offsets that are flagged as redelivered. `possibly_seen` is added if another process attaches.
     pub redelivered: BTreeSet<u64>,
     pub possibly_seen: BTreeSet<u64>,
-    /// The revision of the client's configuration.
-    pub revision: u64,
-    /// The subject, revision and writer of each update. No history is long enough for the state to forget one.
-    pub updates: Vec<(String, u64, u64)>,
     pub filters: BTreeMap<String, WhenFull>,
     pub settings: InboxSettings,
     /// Retained messages, with their offsets and deadlines.
@@ -68,7 +66,6 @@ pub struct Client {
 #[derive(Debug, Clone)]
 pub struct Topic {
     pub name: String,
-    pub request_id: RequestId,
     pub subscribers: BTreeMap<RegistrationId, WhenFull>,
 }
 
@@ -96,16 +93,8 @@ pub struct Tracked {
 }
 
 impl Client {
-    pub fn new(id: RegistrationId, name: &str, request_id: RequestId, server: &str, time: u64) -> Self {
-        Self {
-            id,
-            name: name.to_owned(),
-            request_id,
-            server: server.to_owned(),
-            last_seen: time,
-            revision: id.0,
-            ..Self::default()
-        }
+    pub fn new(id: RegistrationId, name: &str, server: &str, time: u64) -> Self {
+        Self { id, name: name.to_owned(), server: server.to_owned(), last_seen: time, ..Self::default() }
     }
 
     pub fn backlog(&self) -> Vec<(u64, &Message)> {
@@ -217,8 +206,12 @@ pub struct Model {
     pub anonymous: Option<Client>,
     pub producers: Vec<Producer>,
     pub keys: Vec<Key>,
-    /// The request ids of changes to the inbox quota, and when each is forgotten.
-    pub requests: BTreeMap<RequestId, u64>,
+    /// When the result of each operation is forgotten, and that result.
+    pub requests: BTreeMap<RequestId, (u64, Result<Outcome, ErrorCode>)>,
+    /// The time up to which a forgotten request may have been retried.
+    pub stale_before: u64,
+    /// Whether the current batch is stale.
+    pub is_stale: bool,
     /// The messages that were published by `SendBatch`.
     pub published_in_runs: BTreeSet<Id>,
     pub topics: Vec<Topic>,
@@ -230,27 +223,38 @@ pub struct Model {
     pub servers: Vec<(String, String, Option<u64>)>,
     /// Names of removed servers.
     pub removed: BTreeSet<String>,
-    pub added_by: BTreeMap<String, RequestId>,
-    pub removed_by: BTreeMap<String, RequestId>,
     /// Names of drained servers.
     pub drained: BTreeSet<String>,
-    pub drained_by: BTreeMap<(String, bool), RequestId>,
     pub retired: BTreeSet<u64>,
 }
 
 impl Model {
     /// Whether [`Self::command`] takes this command. After one that it does not, the model no longer describes the state.
     pub fn covers(command: &Command<'_>) -> bool {
+        if let Command::Operate { operation, .. } = command {
+            return matches!(
+                operation,
+                Operation::Register { .. }
+                    | Operation::Deregister { .. }
+                    | Operation::AssignServer { .. }
+                    | Operation::SetInbox { .. }
+                    | Operation::OpenProducer { .. }
+                    | Operation::CloseProducer { .. }
+                    | Operation::CreateTopic { .. }
+                    | Operation::DeleteTopic { .. }
+                    | Operation::Subscribe { subscriber: Address::Inbox(_), .. }
+                    | Operation::Unsubscribe { subscriber: Address::Inbox(_), .. }
+                    | Operation::UpdateQuotas(_)
+                    | Operation::ReadClock
+                    | Operation::Membership(_)
+            );
+        }
         !matches!(
             command,
-            Command::Operate { .. }
-                | Command::Attach(Attach {
-                    source: ConsumerSource::Queue { .. }
-                        | ConsumerSource::Cursor { .. }
-                        | ConsumerSource::Session { .. },
-                    ..
-                })
-                | Command::Receive { .. }
+            Command::Attach(Attach {
+                source: ConsumerSource::Queue { .. } | ConsumerSource::Cursor { .. } | ConsumerSource::Session { .. },
+                ..
+            }) | Command::Receive { .. }
                 | Command::Settle { .. }
                 | Command::SendWithOptions { to: Target::AckAndSend(_), .. }
                 | Command::UpdateSession { .. }
@@ -262,7 +266,8 @@ impl Model {
         self.clients.iter().chain(&self.anonymous).find(|client| client.id == id)
     }
 
-    pub fn batch(&mut self, origin: Origin, sequence: u64) -> BatchOutcome {
+    pub fn batch(&mut self, origin: Origin, sequence: u64, formed_at: Option<Time>) -> BatchOutcome {
+        self.is_stale = formed_at < Some(Time(self.stale_before));
         let (boot, last) = self.boots.get(&origin.replica_id).copied().unwrap_or((origin.boot, 0));
         let last = if origin.boot > boot { 0 } else { last };
         if origin.boot < boot || sequence <= last {
@@ -404,7 +409,6 @@ impl Model {
                     client.server = servers[index].to_owned();
                 }
             }
-            Command::SetQuotas(quotas) => self.quotas = *quotas,
             // The leader checks the level before it proposes a command, so the model needs none.
             Command::DeclareFeatureLevel { .. } | Command::RaiseFeatureLevel { .. } => {}
             Command::Tick => {

@@ -5,8 +5,9 @@ use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
 use restante_proto::internal::{ANONYMOUS, internal_request_id};
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
-use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target, WhenFull};
-use restante_proto::{Epoch, Id, InboxQuota, Offset, Quotas, Sequence, Time, Timestamp};
+use restante_proto::operation::MembershipChange;
+use restante_proto::sharing::{InboxSettings, Overflow, SendOptions, Target, WhenFull};
+use restante_proto::{Epoch, Id, Name, Offset, Quotas, Sequence, Time, Timestamp, operation, samples};
 
 use super::model::Model;
 
@@ -115,7 +116,6 @@ pub enum Operation {
     UpdateClient {
         request_id: u128,
         name: usize,
-        ahead: i64,
         change: usize,
         what: usize,
     },
@@ -227,7 +227,7 @@ pub fn opening(quotas: Quotas) -> Step {
     operations.extend([0, 1, 2].map(|name| Operation::Register { request_id: 0, name, server: 3 }));
     operations.extend([0, 1].map(|name| Operation::Open { request_id: 0, name }));
     operations.push(Operation::CreateTopic { request_id: 0, topic: 1 });
-    operations.extend([0, 1].map(|name| Operation::UpdateClient { request_id: 9, name, ahead: 0, change: 0, what: 1 }));
+    operations.extend([0, 1].map(|name| Operation::UpdateClient { request_id: 9, name, change: 0, what: 1 }));
     operations.push(Operation::Attach {
         request_id: 0,
         name: 1,
@@ -274,6 +274,13 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
     let known = |registration: Id| model.clients.iter().find(|client| client.id == registration);
     let epoch_of = |registration: Id, ahead: i64| Epoch(plus(known(registration).map_or(0, |c| c.epoch), ahead));
     let ack_floor_of = |registration: Id| known(registration).map_or(0, |client| client.ack_floor());
+    // Some operations repeat the request id of the previous one.
+    let last_id = model.requests.keys().next_back().copied().unwrap_or(0);
+    let id = |choice: u128| last_id + u128::from(choice != 1 || model.time % 3 != 1);
+    // An operation cannot hold an invalid name, but it can hold one that no server may have.
+    let text = |index: usize| Some(NAMES[index]).filter(|name| Name::is_valid(name)).unwrap_or("not a server");
+    let named = |index| Name::new(text(index)).expect("it was checked");
+    let membership = |choice, change| operation::Operation::Membership(change).command(id(choice));
     let command = match *operation {
         Operation::Send { producer, ahead, confirmed, to, content } => {
             let producer = pick(&seen_ids.producers, producer);
@@ -337,20 +344,18 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
             let last = known.map_or(0, |s| s.receipts.len() as u64);
             Command::CollectReceipts { producer, up_to: plus(last, up_to) }
         }
-        Operation::CreateTopic { request_id, topic } => Command::CreateTopic { request_id, topic: TOPICS[topic] },
-        Operation::DeleteTopic { topic } => Command::DeleteTopic { request_id: 8, topic: TOPICS[topic] },
-        Operation::UpdateClient { request_id, name, ahead, change, what } => {
-            let name = NAMES[name];
-            let expected = plus(model.named(name).map_or(0, |client| client.revision), ahead);
+        Operation::CreateTopic { request_id, topic } => samples::create_topic(id(request_id), TOPICS[topic]),
+        Operation::DeleteTopic { topic } => samples::delete_topic(id(0), TOPICS[topic]),
+        Operation::UpdateClient { request_id, name, change, what } => {
+            let (request_id, name) = (id(request_id), text(name));
             let when_full = if change < 6 { WhenFull::Skip } else { WhenFull::Reject };
-            let change = match change {
-                0 | 6 => ClientUpdate::Subscribe(TOPICS[what % TOPICS.len()], when_full),
-                1 => ClientUpdate::Unsubscribe(TOPICS[what % TOPICS.len()]),
-                2 | 7 => ClientUpdate::SubscribeFilter(FILTERS[what % FILTERS.len()], when_full),
-                3 => ClientUpdate::UnsubscribeFilter(FILTERS[what % FILTERS.len()]),
-                _ => ClientUpdate::SetInbox(SETTINGS[what % SETTINGS.len()]),
-            };
-            Command::UpdateClient { request_id, name, expected, writer: request_id as u64 % 2, change }
+            match change {
+                0 | 6 => samples::subscribe(request_id, name, TOPICS[what % TOPICS.len()], when_full),
+                1 => samples::unsubscribe(request_id, name, TOPICS[what % TOPICS.len()]),
+                2 | 7 => samples::subscribe(request_id, name, FILTERS[what % FILTERS.len()], when_full),
+                3 => samples::unsubscribe(request_id, name, FILTERS[what % FILTERS.len()]),
+                _ => samples::set_inbox(request_id, name, SETTINGS[what % SETTINGS.len()]),
+            }
         }
         Operation::Confirm { producer, confirmed } => {
             let producer = pick(&seen_ids.producers, producer);
@@ -369,19 +374,17 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
                 name: None,
             }
         }
-        Operation::Register { request_id, name, server } => {
-            Command::Register { request_id, name: NAMES[name], server: NAMES[server] }
-        }
+        Operation::Register { request_id, name, server } => samples::register(id(request_id), text(name), text(server)),
         Operation::Deregister { name, registration } => {
             let registration = registration.map(|choice| pick(&seen_ids.registrations, choice));
-            Command::Deregister { request_id: 3, name: NAMES[name], registration }
+            samples::deregister(id(0), text(name), registration)
         }
         Operation::Open { request_id, name } => {
             let request_id = if request_id >= 2 { internal_request_id(request_id) } else { request_id };
-            Command::OpenProducer { request_id, name: NAMES[name] }
+            samples::open_producer(request_id, text(name))
         }
         Operation::Close { producer } => {
-            Command::CloseProducer { request_id: 4, producer: pick(&seen_ids.producers, producer) }
+            operation::Operation::CloseProducer { producer: pick(&seen_ids.producers, producer) }.command(4)
         }
         Operation::Attach {
             request_id,
@@ -416,8 +419,8 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
             Command::ConsumerLost { link, server: NAMES[server], closed_by_client: false }
         }
         Operation::AssignServer { name, server, instead_of } => {
-            let instead_of = instead_of.map(|server| NAMES[server]);
-            Command::AssignServer { request_id: 6, name: NAMES[name], server: NAMES[server], instead_of }
+            let instead_of = instead_of.map(named);
+            operation::Operation::AssignServer { name: named(name), server: named(server), instead_of }.command(id(0))
         }
         Operation::ReassignClients { from, ref to, later } => {
             let to = to.iter().map(|server| NAMES[*server]).collect();
@@ -435,17 +438,19 @@ pub fn resolve(operation: &Operation, model: &Model, seen_ids: &SeenIds) -> Opti
         Operation::Join { server, address, disk } => {
             Command::Join { server: NAMES[server], address: ["", "x:1", "x:2"][address], disk }
         }
-        Operation::AddServer { request_id, server, address } => {
-            Command::AddServer { request_id, server: NAMES[server], address: ["", "x:1", "x:2"][address] }
+        Operation::AddServer { request_id, server, address } => membership(
+            request_id,
+            MembershipChange::AddServer { server: named(server), address: ["", "x:1", "x:2"][address].into() },
+        ),
+        Operation::RemoveServer { request_id, server } => {
+            membership(request_id, MembershipChange::RemoveServer { server: named(server), force: false })
         }
-        Operation::RemoveServer { request_id, server } => Command::RemoveServer { request_id, server: NAMES[server] },
         Operation::SetDrained { request_id, server, drained } => {
-            Command::SetDrained { request_id, server: NAMES[server], drained }
+            membership(request_id, MembershipChange::SetDrained { server: named(server), drained })
         }
-        Operation::SetQuotas(quotas) => Command::SetQuotas(quotas),
+        Operation::SetQuotas(quotas) => samples::set_quotas(id(0), quotas),
         Operation::SetInboxQuota { request_id, max_messages } => {
-            let quota = InboxQuota { max_messages: Some(max_messages), ..model.quotas.inbox() };
-            Command::SetInboxQuota { request_id, quota }
+            samples::set_quotas(id(request_id), Quotas { inbox_messages: max_messages, ..model.quotas })
         }
         Operation::Tick => Command::Tick,
         Operation::Garbage(_) => return None,

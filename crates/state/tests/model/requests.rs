@@ -6,8 +6,9 @@ use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, Attached, ConsumerSource, Transport};
 use restante_proto::internal::{ANONYMOUS, is_internal_request_id, is_reply_name};
 use restante_proto::limits::{self, RETAINED_MESSAGES_MAX};
-use restante_proto::sharing::{ClientUpdate, InboxSettings};
-use restante_proto::{Epoch, ErrorCode, Id, Name, NameKind, Offset, Origin};
+use restante_proto::operation::{MembershipChange, Operation, Outcome};
+use restante_proto::sharing::{Address, InboxSettings, is_topic};
+use restante_proto::{Epoch, ErrorCode, Id, Name, NameKind, Offset, Origin, RequestId};
 use restante_state::{Effect, Response};
 
 use super::fanout::DelayedDestination;
@@ -57,88 +58,19 @@ impl Model {
         effects: &mut Effects,
     ) -> Result<Response, ErrorCode> {
         let (time, bytes_max) = (self.time, self.quotas.inbox_bytes);
-        let server_is_good = |name: &str| Name::server(name).map(drop).map_err(|e| ErrorCode::Malformed(e.to_string()));
-        let name_is_good = |name: &str| Name::new(name).map(drop).map_err(|e| ErrorCode::Malformed(e.to_string()));
+        if self.is_stale && command.expires() {
+            return Err(ErrorCode::NoLeader);
+        }
         match *command {
-            Command::Register { request_id, name, server } => {
-                let id = Id(id.0 + self.id_base);
-                name_is_good(name)?;
-                server_is_good(server)?;
-                match self.named(name) {
-                    Some(known) if known.request_id == request_id => {
-                        return Ok(Response::Registered { registration: known.id });
-                    }
-                    Some(known) => return Err(ErrorCode::AlreadyRegistered { registration: known.id }),
-                    None if name == ANONYMOUS => return Err(ErrorCode::ReservedName),
-                    None if !is_reply_name(name) && self.visible().count() as u64 >= self.quotas.clients => {
-                        return Err(ErrorCode::TooManyClients { quota: self.quotas.clients });
-                    }
-                    None => {}
-                }
-                self.clients.push(Client::new(id, name, request_id, server, time));
-                Ok(Response::Registered { registration: id })
+            Command::Operate { request_id, ref operation } if !operation.is_remembered() => {
+                self.operate(id, request_id, operation, effects).map(Response::Operated)
             }
-            Command::Deregister { name, registration, .. } => {
-                let held = self.named(name).map(|client| client.id);
-                let ended = match (registration, held) {
-                    (None, None) => return Err(ErrorCode::NotRegistered),
-                    (None, Some(held)) => held,
-                    (Some(asked), held) if Some(asked) == held => asked,
-                    (Some(asked), _) if self.clients.iter().all(|client| client.id != asked) => {
-                        return Ok(Response::Deregistered);
-                    }
-                    _ => return Err(ErrorCode::Malformed("the registration belongs to a different name".into())),
-                };
-                let mut producers: Vec<_> = self.producers.iter().filter(|s| s.owner == ended).map(|s| s.id).collect();
-                producers.sort_unstable();
-                producers.into_iter().for_each(|producer| self.close(producer, effects));
-                let at = self.clients.iter().position(|client| client.id == ended).expect("it is held");
-                let client = self.clients.remove(at);
-                effects.push(Effect::Fenced { registration: ended, epoch: Epoch(client.epoch), by: None });
-                self.topics.iter_mut().for_each(|topic| {
-                    topic.subscribers.remove(&ended);
-                });
-                let backlog: Vec<Id> = client.backlog().iter().map(|(_, message)| message.id).collect();
-                self.settle(&backlog, false, effects);
-                self.cancel_delayed(&DelayedDestination::Client(ended), effects);
-                Ok(Response::Deregistered)
-            }
-            Command::OpenProducer { request_id, name } => {
-                let owner = if name == ANONYMOUS {
-                    // It gets the first ordinal that no command can have.
-                    let id = Id(Id::at(id.index(), 1 << 15).0 + self.id_base);
-                    self.anonymous.get_or_insert_with(|| Client::new(id, name, 0, name, time)).id
-                } else {
-                    self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id
-                };
-                let id = Id(id.0 + self.id_base);
-                let open: Vec<_> = self.producers.iter().filter(|s| s.owner == owner).collect();
-                if let Some(known) = open.iter().find(|s| s.request_id == request_id) {
-                    return Ok(Response::ProducerOpened { producer: known.id, registration: owner });
+            Command::Operate { request_id, ref operation } => {
+                if !self.requests.contains_key(&request_id) {
+                    let result = self.operate(id, request_id, operation, effects);
+                    self.requests.insert(request_id, (time + limits::REQUEST_WINDOW_MS, result));
                 }
-                let is_internal = is_internal_request_id(request_id);
-                let count = open.iter().filter(|s| is_internal_request_id(s.request_id) == is_internal).count();
-                let floor = if is_internal { limits::PRODUCERS_PER_CLIENT_DEFAULT } else { 0 };
-                let own_quota = self.quotas.producers_per_client.max(floor);
-                let quota = if name == ANONYMOUS { limits::ANONYMOUS_PRODUCERS_MAX } else { own_quota };
-                if count >= quota as usize {
-                    return Err(ErrorCode::TooManyProducers { quota });
-                }
-                self.producers.push(Producer {
-                    id,
-                    owner,
-                    request_id,
-                    sends: Vec::new(),
-                    receipts: Vec::new(),
-                    collected: 0,
-                    confirmed: 0,
-                    used: time,
-                });
-                Ok(Response::ProducerOpened { producer: id, registration: owner })
-            }
-            Command::CloseProducer { producer, .. } => {
-                self.close(producer, effects);
-                Ok(Response::ProducerClosed)
+                self.requests[&request_id].1.clone().map(Response::Operated)
             }
             Command::Attach(ref attach) => {
                 attach.transport.server().map(server_is_good).transpose()?;
@@ -161,101 +93,6 @@ impl Model {
                 let up_to = Offset(client.ack_floor());
                 self.settle(&acked, true, effects);
                 Ok(Response::Acked { registration, epoch, up_to })
-            }
-            Command::SetInboxQuota { request_id, .. } | Command::UpdateQuotas { request_id, .. }
-                if self.requests.contains_key(&request_id) =>
-            {
-                Ok(Response::Done)
-            }
-            Command::UpdateQuotas { request_id, ref changes } => {
-                self.requests.insert(request_id, time + limits::REQUEST_WINDOW_MS);
-                self.quotas = self.quotas.with(changes);
-                Ok(Response::Done)
-            }
-            Command::SetInboxQuota { request_id, quota } => {
-                self.requests.insert(request_id, time + limits::REQUEST_WINDOW_MS);
-                self.quotas.inbox_bytes = quota.max_bytes;
-                self.quotas.inbox_messages = quota.max_messages.unwrap_or(u64::MAX);
-                Ok(Response::Done)
-            }
-            Command::ReadClock { .. } => Ok(Response::Clock(restante_proto::Time(time))),
-            Command::CreateTopic { request_id, topic } => {
-                NameKind::Topic.check(topic).map_err(|error| ErrorCode::Malformed(error.to_string()))?;
-                match self.topics.iter().find(|known| known.name == topic) {
-                    Some(known) if known.request_id == request_id => {}
-                    Some(_) => return Err(ErrorCode::TopicExists),
-                    None => {
-                        let subscribers = BTreeMap::new();
-                        self.topics.push(Topic { name: topic.to_owned(), request_id, subscribers });
-                    }
-                }
-                Ok(Response::Done)
-            }
-            Command::DeleteTopic { topic, .. } => {
-                let had_delayed = self.cancel_delayed(&DelayedDestination::Topic(topic.to_owned()), effects);
-                let before = self.topics.len();
-                self.topics.retain(|known| known.name != topic);
-                if had_delayed || self.topics.len() < before { Ok(Response::Done) } else { Err(ErrorCode::NoSuchTopic) }
-            }
-            Command::UpdateClient { name, expected, writer, change, .. } => {
-                let id = self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id;
-                let client = self.clients.iter_mut().find(|client| client.id == id).expect("it is registered");
-                let subject = match change {
-                    ClientUpdate::Subscribe(name, _) | ClientUpdate::Unsubscribe(name) => format!("topic {name}"),
-                    ClientUpdate::SubscribeFilter(it, _) | ClientUpdate::UnsubscribeFilter(it) => {
-                        format!("filter {it}")
-                    }
-                    ClientUpdate::SetInbox(_) => "settings".to_owned(),
-                };
-                let last = client.updates.iter().rfind(|(updated, ..)| *updated == subject);
-                let conflicts = last.is_some_and(|(_, revision, by)| *revision > expected && *by != writer);
-                if conflicts || expected < id.0 || expected > client.revision {
-                    return Err(ErrorCode::RevisionMismatch { current: client.revision });
-                }
-                client.revision += 1;
-                client.updates.push((subject, client.revision, writer));
-                match change {
-                    ClientUpdate::Subscribe(name, when_full) => {
-                        NameKind::Topic.check(name).map_err(|error| ErrorCode::Malformed(error.to_string()))?;
-                        if self.topics.iter().all(|known| known.name != name) {
-                            let (name, subscribers) = (name.to_owned(), BTreeMap::new());
-                            self.topics.push(Topic { name, request_id: 0, subscribers });
-                        }
-                        topic_of(&mut self.topics, name)?.subscribers.insert(id, when_full);
-                    }
-                    ClientUpdate::Unsubscribe(name) => drop(topic_of(&mut self.topics, name)?.subscribers.remove(&id)),
-                    ClientUpdate::SubscribeFilter(filter, when_full) => {
-                        NameKind::Filter.check(filter).map_err(|error| ErrorCode::Malformed(error.to_string()))?;
-                        client.filters.insert(filter.to_owned(), when_full);
-                    }
-                    ClientUpdate::UnsubscribeFilter(filter) => drop(client.filters.remove(filter)),
-                    ClientUpdate::SetInbox(InboxSettings { retain_messages: keep_messages, .. })
-                        if keep_messages > RETAINED_MESSAGES_MAX =>
-                    {
-                        return Err(ErrorCode::Malformed(format!(
-                            "an inbox can retain at most {RETAINED_MESSAGES_MAX} acked messages, not \
-                                 {keep_messages}"
-                        )));
-                    }
-                    ClientUpdate::SetInbox(settings) => self.set_inbox(id, settings),
-                }
-                Ok(Response::Done)
-            }
-            Command::AssignServer { name, server, instead_of, .. } => {
-                server_is_good(server)?;
-                let registration = self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id;
-                let client = self.client(registration).expect("it is registered");
-                let current = client.server().to_owned();
-                if instead_of.is_some_and(|expected| expected != current) && current != server {
-                    return Err(ErrorCode::ServerMismatch { server: Name::new(&current).expect("it was checked") });
-                }
-                if let Some(down) = instead_of {
-                    client.lose(down, time, effects);
-                }
-                if client.session().is_none() {
-                    client.server = server.to_owned();
-                }
-                Ok(Response::ServerAssigned { registration })
             }
             // No queue consumer exists.
             Command::Detach { consumer, epoch: Epoch(0), .. } if self.clients.iter().all(|it| it.id != consumer) => {
@@ -300,15 +137,129 @@ impl Model {
                 self.servers[at] = (server.to_owned(), address.to_owned(), Some(replica_id));
                 Ok(Response::Joined { replica_id })
             }
-            Command::AddServer { request_id, server, address } => {
+            _ => unreachable!("the command has no request id or is not covered"),
+        }
+    }
+
+    fn operate(
+        &mut self,
+        id: Id,
+        request_id: RequestId,
+        operation: &Operation,
+        effects: &mut Effects,
+    ) -> Result<Outcome, ErrorCode> {
+        let time = self.time;
+        match *operation {
+            Operation::Register { ref name, ref server } => {
+                let (name, server) = (name.as_str(), server.as_str());
+                let id = Id(id.0 + self.id_base);
+                server_is_good(server)?;
+                match self.named(name) {
+                    Some(known) => return Err(ErrorCode::AlreadyRegistered { registration: known.id }),
+                    None if name == ANONYMOUS => return Err(ErrorCode::ReservedName),
+                    None if !is_reply_name(name) && self.visible().count() as u64 >= self.quotas.clients => {
+                        return Err(ErrorCode::TooManyClients { quota: self.quotas.clients });
+                    }
+                    None => {}
+                }
+                self.clients.push(Client::new(id, name, server, time));
+                Ok(Outcome::Registered { registration: id })
+            }
+            Operation::Deregister { ref name, registration } => {
+                let name = name.as_str();
+                let held = self.named(name).map(|client| client.id);
+                let ended = match (registration, held) {
+                    (None, None) => return Err(ErrorCode::NotRegistered),
+                    (None, Some(held)) => held,
+                    (Some(asked), held) if Some(asked) == held => asked,
+                    (Some(asked), _) if self.clients.iter().all(|client| client.id != asked) => {
+                        return Ok(Outcome::Done);
+                    }
+                    _ => return Err(ErrorCode::Malformed("the registration belongs to a different name".into())),
+                };
+                let mut producers: Vec<_> = self.producers.iter().filter(|s| s.owner == ended).map(|s| s.id).collect();
+                producers.sort_unstable();
+                producers.into_iter().for_each(|producer| self.close(producer, effects));
+                let at = self.clients.iter().position(|client| client.id == ended).expect("it is held");
+                let client = self.clients.remove(at);
+                effects.push(Effect::Fenced { registration: ended, epoch: Epoch(client.epoch), by: None });
+                self.topics.iter_mut().for_each(|topic| {
+                    topic.subscribers.remove(&ended);
+                });
+                let backlog: Vec<Id> = client.backlog().iter().map(|(_, message)| message.id).collect();
+                self.settle(&backlog, false, effects);
+                self.cancel_delayed(&DelayedDestination::Client(ended), effects);
+                Ok(Outcome::Done)
+            }
+            Operation::OpenProducer { ref name } => {
+                let name = name.as_str();
+                let owner = if name == ANONYMOUS {
+                    // It gets the first ordinal that no command can have.
+                    let id = Id(Id::at(id.index(), 1 << 15).0 + self.id_base);
+                    self.anonymous.get_or_insert_with(|| Client::new(id, name, name, time)).id
+                } else {
+                    self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id
+                };
+                let id = Id(id.0 + self.id_base);
+                let open: Vec<_> = self.producers.iter().filter(|s| s.owner == owner).collect();
+                if let Some(known) = open.iter().find(|s| s.request_id == request_id) {
+                    return Ok(Outcome::ProducerOpened { producer: known.id, registration: owner });
+                }
+                let is_internal = is_internal_request_id(request_id);
+                let count = open.iter().filter(|s| is_internal_request_id(s.request_id) == is_internal).count();
+                let floor = if is_internal { limits::PRODUCERS_PER_CLIENT_DEFAULT } else { 0 };
+                let own_quota = self.quotas.producers_per_client.max(floor);
+                let quota = if name == ANONYMOUS { limits::ANONYMOUS_PRODUCERS_MAX } else { own_quota };
+                if count >= quota as usize {
+                    return Err(ErrorCode::TooManyProducers { quota });
+                }
+                self.producers.push(Producer {
+                    id,
+                    owner,
+                    request_id,
+                    sends: Vec::new(),
+                    receipts: Vec::new(),
+                    collected: 0,
+                    confirmed: 0,
+                    used: time,
+                });
+                Ok(Outcome::ProducerOpened { producer: id, registration: owner })
+            }
+            Operation::CloseProducer { producer } => {
+                self.close(producer, effects);
+                Ok(Outcome::Done)
+            }
+            Operation::DeleteTopic { ref topic } => {
+                let topic = topic.as_str();
+                let had_delayed = self.cancel_delayed(&DelayedDestination::Topic(topic.to_owned()), effects);
+                let before = self.topics.len();
+                self.topics.retain(|known| known.name != topic);
+                if had_delayed || self.topics.len() < before { Ok(Outcome::Done) } else { Err(ErrorCode::NoSuchTopic) }
+            }
+            Operation::AssignServer { ref name, ref server, ref instead_of } => {
+                let (name, server, instead_of) = (name.as_str(), server.as_str(), instead_of.as_deref());
+                server_is_good(server)?;
+                let registration = self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id;
+                let client = self.client(registration).expect("it is registered");
+                let current = client.server().to_owned();
+                if instead_of.is_some_and(|expected| expected != current) && current != server {
+                    return Err(ErrorCode::ServerMismatch { server: Name::new(&current).expect("it was checked") });
+                }
+                if let Some(down) = instead_of {
+                    client.lose(down, time, effects);
+                }
+                if client.session().is_none() {
+                    client.server = server.to_owned();
+                }
+                Ok(Outcome::Done)
+            }
+            Operation::Membership(MembershipChange::AddServer { ref server, ref address }) => {
+                let (server, address) = (server.as_str(), address.as_str());
                 server_is_good(server)?;
                 address_is_good(address)?;
-                if self.added_by.get(server) == Some(&request_id) {
-                    return Ok(Response::ServerAdded);
-                }
                 if let Some((_, known, _)) = self.servers.iter().find(|known| known.0 == server) {
                     let elsewhere = ErrorCode::AddressMismatch { address: known.clone() };
-                    return if known == address { Ok(Response::ServerAdded) } else { Err(elsewhere) };
+                    return if known == address { Ok(Outcome::Done) } else { Err(elsewhere) };
                 }
                 let mut others: Vec<_> = self.servers.iter().filter(|known| known.1 == address).collect();
                 others.sort();
@@ -316,13 +267,13 @@ impl Model {
                     return Err(ErrorCode::AddressTaken { server: Name::new(other).expect("a name") });
                 }
                 self.removed.remove(server);
-                self.added_by.insert(server.to_owned(), request_id);
                 self.servers.push((server.to_owned(), address.to_owned(), None));
-                Ok(Response::ServerAdded)
+                Ok(Outcome::Done)
             }
-            Command::RemoveServer { request_id, server } => {
-                if self.removed.contains(server) || self.removed_by.get(server) == Some(&request_id) {
-                    return Ok(Response::ServerRemoved);
+            Operation::Membership(MembershipChange::RemoveServer { ref server, .. }) => {
+                let server = server.as_str();
+                if self.removed.contains(server) {
+                    return Ok(Outcome::Done);
                 }
                 let at = self.servers.iter().position(|known| known.0 == server).ok_or(ErrorCode::NoSuchServer)?;
                 let joined = self.servers.iter().filter(|known| known.2.is_some()).count();
@@ -333,16 +284,15 @@ impl Model {
                 self.drained.remove(server);
                 self.retired.extend(self.servers.remove(at).2);
                 self.removed.insert(server.to_owned());
-                self.removed_by.insert(server.to_owned(), request_id);
-                Ok(Response::ServerRemoved)
+                Ok(Outcome::Done)
             }
-            Command::SetDrained { request_id, server, drained } => {
+            Operation::Membership(MembershipChange::SetDrained { ref server, drained }) => {
+                let server = server.as_str();
                 if !self.servers.iter().any(|known| known.0 == server) {
                     return Err(ErrorCode::NoSuchServer);
                 }
-                let request = (server.to_owned(), drained);
-                if self.drained_by.get(&request) == Some(&request_id) || self.drained.contains(server) == drained {
-                    return Ok(Response::ServerDrained);
+                if self.drained.contains(server) == drained {
+                    return Ok(Outcome::Done);
                 }
                 if drained {
                     self.check_other_server_is_active(server)?;
@@ -350,11 +300,58 @@ impl Model {
                 } else {
                     self.drained.remove(server);
                 }
-                self.drained_by.insert(request, request_id);
-                Ok(Response::ServerDrained)
+                Ok(Outcome::Done)
             }
-            _ => unreachable!("the command has no request id or is not covered"),
+            Operation::UpdateQuotas(ref changes) => {
+                changes.iter().try_for_each(|change| change.check())?;
+                self.quotas = self.quotas.with(changes);
+                Ok(Outcome::Done)
+            }
+            Operation::ReadClock => Ok(Outcome::Clock(restante_proto::Time(time))),
+            Operation::CreateTopic { ref topic } => {
+                NameKind::Topic.check(topic).map_err(|error| ErrorCode::Malformed(error.to_string()))?;
+                if self.topic(topic).is_some() {
+                    return Err(ErrorCode::TopicExists);
+                }
+                self.topics.push(Topic { name: topic.to_string(), subscribers: BTreeMap::new() });
+                Ok(Outcome::Done)
+            }
+            Operation::Subscribe { subscriber: Address::Inbox(ref name), ref filter, when_full } => {
+                let id = self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id;
+                NameKind::Filter.check(filter).map_err(|error| ErrorCode::Malformed(error.to_string()))?;
+                if !is_topic(filter) {
+                    self.client(id).expect("it is registered").filters.insert(filter.to_string(), when_full);
+                } else if let Some(topic) = self.topic(filter) {
+                    topic.subscribers.insert(id, when_full);
+                } else {
+                    self.topics.push(Topic { name: filter.to_string(), subscribers: [(id, when_full)].into() });
+                }
+                Ok(Outcome::Done)
+            }
+            Operation::Unsubscribe { subscriber: Address::Inbox(ref name), ref filter } => {
+                let id = self.visible_named(name).ok_or(ErrorCode::NotRegistered)?.id;
+                self.client(id).expect("it is registered").filters.remove(filter.as_str());
+                self.topic(filter).into_iter().for_each(|topic| _ = topic.subscribers.remove(&id));
+                Ok(Outcome::Done)
+            }
+            Operation::SetInbox { ref client, settings: settings @ InboxSettings { retain_messages, .. } } => {
+                let id = self.visible_named(client).ok_or(ErrorCode::NotRegistered)?.id;
+                if retain_messages > RETAINED_MESSAGES_MAX {
+                    return Err(ErrorCode::Malformed(format!(
+                        "an inbox can retain at most {RETAINED_MESSAGES_MAX} acked messages, not {retain_messages}"
+                    )));
+                }
+                self.set_inbox(id, settings);
+                Ok(Outcome::Done)
+            }
+            // The model has no users. It only notes when the result is forgotten.
+            Operation::Access(_) => Ok(Outcome::Done),
+            _ => unreachable!("the operation is not covered"),
         }
+    }
+
+    fn topic(&mut self, name: &str) -> Option<&mut Topic> {
+        self.topics.iter_mut().find(|known| known.name == name)
     }
 
     fn check_other_server_is_active(&self, server: &str) -> Result<(), ErrorCode> {
@@ -365,13 +362,13 @@ impl Model {
     }
 }
 
+fn server_is_good(name: &str) -> Result<(), ErrorCode> {
+    Name::server(name).map(drop).map_err(|error| ErrorCode::Malformed(error.to_string()))
+}
+
 fn address_is_good(address: &str) -> Result<(), ErrorCode> {
     if address.is_empty() || address.len() > limits::ADDRESS_BYTES_MAX {
         return Err(ErrorCode::Malformed("an address must have 1 to 255 bytes".into()));
     }
     Ok(())
-}
-
-fn topic_of<'a>(topics: &'a mut [Topic], name: &str) -> Result<&'a mut Topic, ErrorCode> {
-    topics.iter_mut().find(|known| known.name == name).ok_or(ErrorCode::NoSuchTopic)
 }

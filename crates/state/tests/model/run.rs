@@ -11,6 +11,7 @@ use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::{Delivery, PresenceChange, PresenceEvent};
 use restante_proto::command::Command;
 use restante_proto::internal::{is_internal_request_id, is_reply_name};
+use restante_proto::operation::Outcome;
 use restante_proto::permission::Grants;
 use restante_proto::{Id, Name, NamespaceId, Offset, Origin, Sequence, Stamp, Time, Timestamp, frame};
 use restante_state::{
@@ -134,7 +135,9 @@ impl Run {
             let last = if *boot_ahead > 0 { 0 } else { last };
             let sequence = (last + 1).saturating_add_signed(*sequence_ahead);
             let origin = Origin { replica_id: *replica_id, boot };
-            let verdict = self.model.batch(origin, sequence);
+            // Some batches are abandoned.
+            let formed_at = (later % 16 != 7).then_some(Time(time - later));
+            let verdict = self.model.batch(origin, sequence, formed_at);
             expected.push(Effect::Batch { origin, sequence, outcome: verdict });
             let mut frames = BytesMut::new();
             let first = place;
@@ -145,7 +148,7 @@ impl Run {
             }
             let (bytes, commands) = (frames.len() as u32, u32::from(place - first));
             encoded.push(Batch {
-                header: BatchHeader { scope: Default::default(), origin, sequence, bytes, commands },
+                header: BatchHeader { scope: Default::default(), origin, sequence, bytes, commands, formed_at },
                 frames: frames.freeze(),
             });
         }
@@ -209,10 +212,14 @@ impl Run {
         self.model.command(origin, id, &command, content, &mut effects);
         for effect in &effects {
             match effect {
-                Effect::Responded { response: Response::Registered { registration }, .. } if *registration == id => {
+                Effect::Responded { response: Response::Operated(Outcome::Registered { registration }), .. }
+                    if *registration == id =>
+                {
                     self.seen_ids.registrations.push(id);
                 }
-                Effect::Responded { response: Response::ProducerOpened { producer, .. }, .. } if *producer == id => {
+                Effect::Responded {
+                    response: Response::Operated(Outcome::ProducerOpened { producer, .. }), ..
+                } if *producer == id => {
                     self.seen_ids.producers.push(id);
                 }
                 _ => {}
@@ -406,10 +413,6 @@ impl Run {
         assert_eq!(
             state.inbox_settings_of(NamespaceId::DEFAULT, &client.name),
             Some((client.settings, client.retained.len() as u64))
-        );
-        assert_eq!(
-            state.subscriptions(NamespaceId::DEFAULT, &client.name).map(|(changes, ..)| changes),
-            Some(client.revision)
         );
     }
 

@@ -205,6 +205,7 @@ pub fn entry(state: &StateMachine, time: u64, commands: &[(Command<'_>, Bytes)])
         sequence: state.last_sequence(origin) + 1,
         bytes: frames.len() as u32,
         commands: commands.iter().map(|(command, _)| command.id_count()).sum(),
+        formed_at: Some(Time(u64::MAX)),
     };
     encode_entry(Time(time), &[Batch { header, frames: frames.freeze() }])
 }

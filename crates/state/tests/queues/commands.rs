@@ -9,10 +9,8 @@ use restante_proto::queue::{
     LeaseStatus, QueueSetting, QueueSettings, RetryPolicy, RetrySetting, Settlement, default_dead_letter_queue,
 };
 use restante_proto::retention::{Bookmark, OpenCursor, Start};
-use restante_proto::sharing::{
-    AckAndSend, Address, ClientUpdate, Delivered, Overflow, SendOptions, Target, WhenFull, is_topic,
-};
-use restante_proto::{Epoch, ErrorCode, Id, IdBase, Name, Offset, SendOutcome, SendRejection};
+use restante_proto::sharing::{AckAndSend, Address, Delivered, Overflow, SendOptions, Target, WhenFull, is_topic};
+use restante_proto::{Epoch, ErrorCode, Id, IdBase, Name, Offset, Quotas, SendOutcome, SendRejection};
 use restante_state::Response;
 
 use super::consumers::{Attachment, Consumer};
@@ -178,30 +176,6 @@ impl Model {
     fn request(&mut self, id: Id, command: &Command<'_>) -> Result<Response, ErrorCode> {
         let inbox_of = |client| Address::Inbox(name(client));
         Ok(match *command {
-            Command::Register { name, .. } => {
-                let log = self.logs.entry(inbox_of(name)).or_insert_with(|| Log::new(id, RetryPolicy::UNLIMITED));
-                Response::Registered { registration: self.base.apply(log.id) }
-            }
-            Command::Deregister { name, .. } => {
-                let inbox = self.existing(inbox_of(name))?;
-                self.delete(&inbox);
-                self.cancel(&inbox, None, End::Deleted);
-                Response::Deregistered
-            }
-            Command::UpdateClient { name: client, change, .. } => {
-                let inbox = self.existing(inbox_of(client))?;
-                match change {
-                    ClientUpdate::SetInbox(new) => {
-                        let settings = &mut self.log(&inbox).settings;
-                        (settings.max_bytes, settings.overflow) = (new.max_bytes, new.overflow);
-                    }
-                    ClientUpdate::Subscribe(filter, when_full) | ClientUpdate::SubscribeFilter(filter, when_full) => {
-                        self.subscribe(&inbox, name(filter), when_full);
-                    }
-                    _ => unreachable!("no history unsubscribes a client"),
-                }
-                Response::Done
-            }
             Command::Attach(Attach {
                 request_id,
                 name: topic,
@@ -252,15 +226,6 @@ impl Model {
                 }
                 Response::Acked { registration, epoch, up_to: Offset(self.logs[&inbox].floor()) }
             }
-            Command::DeleteTopic { topic, .. } => {
-                let address = Address::Topic(name(topic));
-                if (self.cancel(&address, None, End::Deleted) == 0) & !self.topics.remove(topic) {
-                    return Err(ErrorCode::NoSuchTopic);
-                }
-                self.delete(&address);
-                self.logs.values_mut().for_each(|log| _ = log.subscriptions.remove(topic));
-                Response::Done
-            }
             Command::Attach(Attach {
                 request_id,
                 name: queue,
@@ -310,7 +275,7 @@ impl Model {
                     statuses: self.settle(index, started.0, settlements),
                 }
             }
-            Command::Operate { request_id, operation: ref operation @ Operation::CommitCursor { .. } } => {
+            Command::Operate { request_id, ref operation } if !operation.is_remembered() => {
                 assert!(!self.requests.contains_key(&request_id));
                 Response::Operated(self.operate(id, operation.clone())?)
             }
@@ -398,7 +363,13 @@ impl Model {
     fn operate(&mut self, id: Id, operation: Operation) -> Result<Outcome, ErrorCode> {
         let removed = |messages| Ok(Outcome::Removed { messages, more: false });
         match operation {
-            Operation::Access(_) => unreachable!("histories do not change users or namespaces"),
+            Operation::Access(_)
+            | Operation::AssignServer { .. }
+            | Operation::OpenProducer { .. }
+            | Operation::CloseProducer { .. }
+            | Operation::CreateTopic { .. }
+            | Operation::ReadClock
+            | Operation::Membership(_) => unreachable!("no history has {operation:?}"),
             Operation::CreateQueue { queue, settings } => {
                 let settings = self.changed_settings(&queue, settings)?;
                 match self.queue(&queue) {
@@ -450,11 +421,11 @@ impl Model {
                 }
                 return Ok(Outcome::Redriven { moved, skipped, next: None });
             }
-            Operation::SubscribeQueue { queue, filter, when_full } => {
-                self.subscribe(&self.queue(&queue)?, filter, when_full)
+            Operation::Subscribe { subscriber, filter, when_full } => {
+                self.subscribe(&self.existing(subscriber)?, filter, when_full)
             }
-            Operation::UnsubscribeQueue { queue, filter } => {
-                _ = self.log(&self.queue(&queue)?).subscriptions.remove(&filter)
+            Operation::Unsubscribe { subscriber, filter } => {
+                _ = self.log(&self.existing(subscriber)?).subscriptions.remove(&filter)
             }
             Operation::UpdateInboxRetry { client, settings } => {
                 let inbox = self.existing(Address::Inbox(client))?;
@@ -502,7 +473,35 @@ impl Model {
                     cancelled => removed(cancelled),
                 };
             }
-            Operation::SetIdempotencyWindow { window_ms } => self.idempotency_window_ms = Some(window_ms),
+            Operation::UpdateQuotas(changes) => {
+                self.idempotency_window_ms = Some(Quotas::default().with(&changes).idempotency_window_ms)
+            }
+            Operation::Register { name, .. } => {
+                let log = self.logs.entry(Address::Inbox(name)).or_insert_with(|| Log::new(id, RetryPolicy::UNLIMITED));
+                let registration = self.base.apply(log.id);
+                return if log.id == id {
+                    Ok(Outcome::Registered { registration })
+                } else {
+                    Err(ErrorCode::AlreadyRegistered { registration })
+                };
+            }
+            Operation::Deregister { name, .. } => {
+                let inbox = self.existing(Address::Inbox(name))?;
+                self.delete(&inbox);
+                self.cancel(&inbox, None, End::Deleted);
+            }
+            Operation::SetInbox { client, settings: new } => {
+                let settings = &mut self.log(&self.existing(Address::Inbox(client))?).settings;
+                (settings.max_bytes, settings.overflow) = (new.max_bytes, new.overflow);
+            }
+            Operation::DeleteTopic { topic } => {
+                let address = Address::Topic(topic.clone());
+                if (self.cancel(&address, None, End::Deleted) == 0) & !self.topics.remove(&topic) {
+                    return Err(ErrorCode::NoSuchTopic);
+                }
+                self.delete(&address);
+                self.logs.values_mut().for_each(|log| _ = log.subscriptions.remove(&topic));
+            }
         }
         Ok(Outcome::Done)
     }

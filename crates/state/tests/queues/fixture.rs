@@ -14,7 +14,9 @@ use restante_proto::query::{Answer, Query, Stats};
 use restante_proto::queue::{LeaseStatus, QueueSetting, Settlement, Tags};
 use restante_proto::retention::{Bookmark, Retention, Start};
 use restante_proto::sharing::{AckAndSend, Address, Delivered, ResultHeader, SendOptions, Target};
-use restante_proto::{ConsumerId, ErrorCode, Id, IdBase, Offset, Quotas, RequestId, SendOutcome, Sequence, Tag};
+use restante_proto::{
+    ConsumerId, ErrorCode, Id, IdBase, Offset, Quotas, RequestId, SendOutcome, Sequence, Tag, samples,
+};
 use restante_state::{Effect, Response};
 
 use super::cluster::{Cluster, Effects, Messages};
@@ -52,8 +54,8 @@ pub fn keyed(key: &str) -> Bytes {
 impl Fixture {
     pub fn new() -> Self {
         let mut fixture = Self { cluster: Cluster::new(IdBase(1 << 40)), last_request: 0, sequence: 0 };
-        fixture.request(Command::OpenProducer { request_id: 0, name: ANONYMOUS });
-        fixture.run(Command::SetQuotas(Quotas { producer_idle_ms: u64::MAX, ..Quotas::default() }));
+        fixture.request(samples::open_producer(0, ANONYMOUS));
+        fixture.run(samples::set_quotas(0x1_0000_0000, Quotas { producer_idle_ms: u64::MAX, ..Quotas::default() }));
         fixture
     }
 

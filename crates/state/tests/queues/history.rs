@@ -9,12 +9,12 @@ use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
 use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 use restante_proto::operation::Operation;
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Settlement, Tags};
+use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
 use restante_proto::sharing::{
-    AckAndSend, Address, ClientUpdate, Delivered, InboxSettings, Overflow, ResultHeader, SendOptions, Target, WhenFull,
-    is_topic,
+    AckAndSend, Address, Delivered, InboxSettings, Overflow, ResultHeader, SendOptions, Target, WhenFull,
 };
-use restante_proto::{Epoch, Id, Name, Offset, RequestId, Sequence, Tag, Time, Timestamp};
+use restante_proto::{Epoch, Id, Name, Offset, RequestId, Sequence, Tag, Time, Timestamp, samples};
 
 use super::commands::name;
 use super::consumers::Consumer;
@@ -193,7 +193,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    fn request_id(&mut self) -> RequestId {
+    pub fn request_id(&mut self) -> RequestId {
         self.last_request += 1;
         self.last_request
     }
@@ -210,9 +210,13 @@ impl Clients {
         let mut operations = Vec::from(
             ["p", "q"].map(|queue| Operation::CreateQueue { queue: name(queue), settings: settings.clone() }),
         );
-        operations.push(Operation::SubscribeQueue { queue: name("q"), filter: name("t.*"), when_full: WhenFull::Skip });
+        operations.push(Operation::Subscribe {
+            subscriber: Address::Queue(name("q")),
+            filter: name("t.*"),
+            when_full: WhenFull::Skip,
+        });
         operations.push(Operation::SetRetention { topic: name(TOPICS[0]), retention: Some(Retention::default()) });
-        let clients = CLIENTS.map(|name| Command::Register { request_id: 0, name, server: SERVER });
+        let clients = CLIENTS.map(|name| samples::register(self.request_id(), name, SERVER));
         operations.into_iter().map(|operation| self.operate(operation)).chain(clients).collect()
     }
 
@@ -224,23 +228,24 @@ impl Clients {
             Kind::Consumer => self.consumer(dice, model)?,
             Kind::Configure => self.operate(match dice.below(8) {
                 0 | 1 => Operation::CreateQueue { queue: dice.queue(), settings: dice.queue_settings() },
-                2 => Operation::SubscribeQueue {
-                    queue: dice.queue(),
+                2 => Operation::Subscribe {
+                    subscriber: Address::Queue(dice.queue()),
                     filter: name(dice.pick(&FILTERS)),
                     when_full: dice.when_full(),
                 },
-                3 if dice.one_in(2) => {
-                    Operation::UnsubscribeQueue { queue: dice.queue(), filter: name(dice.pick(&FILTERS)) }
-                }
-                3 => Operation::SetIdempotencyWindow { window_ms: dice.pick(&[20, 1000]) },
+                3 if dice.one_in(2) => Operation::Unsubscribe {
+                    subscriber: Address::Queue(dice.queue()),
+                    filter: name(dice.pick(&FILTERS)),
+                },
+                3 => Operation::UpdateQuotas(vec![ClusterQuota::IdempotencyWindowMs(dice.pick(&[20, 1000]))]),
                 _ => Operation::UpdateQueue { queue: dice.queue(), settings: dice.queue_settings() },
             }),
             Kind::Remove => self.operate(removal(dice, model)),
             Kind::Delete => match dice.below(4) {
                 0 => self.operate(Operation::DeleteQueue { queue: dice.queue() }),
                 1 => self.operate(Operation::SetRetention { topic: dice.topic(), retention: None }),
-                2 => Command::DeleteTopic { request_id: 0, topic: dice.pick(&TOPICS) },
-                _ => Command::Deregister { request_id: 0, name: dice.pick(&CLIENTS), registration: None },
+                2 => samples::delete_topic(self.request_id(), dice.pick(&TOPICS)),
+                _ => samples::deregister(self.request_id(), dice.pick(&CLIENTS), None),
             },
             Kind::Inbox => self.inbox(dice, model),
             Kind::Topic => {
@@ -360,22 +365,17 @@ impl Clients {
     fn inbox(&mut self, dice: &mut Dice, model: &Model) -> Command<'static> {
         let (client, request_id) = (dice.pick(&CLIENTS), self.request_id());
         let Some(log) = model.logs.get(&Address::Inbox(name(client))) else {
-            return Command::Register { request_id: 0, name: client, server: SERVER };
+            return samples::register(self.request_id(), client, SERVER);
         };
         let (registration, epoch) = (model.base.apply(log.id), Epoch(log.epoch + u64::from(dice.one_in(16))));
         let offset = Offset(log.floor() + dice.pick(&[1, 1, 2, 3]));
-        let update =
-            |change| Command::UpdateClient { request_id, name: client, expected: registration.0, writer: 1, change };
         match dice.below(12) {
-            0 => update(ClientUpdate::SetInbox(InboxSettings {
-                overflow: dice.overflow(),
-                max_bytes: dice.max_bytes(),
-                ..InboxSettings::default()
-            })),
-            1 => update(match dice.pick(&FILTERS) {
-                topic if is_topic(topic) => ClientUpdate::Subscribe(topic, dice.when_full()),
-                filter => ClientUpdate::SubscribeFilter(filter, dice.when_full()),
-            }),
+            0 => samples::set_inbox(
+                request_id,
+                client,
+                InboxSettings { overflow: dice.overflow(), max_bytes: dice.max_bytes(), ..InboxSettings::default() },
+            ),
+            1 => samples::subscribe(request_id, client, dice.pick(&FILTERS), dice.when_full()),
             2 | 3 => {
                 self.operate(Operation::UpdateInboxRetry { client: name(client), settings: vec![dice.retry_setting()] })
             }

@@ -9,7 +9,9 @@ use restante_proto::queue::Settlement::{Ack, Extend};
 use restante_proto::queue::{DeadLetter, Nack, QueueSetting, RetrySetting, Settlement};
 use restante_proto::retention::{OpenCursor, Retention, Start};
 use restante_proto::sharing::{Address, Delivered, SendOptions, Target};
-use restante_proto::{Epoch, ErrorCode, IdBase, NamespaceId, Offset, SendOutcome, SendRejection, Tag, Time, Timestamp};
+use restante_proto::{
+    Epoch, ErrorCode, IdBase, NamespaceId, Offset, SendOutcome, SendRejection, Tag, Time, Timestamp, samples,
+};
 use restante_state::{Effect, Response};
 
 use super::commands::name;
@@ -192,7 +194,7 @@ fn dead_letter_cycles_are_rejected() {
 #[test]
 fn poison_message_leaves_an_inbox_whose_consumers_keep_dying() {
     let mut fixture = Fixture::new();
-    fixture.request(Command::Register { request_id: 0, name: "a", server: "server" });
+    fixture.request(samples::register(0, "a", "server"));
     let settings = vec![RetrySetting::MaxAttempts(Some(2))];
     assert_eq!(fixture.operate(Operation::UpdateInboxRetry { client: name("a"), settings }), Ok(Outcome::Done));
     fixture.send_runs(Target::Client("a"), &[""; 2]);
@@ -208,7 +210,7 @@ fn poison_message_leaves_an_inbox_whose_consumers_keep_dying() {
 fn idempotency_keys_are_limited_by_the_quota_and_never_evicted_inside_their_window() {
     let mut fixture = Fixture::with_queue(&[QueueSetting::MaxBytes(Some(1 << 20))]);
     let quotas = restante_proto::Quotas { inbox_bytes: 200, idempotency_window_ms: 50, ..*fixture.state.quotas() };
-    fixture.run(Command::SetQuotas(quotas));
+    fixture.run(samples::set_quotas(0x2_0000_0000, quotas));
     let send = |fixture: &mut Fixture, key| {
         fixture.send(JOBS, SendOptions { idempotency_key: Some(key), ..SendOptions::default() }, "")
     };

@@ -15,7 +15,7 @@ use restante_proto::query::{Answer, MessageState, Query, Stats};
 use restante_proto::queue::Tags;
 use restante_proto::retention::Start;
 use restante_proto::sharing::{Address, DeliveryOutcome};
-use restante_proto::{Id, IdBase, Name, NamespaceId, Offset, Quotas, Tag, Timestamp};
+use restante_proto::{Id, IdBase, Name, NamespaceId, Offset, Quotas, Tag, Timestamp, samples};
 use restante_state::{Effect, Response};
 
 use super::cluster::{Cluster, Effects, Messages};
@@ -77,8 +77,8 @@ impl Run {
     fn new() -> Self {
         let base = IdBase(0x1234_5678_9abc);
         let (mut cluster, mut clients) = (Cluster::new(base), Clients::default());
-        let quotas = Command::SetQuotas(Quotas { producer_idle_ms: u64::MAX, ..Quotas::default() });
-        cluster.apply(&[quotas, Command::OpenProducer { request_id: 1, name: ANONYMOUS }].map(|it| (it, Bytes::new())));
+        let quotas = samples::set_quotas(0, Quotas { producer_idle_ms: u64::MAX, ..Quotas::default() });
+        cluster.apply(&[quotas, samples::open_producer(1, ANONYMOUS)].map(|it| (it, Bytes::new())));
         clients.producer = Id::at(1, 1);
         let (opening, model) = (clients.opening(), Model { base, ..Model::default() });
         let mut run = Self { cluster, model, clients, commands: Vec::new(), replies: Vec::new(), receipts: Vec::new() };
@@ -328,8 +328,8 @@ impl Run {
 
     fn delete_everything(&mut self) {
         let mut commands = vec![self.clients.operate(Operation::CancelScheduled { to: Address::Broadcast, id: None })];
-        commands.extend(TOPICS.map(|topic| Command::DeleteTopic { request_id: 0, topic }));
-        commands.extend(CLIENTS.map(|name| Command::Deregister { request_id: 0, name, registration: None }));
+        commands.extend(TOPICS.map(|topic| samples::delete_topic(self.clients.request_id(), topic)));
+        commands.extend(CLIENTS.map(|name| samples::deregister(self.clients.request_id(), name, None)));
         for address in self.model.logs.keys() {
             if let Address::Queue(queue) = address {
                 commands.push(self.clients.operate(Operation::DeleteQueue { queue: queue.clone() }));

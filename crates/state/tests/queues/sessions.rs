@@ -8,16 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use restante_proto::command::{Command, encode_content};
 use restante_proto::consumer::{Attach, Attached, ConsumerSource, Link, Transport};
-use restante_proto::operation::Operation;
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{Answer, Query};
 use restante_proto::queue::{Nack, QueueSetting, Settlement};
 use restante_proto::retention::Retention;
 use restante_proto::session::{Replay, SessionChange, SessionState, SessionSubscription, Source, Will};
-use restante_proto::sharing::{
-    Address, ClientUpdate, InboxSettings, LastValue, Overflow, SendOptions, Target, WhenFull,
-};
+use restante_proto::sharing::{Address, InboxSettings, LastValue, Overflow, SendOptions, Target, WhenFull};
 use restante_proto::{
-    ConsumerId, Epoch, ErrorCode, FeatureLevel, Id, IdBase, NamespaceId, Offset, RequestId, Sequence, Tag, Time,
+    ConsumerId, Epoch, ErrorCode, FeatureLevel, Id, IdBase, Offset, RequestId, Sequence, Tag, Time, samples,
 };
 use restante_state::{Effect, Response};
 
@@ -89,8 +87,8 @@ impl Run {
         let cluster = Cluster::new(IdBase(1 << 40));
         let mut run = Self { cluster, last_request: 0, connections: BTreeMap::new(), leases: BTreeMap::new() };
         run.bootstrap();
-        run.request(|request_id| Command::Register { request_id, name: WATCHER, server: SERVER });
-        run.update_client(WATCHER, ClientUpdate::SubscribeFilter(">", WhenFull::Skip));
+        run.request(|request_id| samples::register(request_id, WATCHER, SERVER));
+        run.request(|request_id| samples::subscribe(request_id, WATCHER, ">", WhenFull::Skip));
         run
     }
 
@@ -120,11 +118,6 @@ impl Run {
 
     fn operate(&mut self, operation: Operation) {
         self.request(|request_id| Command::Operate { request_id, operation });
-    }
-
-    fn update_client(&mut self, name: &str, change: ClientUpdate<'_>) {
-        let (expected, writer) = (self.cluster.state.subscriptions(NamespaceId::DEFAULT, name).map_or(0, |it| it.0), 1);
-        self.request(|request_id| Command::UpdateClient { request_id, name, expected, writer, change });
     }
 
     fn connection(&self, dice: &mut Dice) -> Option<(&'static str, SessionState)> {
@@ -231,7 +224,7 @@ impl Run {
                 closed_by_client: false,
             },
             (3, _) => Attach::inbox(request_id, name, server, 8).at(epoch),
-            (4, _) => Command::CloseProducer { request_id, producer },
+            (4, _) => Operation::CloseProducer { producer }.command(request_id),
             (5, _) => {
                 let client = super::commands::name(name);
                 Command::Operate {
@@ -269,9 +262,9 @@ impl Run {
         let (client, topic, queue) = (dice.pick(&CLIENTS), dice.pick(&TOPICS), name(dice.pick(&QUEUES)));
         let overflow = dice.pick(&[Overflow::Reject, Overflow::DropOldest]);
         match dice.below(12) {
-            0 => _ = self.request(|request_id| Command::Register { request_id, name: client, server: SERVER }),
-            1 => _ = self.request(|request_id| Command::Deregister { request_id, name: client, registration: None }),
-            2 => _ = self.request(|request_id| Command::DeleteTopic { request_id, topic }),
+            0 => _ = self.request(|request_id| samples::register(request_id, client, SERVER)),
+            1 => _ = self.request(|request_id| samples::deregister(request_id, client, None)),
+            2 => _ = self.request(|request_id| samples::delete_topic(request_id, topic)),
             3 => _ = self.request(|_| Command::ReassignClients { from: SERVER, to: vec!["b"], until: Time(u64::MAX) }),
             4 => {
                 let settings = vec![QueueSetting::MaxMessages(Some(3)), QueueSetting::Overflow(overflow)];
@@ -284,11 +277,11 @@ impl Run {
                 let retention = (!dice.one_in(3)).then(Retention::default);
                 self.operate(Operation::SetRetention { topic: name(topic), retention });
             }
-            9 => self.update_client(client, ClientUpdate::UnsubscribeFilter(dice.pick(&FILTERS))),
+            9 => _ = self.request(|request_id| samples::unsubscribe(request_id, client, dice.pick(&FILTERS))),
             _ => {
                 let (retain_messages, max_bytes) = (dice.below(3) as u32, dice.pick(&[None, Some(300)]));
                 let settings = InboxSettings { overflow, retain_messages, retain_ms: 0, max_bytes };
-                self.update_client(client, ClientUpdate::SetInbox(settings));
+                self.request(|request_id| samples::set_inbox(request_id, client, settings));
             }
         }
     }
@@ -309,24 +302,24 @@ impl Run {
 
     fn delete_everything(mut self) {
         for name in CLIENTS {
-            self.request(|request_id| Command::Deregister { request_id, name, registration: None });
+            self.request(|request_id| samples::deregister(request_id, name, None));
         }
         self.cluster.advance(1000);
         let mut wills = BTreeSet::new();
         for (_, content) in self.cluster.inbox(WATCHER).into_iter().filter(|(_, it)| it.ends_with(WILL.as_bytes())) {
             assert!(wills.insert(content), "a will was published twice");
         }
-        let Some(Response::ProducerOpened { producer, .. }) =
-            self.request(|request_id| Command::OpenProducer { request_id, name: WATCHER })
+        let Some(Response::Operated(Outcome::ProducerOpened { producer, .. })) =
+            self.request(|request_id| samples::open_producer(request_id, WATCHER))
         else {
             panic!("the watcher is registered")
         };
         for topic in TOPICS {
-            self.request(|request_id| Command::DeleteTopic { request_id, topic });
+            self.request(|request_id| samples::delete_topic(request_id, topic));
             let options = SendOptions { last_value: Some(LastValue::Clear), ..SendOptions::default() };
             self.send(producer, Target::Topic(topic), options);
         }
-        self.request(|request_id| Command::Deregister { request_id, name: WATCHER, registration: None });
+        self.request(|request_id| samples::deregister(request_id, WATCHER, None));
         let Ok((Answer::Queues(queues), _)) = self.cluster.query(&Query::Queues { after: None, limit: 100 }) else {
             panic!("not the queues")
         };

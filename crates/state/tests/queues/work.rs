@@ -141,7 +141,11 @@ fn keyed_run_counts_against_the_fan_out_budget_once_per_message() {
     for queue in (0..queues).map(|n| name(&n.to_string())) {
         fixture.create(&queue, &[]);
         fixture
-            .operate(Operation::SubscribeQueue { queue, filter: name("events"), when_full: WhenFull::Skip })
+            .operate(Operation::Subscribe {
+                subscriber: Address::Queue(queue),
+                filter: name("events"),
+                when_full: WhenFull::Skip,
+            })
             .unwrap();
     }
     let is_busy = |effect: &Effect<'_>| {

@@ -65,7 +65,7 @@ fn named(counters: StateCounters) -> [(&'static str, u64); 10] {
 mod tests {
     use restante_proto::command::Command;
     use restante_proto::sharing::{SendOptions, Target};
-    use restante_proto::{Id, Origin, Sequence};
+    use restante_proto::{Id, Origin, Sequence, samples};
 
     use super::super::model::Effects;
     use super::*;
@@ -76,9 +76,9 @@ mod tests {
         let (producer, sequence, confirmed) = (Id::at(3, 0), Sequence(1), Sequence(0));
         let options = SendOptions { ttl_ms: 50, ..SendOptions::default() };
         let commands = [
-            Command::Register { request_id: 1, name: "alice", server: "a" },
-            Command::Register { request_id: 2, name: "bob", server: "a" },
-            Command::OpenProducer { request_id: 3, name: "alice" },
+            samples::register(1, "alice", "a"),
+            samples::register(2, "bob", "a"),
+            samples::open_producer(3, "alice"),
             Command::SendWithOptions { producer, sequence, confirmed, to: Target::Client("bob"), options },
         ];
         for (index, command) in (1..).zip(commands) {

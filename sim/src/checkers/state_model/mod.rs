@@ -299,7 +299,7 @@ fn apply_to_model(
     let mut place = 0;
     for Batch { header, frames } in batches {
         let origin = header.origin;
-        let verdict = model.batch(origin, header.sequence);
+        let verdict = model.batch(origin, header.sequence, header.formed_at);
         effects.push(Effect::Batch { origin, sequence: header.sequence, outcome: verdict });
         let mut frames = frames;
         let mut at = place;
@@ -308,7 +308,10 @@ fn apply_to_model(
             let command = next.as_ref().and_then(|next| check_command(next.kind, &next.payload).ok());
             let ids = command.as_ref().map_or(1, |(command, _)| command.id_count());
             match (command, u16::try_from(at)) {
-                (Some((command, _)), _) if is_about_users(&command) => {}
+                (Some((Command::ActAs(_), _)), _) => {}
+                (Some((command, _)), _) if is_about_users(&command) => {
+                    model.command(origin, Id(0), &command, &[], &mut Effects::new())
+                }
                 (Some((command, content)), Ok(ordinal)) if at - place + ids <= header.commands => {
                     before(model, &command);
                     model.command(origin, Id::at(index, ordinal), &command, content, &mut effects);
@@ -388,8 +391,8 @@ mod tests {
     use bytes::BytesMut;
     use restante_proto::batch::{BatchHeader, encode_entry};
     use restante_proto::consumer::Attach;
-    use restante_proto::sharing::{ClientUpdate, Target, WhenFull};
-    use restante_proto::{Epoch, Offset, Origin, Sequence, Time};
+    use restante_proto::sharing::{Target, WhenFull};
+    use restante_proto::{Epoch, Offset, Origin, Sequence, Time, samples};
     use restante_state::StateMachine;
 
     use super::super::fixtures;
@@ -405,7 +408,14 @@ mod tests {
             let mut frames = BytesMut::new();
             command.put(&mut frames, content);
             let (bytes, commands) = (frames.len() as u32, command.id_count());
-            let header = BatchHeader { scope: Default::default(), origin: ORIGIN, sequence: n, bytes, commands };
+            let header = BatchHeader {
+                scope: Default::default(),
+                origin: ORIGIN,
+                sequence: n,
+                bytes,
+                commands,
+                formed_at: Some(Time(u64::MAX)),
+            };
             let entry = encode_entry(Time(n), &[Batch { header, frames: frames.freeze() }]);
             let mut effects = Vec::new();
             state.apply_entry(n, &entry, &mut |effect| effects.push(format!("{effect:?}"))).expect("an entry");
@@ -416,12 +426,12 @@ mod tests {
 
     /// Two clients register, and one sends a message that the other acks.
     fn history() -> Vec<EntryEffects> {
-        let register = |request_id, name| (Command::Register { request_id, name, server: "a" }, &b""[..]);
+        let register = |request_id, name| (samples::register(request_id, name, "a"), &b""[..]);
         let producer = Id::at(3, 0);
         entry_events(&[
             register(1, "alice"),
             register(2, "bob"),
-            (Command::OpenProducer { request_id: 3, name: "alice" }, b""),
+            (samples::open_producer(3, "alice"), b""),
             (Attach::inbox(4, "bob", "a", 9).at(restante_proto::Epoch(0)), b""),
             (
                 Command::Send {
@@ -511,8 +521,8 @@ mod tests {
             )
         };
         let history = entry_events(&[
-            (Command::Register { request_id: 1, name: "bob", server: "a" }, b""),
-            (Command::OpenProducer { request_id: 2, name: "bob" }, b""),
+            (samples::register(1, "bob", "a"), b""),
+            (samples::open_producer(2, "bob"), b""),
             run(1, &[1; 3]),
             run(2, &[1; 4]),
         ]);
@@ -528,11 +538,10 @@ mod tests {
     #[test]
     fn published_run_has_the_effects_of_its_single_publishes() {
         let (producer, sequence, confirmed) = (Id::at(2, 0), Sequence(1), Sequence(0));
-        let change = ClientUpdate::Subscribe("news", WhenFull::Skip);
         let mut history = entry_events(&[
-            (Command::Register { request_id: 1, name: "bob", server: "a" }, b""),
-            (Command::OpenProducer { request_id: 2, name: "bob" }, b""),
-            (Command::UpdateClient { request_id: 3, name: "bob", expected: Id::at(1, 0).0, writer: 1, change }, b""),
+            (samples::register(1, "bob", "a"), b""),
+            (samples::open_producer(2, "bob"), b""),
+            (samples::subscribe(3, "bob", "news", WhenFull::Skip), b""),
             (
                 Command::SendBatch { producer, sequence, confirmed, to: Target::Topic("news"), sizes: vec![1; 3] },
                 b"abc",
@@ -590,12 +599,12 @@ mod tests {
 
     /// Checks a history in which `sender` sends one message and `command` follows.
     fn after_a_message(sender: &'static str, command: Command<'static>) -> Result<ModelChecker, Violation> {
-        let register = |request_id, name| (Command::Register { request_id, name, server: "a" }, &b""[..]);
+        let register = |request_id, name| (samples::register(request_id, name, "a"), &b""[..]);
         let (producer, sequence, confirmed) = (Id::at(3, 0), Sequence(1), Sequence(0));
         let entries = entry_events(&[
             register(1, sender),
             register(2, "bob"),
-            (Command::OpenProducer { request_id: 3, name: sender }, b""),
+            (samples::open_producer(3, sender), b""),
             (Command::Send { producer, sequence, confirmed, to: "bob" }, b"hello"),
             (command, b""),
         ]);

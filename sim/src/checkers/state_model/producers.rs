@@ -37,7 +37,8 @@ impl PooledProducers {
 #[cfg(test)]
 mod tests {
     use restante_proto::command::Command;
-    use restante_proto::{Id, Origin};
+    use restante_proto::operation::Operation;
+    use restante_proto::{Id, Origin, samples};
 
     use super::super::model::Effects;
     use super::*;
@@ -49,8 +50,8 @@ mod tests {
             model.command(Origin { replica_id: 1, boot: 1 }, Id::at(index, 0), &command, b"", &mut effects);
         };
         let producer = Id::at(2, 0);
-        apply(&mut model, 1, Command::Register { request_id: 1, name: "alice", server: "a" });
-        apply(&mut model, 2, Command::OpenProducer { request_id: 2, name: "alice" });
+        apply(&mut model, 1, samples::register(1, "alice", "a"));
+        apply(&mut model, 2, samples::open_producer(2, "alice"));
         let mut pooled = PooledProducers::default();
         pooled.read("a", &Event::PooledProducers(Vec::new()));
         pooled.read("a", &Event::PooledProducers(vec![producer.0, 99]));
@@ -58,10 +59,10 @@ mod tests {
         pooled.read("a", &Event::PooledProducers(vec![99]));
         assert_eq!(pooled.leaked("a", &model), Some(producer.0));
         assert_eq!(pooled.leaked("b", &model), None);
-        apply(&mut model, 3, Command::CloseProducer { request_id: 3, producer });
+        apply(&mut model, 3, Operation::CloseProducer { producer }.command(3));
         assert_eq!(pooled.leaked("a", &model), None);
         // A restarted server is not responsible for its earlier producers.
-        apply(&mut model, 4, Command::OpenProducer { request_id: 4, name: "alice" });
+        apply(&mut model, 4, samples::open_producer(4, "alice"));
         pooled.read("a", &Event::PooledProducers(vec![Id::at(4, 0).0]));
         pooled.read("a", &Event::ReplicaStarted { replica_id: 1, boot: 2, cluster: 1 });
         pooled.read("a", &Event::PooledProducers(Vec::new()));

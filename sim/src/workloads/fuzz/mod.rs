@@ -18,8 +18,9 @@ use restante_proto::command::{Command, MESSAGE_KEY, encode_content};
 use restante_proto::consumer::{Attach, Attached, Link};
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::limits::PRIORITY_MAX;
-use restante_proto::sharing::{ClientUpdate, InboxSettings, Overflow, SendOptions, Target, WhenFull};
-use restante_proto::{Epoch, ErrorCode, Id, Offset, Sequence};
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::sharing::{InboxSettings, Overflow, SendOptions, Target, WhenFull};
+use restante_proto::{Epoch, Id, Offset, Sequence, samples};
 use restante_runtime as runtime;
 use serde_json::{Value, json};
 
@@ -105,8 +106,6 @@ struct Observed {
     sent_frames: Vec<Bytes>,
     /// Request ids, each with the client name it was used for.
     requests: Vec<(u128, &'static str)>,
-    /// The client update counter that the cluster reported last.
-    changes: u64,
     queues: Queues,
     /// Whether to send the commands that the reference model does not cover.
     uses_queues: bool,
@@ -204,12 +203,12 @@ impl Observed {
     fn take(&mut self, reply: &Reply) {
         self.queues.take(reply);
         match reply {
-            Reply::Registered { request_id, registration } => {
+            Reply::Operated { request_id, outcome: Outcome::Registered { registration } } => {
                 if let Some((_, name)) = self.requests.iter().find(|(asked, _)| asked == request_id) {
                     self.client(KnownClient { name, registration: *registration, epoch: 0, offset: 0 });
                 }
             }
-            Reply::ProducerOpened { producer, .. } => {
+            Reply::Operated { outcome: Outcome::ProducerOpened { producer, .. }, .. } => {
                 self.producers.retain(|(id, _)| id != producer);
                 push_recent(&mut self.producers, (*producer, 0));
             }
@@ -226,7 +225,6 @@ impl Observed {
                 let last = deliveries.last().map_or(0, |run| run.last_offset().0);
                 self.advance(*registration, epoch.0, last);
             }
-            Reply::Rejected { error_code: ErrorCode::RevisionMismatch { current }, .. } => self.changes = *current,
             _ => {}
         }
     }
@@ -317,15 +315,13 @@ fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &
     let run;
     let mut sent = &[][..];
     let command = match random.random_range(0..if observed.uses_queues { 34 } else { 22 }) {
-        0 | 1 => Command::Register { request_id, name, server },
-        2 if random.random_bool(0.4) => Command::Deregister {
-            request_id,
-            name,
-            registration: Some(registration).filter(|_| random.random_bool(0.5)),
-        },
-        3 if random.random_bool(0.3) => Command::OpenProducer { request_id, name: ANONYMOUS },
-        2 | 3 => Command::OpenProducer { request_id, name },
-        4 if random.random_bool(0.3) => Command::CloseProducer { request_id, producer },
+        0 | 1 => samples::register(request_id, name, server),
+        2 if random.random_bool(0.4) => {
+            samples::deregister(request_id, name, Some(registration).filter(|_| random.random_bool(0.5)))
+        }
+        3 if random.random_bool(0.3) => samples::open_producer(request_id, ANONYMOUS),
+        2 | 3 => samples::open_producer(request_id, name),
+        4 if random.random_bool(0.3) => Operation::CloseProducer { producer }.command(request_id),
         4..=6 if random.random_bool(0.5) => {
             // Starting early makes the run overlap earlier sends, whose contents differ.
             let first = sequence.saturating_sub(u64::from(random.random_bool(0.2)));
@@ -372,34 +368,29 @@ fn put_random_command(random: &mut SeededRng, observed: &mut Observed, server: &
             Command::Ack { registration, epoch, up_to, ranges, request_id: None, name: None }
         }
         16 => Command::CollectReceipts { producer, up_to: random.random_range(0..4) },
-        17 if random.random_bool(0.3) => Command::DeleteTopic { request_id, topic: pick(random, &TOPICS) },
-        17 => Command::CreateTopic { request_id, topic: pick(random, &TOPICS) },
+        17 if random.random_bool(0.3) => samples::delete_topic(request_id, pick(random, &TOPICS)),
+        17 => samples::create_topic(request_id, pick(random, &TOPICS)),
         22..=25 if observed.may_consume => {
             return observed.queues.put_consumer_command(random, request_id, server, frames);
         }
         22..=31 => observed.queues.operation(random, request_id, known),
         32 | 33 => return observed.queues.put_query(random, request_id, frames),
-        _ => {
-            let change = match random.random_range(0..6) {
-                0 | 1 => ClientUpdate::Subscribe(pick(random, &TOPICS), when_full(random)),
-                2 => ClientUpdate::Unsubscribe(pick(random, &TOPICS)),
-                3 => ClientUpdate::SubscribeFilter(pick(random, &FILTERS), when_full(random)),
-                4 => ClientUpdate::UnsubscribeFilter(pick(random, &FILTERS)),
-                _ => ClientUpdate::SetInbox(InboxSettings {
+        _ => match random.random_range(0..6) {
+            0 | 1 => samples::subscribe(request_id, name, pick(random, &TOPICS), when_full(random)),
+            2 => samples::unsubscribe(request_id, name, pick(random, &TOPICS)),
+            3 => samples::subscribe(request_id, name, pick(random, &FILTERS), when_full(random)),
+            4 => samples::unsubscribe(request_id, name, pick(random, &FILTERS)),
+            _ => samples::set_inbox(
+                request_id,
+                name,
+                InboxSettings {
                     overflow: if random.random_bool(0.5) { Overflow::Reject } else { Overflow::DropOldest },
                     retain_messages: random.random_range(0..5),
                     retain_ms: random.random_range(0..3) * 700,
                     max_bytes: random.random_bool(0.3).then(|| random.random_range(0..2000)),
-                }),
-            };
-            Command::UpdateClient {
-                request_id,
-                name,
-                expected: observed.changes,
-                writer: request_id as u64 % 2,
-                change,
-            }
-        }
+                },
+            ),
+        },
     };
     command.put(frames, sent);
 }

@@ -139,8 +139,8 @@ impl Queues {
                 let up_to = random.random_bool(0.5).then(|| offset(random));
                 Operation::Redrive { queue, to, from: Offset(random.random_range(0..3)), up_to }
             }
-            15 | 16 => Operation::SubscribeQueue { queue, filter, when_full: when_full(random) },
-            17 => Operation::UnsubscribeQueue { queue, filter },
+            15 | 16 => Operation::Subscribe { subscriber: Address::Queue(queue), filter, when_full: when_full(random) },
+            17 => Operation::Unsubscribe { subscriber: Address::Queue(queue), filter },
             18 => Operation::UpdateInboxRetry { client, settings: several(random, retry_setting) },
             19 | 20 => {
                 let offset = Offset(random.random_range(0..=known.offset + 1));

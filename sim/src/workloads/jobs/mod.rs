@@ -15,7 +15,7 @@ use futures::future::{try_join, try_join_all, try_join3};
 use restante_client::{Client, Error};
 use restante_proto::operation::Operation;
 use restante_proto::queue::{QueueSetting, RetrySetting};
-use restante_proto::sharing::WhenFull;
+use restante_proto::sharing::{Address, WhenFull};
 use restante_proto::{ErrorCode, limits};
 use restante_runtime::BoxFuture;
 
@@ -110,8 +110,8 @@ async fn set_up(plan: &Plan, client: &Client) -> Result<(), String> {
         settings.extend(retry(place.dead_letter_queue().map(|_| Place::MAX_ATTEMPTS)).map(QueueSetting::Retry));
         Operation::CreateQueue { queue: name(place.name()), settings }
     };
-    let subscribe = |place: Place, filter| Operation::SubscribeQueue {
-        queue: name(place.name()),
+    let subscribe = |place: Place, filter| Operation::Subscribe {
+        subscriber: Address::Queue(name(place.name())),
         filter: name(filter),
         when_full: WhenFull::Reject,
     };

@@ -15,6 +15,7 @@ use restante_proto::limits::DESTINATION_COST_BYTES;
 use restante_proto::operation::Operation;
 use restante_proto::permission::{Kind, Permission};
 use restante_proto::query::{Answer, Query};
+use restante_proto::quota::ClusterQuota;
 use restante_proto::{Name, RequestId, Timestamp};
 use restante_runtime as runtime;
 
@@ -247,7 +248,8 @@ pub(super) async fn clean_up(ctx: &ClientContext) -> Result<(), String> {
         runtime::sleep(POLL_INTERVAL).await;
     }
     let mut admin = resume(ctx).await;
-    let forget_keys = operation_frame(admin.request_id(), Operation::SetIdempotencyWindow { window_ms: 1 });
+    let forget_keys =
+        operation_frame(admin.request_id(), Operation::UpdateQuotas(vec![ClusterQuota::IdempotencyWindowMs(1)]));
     admin.request(None, &forget_keys).await;
     for namespace in NAMESPACES {
         make(ctx, &mut admin, namespace, Change::SetQuotas(NamespaceQuotas::default())).await;

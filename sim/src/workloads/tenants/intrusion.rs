@@ -9,13 +9,13 @@ use restante_proto::client::{Reply, Request};
 use restante_proto::command::{Command, encode_content};
 use restante_proto::consumer::{Attach, Attached, Link};
 use restante_proto::internal::ANONYMOUS;
-use restante_proto::operation::Operation;
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::permission::Kind;
 use restante_proto::query::Query;
 use restante_proto::queue::{LeaseStatus, Nack, Settlement};
 use restante_proto::retention::{OpenCursor, Start};
 use restante_proto::sharing::{AckAndSend, Delivered, SendOptions, Target};
-use restante_proto::{Epoch, Offset, ProducerId, RequestId, SendOutcome, Sequence};
+use restante_proto::{Epoch, Offset, ProducerId, RequestId, SendOutcome, Sequence, samples};
 use restante_runtime as runtime;
 
 use super::native::{Session, consume_command, outcome, settle_frame};
@@ -104,10 +104,15 @@ struct Scene<'a> {
 impl Scene<'_> {
     /// Opens a producer for each party under one request id. Returns the victim's and the intruder's.
     async fn open_producers(&mut self) -> Option<(ProducerId, Option<ProducerId>)> {
-        let open = command_frame(&Command::OpenProducer { request_id: self.victim.request_id(), name: ANONYMOUS }, &[]);
-        let opened =
-            |reply| if let Some(Reply::ProducerOpened { producer, .. }) = reply { Some(producer) } else { None };
-        let is_open = |reply: &Reply| matches!(reply, Reply::ProducerOpened { .. });
+        let open = command_frame(&samples::open_producer(self.victim.request_id(), ANONYMOUS), &[]);
+        let opened = |reply| {
+            if let Some(Reply::Operated { outcome: Outcome::ProducerOpened { producer, .. }, .. }) = reply {
+                Some(producer)
+            } else {
+                None
+            }
+        };
+        let is_open = |reply: &Reply| matches!(reply, Reply::Operated { outcome: Outcome::ProducerOpened { .. }, .. });
         let theirs = self.intruder.session.exchange(self.intruder.tenant, open.clone());
         let (own, theirs) = join(self.victim.expect("open a producer", open, is_open), theirs).await;
         let (own, theirs) = (opened(own)?, opened(theirs.map(|(reply, _)| reply)));
@@ -129,7 +134,7 @@ impl Scene<'_> {
                 command_frame(&forged(next), &encode_content(&Vec::new(), b"forged")),
                 command_frame(&Command::Confirm { producer, confirmed }, &[]),
                 command_frame(&Command::CollectReceipts { producer, up_to: 0 }, &[]),
-                command_frame(&Command::CloseProducer { request_id, producer }, &[]),
+                command_frame(&Operation::CloseProducer { producer }.command(request_id), &[]),
             ];
             let attempt = Attempt::Send { from: ANONYMOUS.to_owned(), to: to.clone(), reply_to: None };
             let sending = self.victim.session.send(self.victim.tenant, attempt, producer, sequence);
@@ -186,7 +191,7 @@ impl Scene<'_> {
     async fn inbox(&mut self) -> Option<()> {
         let client = format!("{VICTIM}/{}", self.victim.tenant.ctx.journal.next_request());
         let inbox = Resource(Kind::Client, client.clone());
-        let Reply::Registered { .. } =
+        let Reply::Operated { outcome: Outcome::Registered { .. }, .. } =
             self.victim.session.attempt(self.victim.tenant, Attempt::Create(inbox.clone())).await?
         else {
             return None;
@@ -202,7 +207,7 @@ impl Scene<'_> {
         let detach = |request_id| {
             command_frame(&Command::Detach { request_id, consumer: registration, epoch, delivered: None }, &[])
         };
-        let deregister = |name| Command::Deregister { request_id, name, registration: Some(registration) };
+        let deregister = |name| samples::deregister(request_id, name, Some(registration));
         let mut frames = vec![
             command_frame(
                 &Command::Ack { registration, epoch, up_to: offset, ranges: Vec::new(), request_id: None, name: None },

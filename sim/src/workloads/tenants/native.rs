@@ -12,14 +12,15 @@ use restante_proto::command::{Command, REPLY_TO, decode_content, encode_content}
 use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::idempotency::key_hash;
 use restante_proto::internal::ANONYMOUS;
-use restante_proto::operation::Operation;
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::permission::Kind;
 use restante_proto::query::{Answer, Query};
 use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Settlement};
 use restante_proto::retention::{Retention, Start};
-use restante_proto::sharing::{ClientUpdate, SendOptions, Target, WhenFull};
+use restante_proto::sharing::{Address, SendOptions, Target, WhenFull};
 use restante_proto::{
     ConsumerId, Epoch, ErrorCode, Name, Offset, ProducerId, RequestId, SendOutcome, SendRejection, Sequence, Tag,
+    samples,
 };
 use restante_runtime as runtime;
 
@@ -48,7 +49,7 @@ pub(super) async fn attempt_some(tenant: &mut Tenant, producers: &mut Producers)
         let (producer, last) = match producers.remove(&key) {
             Some(open) => open,
             None => match session.attempt(tenant, Attempt::SendAs(from.clone())).await? {
-                Reply::ProducerOpened { producer, .. } => (producer, 0),
+                Reply::Operated { outcome: Outcome::ProducerOpened { producer, .. }, .. } => (producer, 0),
                 _ => continue,
             },
         };
@@ -112,16 +113,7 @@ impl Session {
     /// Makes an attempt that takes one request and names no id.
     pub async fn attempt(&mut self, tenant: &Tenant, attempt: Attempt) -> Option<Reply> {
         let (request_id, call) = (tenant.next_number().into(), tenant.begin(attempt.clone()));
-        let mut frame = attempt_frame(request_id, &attempt, &tenant.server);
-        if let Attempt::Subscribe(Resource(Kind::Client, client), filter) = &attempt {
-            // The first request only finds out the client's revision.
-            match self.exchange(tenant, frame).await?.0 {
-                Reply::Rejected { error_code: ErrorCode::RevisionMismatch { current }, .. } => {
-                    frame = subscribe_frame(request_id, client, filter, current);
-                }
-                reply => return finish(tenant, call, reply),
-            }
-        }
+        let frame = attempt_frame(request_id, &attempt, &tenant.server);
         let reply = self.call(tenant, call, frame).await?;
         if let Attempt::List(kind) = attempt {
             listed_names(&reply).iter().for_each(|name| tenant.list(call, kind, name));
@@ -344,11 +336,6 @@ pub(super) fn settle_frame(request_id: RequestId, consumer: ConsumerId, tag: Tag
     command_frame(&Command::Settle { request_id, consumer, started: tag, settlements }, &[])
 }
 
-fn subscribe_frame(request_id: RequestId, name: &str, filter: &str, expected: u64) -> BytesMut {
-    let change = ClientUpdate::SubscribeFilter(filter, WhenFull::Skip);
-    command_frame(&Command::UpdateClient { request_id, name, expected, writer: 1, change }, &[])
-}
-
 /// The request for an attempt that names no id. A new client is assigned to `server`.
 pub(super) fn attempt_frame(request_id: RequestId, attempt: &Attempt, server: &str) -> BytesMut {
     let command = |command: Command<'_>| command_frame(&command, &[]);
@@ -356,18 +343,18 @@ pub(super) fn attempt_frame(request_id: RequestId, attempt: &Attempt, server: &s
     let query = |query| request_frame(&Request::Query { request_id, query, wait_ms: 0 });
     let (after, limit, when_full) = (Offset(0), PAGE, WhenFull::Skip);
     match attempt {
-        Attempt::SendAs(name) => command(Command::OpenProducer { request_id, name }),
+        Attempt::SendAs(name) => command(samples::open_producer(request_id, name)),
         Attempt::Create(Resource(kind, text)) => match kind {
-            Kind::Client => command(Command::Register { request_id, name: text, server }),
+            Kind::Client => command(samples::register(request_id, text, server)),
             Kind::Queue => operate(Operation::CreateQueue { queue: name(text), settings: Vec::new() }),
             Kind::Topic => {
                 operate(Operation::SetRetention { topic: name(text), retention: Some(Retention::default()) })
             }
         },
         Attempt::Delete(Resource(kind, text)) => match kind {
-            Kind::Client => command(Command::Deregister { request_id, name: text, registration: None }),
+            Kind::Client => command(samples::deregister(request_id, text, None)),
             Kind::Queue => operate(Operation::DeleteQueue { queue: name(text) }),
-            Kind::Topic => command(Command::DeleteTopic { request_id, topic: text }),
+            Kind::Topic => command(samples::delete_topic(request_id, text)),
         },
         Attempt::Describe(Resource(kind, text)) => query(match kind {
             Kind::Client => Query::Inbox(name(text)),
@@ -382,9 +369,11 @@ pub(super) fn attempt_frame(request_id: RequestId, attempt: &Attempt, server: &s
             Kind::Queue => query(Query::Peek { queue: name(text), after, limit }),
             Kind::Topic => query(Query::Read { topic: name(text), start: Start::Earliest, cursor: None, limit }),
         },
-        Attempt::Subscribe(Resource(Kind::Client, client), filter) => subscribe_frame(request_id, client, filter, 0),
+        Attempt::Subscribe(Resource(Kind::Client, client), filter) => {
+            command(samples::subscribe(request_id, client, filter, when_full))
+        }
         Attempt::Subscribe(Resource(_, queue), filter) => {
-            operate(Operation::SubscribeQueue { queue: name(queue), filter: name(filter), when_full })
+            operate(Operation::Subscribe { subscriber: Address::Queue(name(queue)), filter: name(filter), when_full })
         }
         Attempt::DeadLetterTo(source, target) => {
             let settings = vec![QueueSetting::Retry(RetrySetting::DeadLetterQueue(Some(name(&target.1))))];

@@ -84,7 +84,7 @@ pub(super) async fn credentials(episode: &mut Episode) -> Step {
     let (secret, description) = (login::token(&a), "second".to_owned());
     let create =
         |request_id| Request::CreateToken { request_id, user: name(&a), token: secret, description, expires_at: None };
-    episode.expect_native(create, json!({ "TokenCreated": {} })).await?;
+    episode.expect_native(create, json!({ "Operated": { "outcome": {} } })).await?;
     let first = episode.expect(get(format!("{tokens}&limit=1")), 200, json!({ "tokens": [{ "user": a }] })).await?;
     let rest = json!({ "tokens": [{ "user": a }], "next": null });
     episode.expect(get(format!("{tokens}&after={}", text(&first["next"]))), 200, rest).await?;
@@ -98,7 +98,7 @@ pub(super) async fn credentials(episode: &mut Episode) -> Step {
         episode.expect(call, 204, done.clone()).await?;
         episode.expect(get(&user), 200, has_password.clone()).await?;
         let set = |request_id| Request::SetPassword { request_id, user: name(&a), password };
-        episode.expect_native(set, json!({ "Done": {} })).await?;
+        episode.expect_native(set, json!({ "Operated": { "outcome": "Done" } })).await?;
         episode.expect(get(&user), 200, has_password).await?;
     }
     Ok(())

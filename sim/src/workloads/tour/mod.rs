@@ -108,7 +108,7 @@ const SCRIPTS: &[Script] = &[
     ("native operations", |episode| Box::pin(native::operations(episode))),
     ("native cursors", |episode| Box::pin(native::cursors(episode))),
     ("every send", |episode| Box::pin(native::every_command(episode, &["SendBatch", "SendWithOptions"]))),
-    ("every operation", |episode| Box::pin(native::every_command(episode, &["Operate", "UpdateClient"]))),
+    ("every operation", |episode| Box::pin(native::every_command(episode, &["Operate"]))),
     ("every consumer command", |episode| Box::pin(native::every_command(episode, &["Attach", "Settle", "Detach"]))),
     ("every session command", |episode| Box::pin(native::every_command(episode, &["UpdateSession"]))),
     ("every query", |episode| Box::pin(native::every_query(episode))),

@@ -9,9 +9,10 @@ use restante_proto::internal::ANONYMOUS;
 use restante_proto::operation::Operation;
 use restante_proto::query::Query;
 use restante_proto::queue::QueueSetting;
+use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
 use restante_proto::sharing::{Address, Target, WhenFull};
-use restante_proto::{Epoch, ErrorCode, Id, Offset, Sequence, frame};
+use restante_proto::{Epoch, ErrorCode, Id, Offset, Sequence, frame, samples};
 use restante_state::check_command;
 use serde_json::{Value, json};
 
@@ -37,7 +38,7 @@ fn id(value: &Value) -> Id {
 }
 
 impl Episode {
-    async fn operate(&mut self, operation: Operation, expected: Value) -> Step<Value> {
+    pub(super) async fn operate(&mut self, operation: Operation, expected: Value) -> Step<Value> {
         let request_id = self.request_id();
         self.expect_command(&Command::Operate { request_id, operation }, &[], expected).await
     }
@@ -48,9 +49,10 @@ impl Episode {
 
     /// Sends a run of three messages anonymously.
     async fn send_run(&mut self, to: Target<'_>) -> Step {
-        let open = Command::OpenProducer { request_id: self.request_id(), name: ANONYMOUS };
+        let open = samples::open_producer(self.request_id(), ANONYMOUS);
         let opened = self.expect_command(&open, &[], json!({})).await?;
-        let (producer, content) = (id(&opened["ProducerOpened"]["producer"]), encode_content(&Vec::new(), b"text"));
+        let (producer, content) =
+            (id(&opened["Operated"]["outcome"]["ProducerOpened"]["producer"]), encode_content(&Vec::new(), b"text"));
         let sizes = vec![content.len() as u32; 3];
         let run = Command::SendBatch { producer, sequence: Sequence(1), confirmed: Sequence(0), to, sizes };
         self.expect_command(&run, &content.repeat(3), json!({ "PublishAcks": { "first": 1 } })).await.map(drop)
@@ -72,8 +74,11 @@ pub(super) async fn operations(episode: &mut Episode) -> Step {
     episode.query(Query::Queues { after: Some(a.clone()), limit: 1 }, second).await?;
 
     for queue in [&a, &b] {
-        let subscribe =
-            Operation::SubscribeQueue { queue: queue.clone(), filter: topic.clone(), when_full: WhenFull::Skip };
+        let subscribe = Operation::Subscribe {
+            subscriber: Address::Queue(queue.clone()),
+            filter: topic.clone(),
+            when_full: WhenFull::Skip,
+        };
         episode.operate(subscribe, outcome(json!("Done"))).await?;
     }
     let mut after = None;
@@ -134,11 +139,16 @@ pub(super) async fn cursors(episode: &mut Episode) -> Step {
     episode.query(read(Start::Bookmark(bookmark), None), rejected("LogReplaced")).await.map(drop)
 }
 
-/// Whether a command carries a hash or a login, which only servers may supply.
+/// Whether a command has an operation that only servers may propose.
 fn is_internal(command: &Command<'_>) -> bool {
     use AccessChange::{AddToken, InstallAdminToken, SetPasswordHash};
-    let Command::Operate { operation: Operation::Access(change), .. } = command else { return false };
-    matches!(change, SetPasswordHash { .. } | AddToken { .. } | InstallAdminToken { .. })
+    let Command::Operate { operation, .. } = command else { return false };
+    matches!(
+        operation,
+        Operation::AssignServer { .. }
+            | Operation::Membership(_)
+            | Operation::Access(SetPasswordHash { .. } | AddToken { .. } | InstallAdminToken { .. })
+    )
 }
 
 /// Every form of the commands of these kinds is answered, and only a malformed one ends the connection.
@@ -149,8 +159,12 @@ pub(super) async fn every_command(episode: &mut Episode, kinds: &[&str]) -> Step
         }
         if let Command::Operate { request_id, operation } = &mut command {
             *request_id = episode.request_id();
-            if let Operation::SetIdempotencyWindow { window_ms } = operation {
-                *window_ms = episode.http.ctx.plan.mix.idempotency_window_ms;
+            match operation {
+                // Other workloads depend on the quotas. The invalid value makes the cluster reject the whole update.
+                Operation::UpdateQuotas(changes) => changes.push(ClusterQuota::Clients(0)),
+                // The other samples and workloads expect no client and no producer of the sampled name.
+                Operation::Register { name: client, .. } => *client = name(ANONYMOUS),
+                _ => {}
             }
         }
         let (what, mut bytes) = (format!("{command:?}"), BytesMut::new());

@@ -5,8 +5,9 @@ use restante_proto::auth::{Credentials, Secret};
 use restante_proto::client::{Reply, Request, StatusDetail};
 use restante_proto::command::Command;
 use restante_proto::limits::IDEMPOTENCY_KEY_COST_BYTES;
+use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::quota::ClusterQuota;
-use restante_proto::{ErrorCode, FeatureLevel, InboxQuota, ServerAddress};
+use restante_proto::{ErrorCode, FeatureLevel, InboxQuota};
 use serde_json::{Value, json};
 
 use super::episode::{Episode, Step, Stop, contains, delete, get, name, patch, post, put, variant, verify, within};
@@ -16,8 +17,6 @@ use crate::options::command_samples;
 /// The commands that only servers may propose.
 const INTERNAL_COMMANDS: &[&str] = &[
     "ActAs",
-    "AddServer",
-    "AssignServer",
     "ConsumerLost",
     "DeclareFeatureLevel",
     "DenySends",
@@ -25,12 +24,7 @@ const INTERNAL_COMMANDS: &[&str] = &[
     "RaiseFeatureLevel",
     "ReassignClients",
     "Receive",
-    "RemoveServer",
-    "SetDrained",
-    "SetInboxQuota",
-    "SetQuotas",
     "Tick",
-    "UpdateQuotas",
 ];
 /// A server that is added and removed, but never started.
 const ABSENT_SERVER: (&str, &str) = ("absent", "client1:1");
@@ -164,10 +158,15 @@ pub(super) async fn membership(episode: &mut Episode) -> Step {
         episode.poll(get("/v1/status"), is_gone).await?;
     }
     for force in [false, true] {
-        let added = ServerAddress { name: name(server), address: address.to_owned() };
-        episode.expect_done(|request_id| Request::AddServer { request_id, server: added }).await?;
+        let change = MembershipChange::AddServer { server: name(server), address: address.to_owned() };
+        episode.expect_done(|request_id| Request::ChangeMembership { request_id, change }).await?;
         episode.poll(get("/v1/status"), is_listed).await?;
-        episode.expect_done(|request_id| Request::RemoveServer { request_id, server: name(server), force }).await?;
+        episode
+            .expect_done(|request_id| Request::ChangeMembership {
+                request_id,
+                change: MembershipChange::RemoveServer { server: name(server), force },
+            })
+            .await?;
         episode.poll(get("/v1/status"), is_gone).await?;
     }
     Ok(())
@@ -180,7 +179,10 @@ pub(super) async fn drain_and_transfer(episode: &mut Episode) -> Step {
         for drained in [true, false] {
             let (target, server) = (format!("/v1/servers/{server}/drain"), server.as_str());
             let outcome = if is_native {
-                let request = |request_id| Request::SetDrained { request_id, server: name(server), drained };
+                let request = |request_id| Request::ChangeMembership {
+                    request_id,
+                    change: MembershipChange::SetDrained { server: name(server), drained },
+                };
                 episode.expect_native(request, json!({})).await?
             } else {
                 episode.call(&if drained { put(target, Value::Null) } else { delete(target) }).await?.json
@@ -223,18 +225,13 @@ pub(super) async fn quotas(episode: &mut Episode) -> Step {
     all["inbox_bytes"] = quota.max_bytes.into();
     episode.expect(patch("/v1/quotas", json!({ "inbox_bytes": quota.max_bytes })), 200, all.clone()).await?;
     episode.poll(get("/v1/status"), |status| status["inbox_quota"] == json!(quota)).await?;
-    episode.expect_done(|request_id| Request::SetInboxQuota { request_id, quota }).await?;
 
     episode.expect(patch("/v1/quotas", json!({ "inbox_messages": null, "clients": 0 })), 400, json!({})).await?;
     let changes = vec![ClusterQuota::InboxMessages(None), ClusterQuota::Clients(0)];
-    episode
-        .expect_native(|request_id| Request::UpdateQuotas { request_id, changes }, json!({ "Rejected": {} }))
-        .await?;
-    let quota = InboxQuota { max_bytes: 0, max_messages: None };
-    episode.expect_native(|request_id| Request::SetInboxQuota { request_id, quota }, json!({ "Rejected": {} })).await?;
+    episode.operate(Operation::UpdateQuotas(changes), json!({ "Rejected": {} })).await?;
     episode.expect(get("/v1/quotas"), 200, all).await?;
 
-    episode.expect_done(|request_id| Request::UpdateQuotas { request_id, changes: planned.all().into() }).await?;
+    episode.operate(Operation::UpdateQuotas(planned.all().into()), json!({ "Operated": {} })).await?;
     episode.expect(get("/v1/quotas"), 200, json!({ "inbox_bytes": planned.inbox_bytes })).await.map(drop)
 }
 
@@ -262,6 +259,10 @@ impl Episode {
     /// Sends a native admin request. It may be rejected while servers catch up, which abandons the episode.
     async fn expect_done(&mut self, request: impl FnOnce(u128) -> Request) -> Step {
         let reply = self.expect_native(request, json!({})).await?;
-        if reply["Done"].is_object() { Ok(()) } else { Err(Stop::Abandoned(format!("an admin request got {reply}"))) }
+        if reply["Operated"].is_object() {
+            Ok(())
+        } else {
+            Err(Stop::Abandoned(format!("an admin request got {reply}")))
+        }
     }
 }

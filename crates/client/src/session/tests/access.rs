@@ -2,7 +2,7 @@
 
 use restante_proto::auth::{AuthFailure, Secret};
 use restante_proto::client::{OutcomeRun, SendFailure};
-use restante_proto::operation::Operation;
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::retention::OpenCursor;
 use restante_runtime::tls::TlsError;
 
@@ -226,7 +226,10 @@ fn producer_that_cannot_reopen_says_why_and_tries_again() {
 
     assert!(matches!(harness.send(producer, "3"), SendAttempt::InFlightLimit));
     let request_id = opening(&mut harness);
-    harness.reply(&Reply::ProducerOpened { request_id, producer: Id(6), registration: Id(1) });
+    harness.reply(&Reply::Operated {
+        request_id,
+        outcome: Outcome::ProducerOpened { producer: Id(6), registration: Id(1) },
+    });
     harness.send(producer, "3");
     assert_eq!(sequences(&harness.commands()), [1]);
 }

@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use restante_proto::client::SendFailure;
 use restante_proto::consumer::Attached;
+use restante_proto::operation::Outcome;
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -187,10 +188,11 @@ impl Checker {
             ArbitraryReply::Rejected(n, error_code) => {
                 Reply::Rejected { request_id: Some(self.request_id(n)), error_code }
             }
-            ArbitraryReply::Opened(n, producer) => {
-                Reply::ProducerOpened { request_id: self.request_id(n), producer: Id(producer), registration: Id(1) }
-            }
-            ArbitraryReply::Closed(n) => Reply::ProducerClosed { request_id: self.request_id(n) },
+            ArbitraryReply::Opened(n, producer) => Reply::Operated {
+                request_id: self.request_id(n),
+                outcome: Outcome::ProducerOpened { producer: Id(producer), registration: Id(1) },
+            },
+            ArbitraryReply::Closed(n) => Reply::Operated { request_id: self.request_id(n), outcome: Outcome::Done },
             ArbitraryReply::Attached(n, epoch, acked) => Reply::Attached {
                 request_id: self.request_id(n),
                 attached: Attached::exclusive(Id(2), Epoch(epoch), 0, Offset(acked)),

@@ -20,6 +20,7 @@ use restante_proto::client::{REQUEST_KIND, Request};
 use restante_proto::command::{self, Command};
 use restante_proto::consumer::{Attach, Attached, ConsumerSource};
 use restante_proto::limits;
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::*;
 
 /// A session whose server and clock are controlled by the test.
@@ -207,7 +208,10 @@ impl Harness {
         self.session.open_producer(self.now, &name("alice"), token);
         let sent = self.commands();
         let [Sent::Other { request_id, what: "OpenProducer" }] = sent[..] else { panic!("{sent:?}") };
-        self.reply(&Reply::ProducerOpened { request_id, producer: Id(id), registration: Id(1) });
+        self.reply(&Reply::Operated {
+            request_id,
+            outcome: Outcome::ProducerOpened { producer: Id(id), registration: Id(1) },
+        });
         match self.take_outputs().pop() {
             Some(Output::Response { result: Ok(Response::ProducerOpened(key)), .. }) => key,
             other => panic!("{other:?}"),
@@ -348,13 +352,18 @@ fn read(frame: &Frame) -> Sent {
                     Sent::SendWithOptions { producer: producer.0, sequence: sequence.0, receipt: options.receipt }
                 }
                 Command::CollectReceipts { producer, up_to } => Sent::Collect { producer: producer.0, up_to },
-                Command::CreateTopic { request_id, .. } => Sent::Other { request_id, what: "CreateTopic" },
-                Command::DeleteTopic { request_id, .. } => Sent::Other { request_id, what: "DeleteTopic" },
-                Command::UpdateClient { request_id, .. } => Sent::Other { request_id, what: "UpdateClient" },
-                Command::Register { request_id, .. } => Sent::Other { request_id, what: "Register" },
-                Command::Deregister { request_id, .. } => Sent::Other { request_id, what: "Deregister" },
-                Command::OpenProducer { request_id, .. } => Sent::Other { request_id, what: "OpenProducer" },
-                Command::CloseProducer { request_id, .. } => Sent::Other { request_id, what: "CloseProducer" },
+                Command::Operate { request_id, operation: Operation::Register { .. } } => {
+                    Sent::Other { request_id, what: "Register" }
+                }
+                Command::Operate { request_id, operation: Operation::Deregister { .. } } => {
+                    Sent::Other { request_id, what: "Deregister" }
+                }
+                Command::Operate { request_id, operation: Operation::OpenProducer { .. } } => {
+                    Sent::Other { request_id, what: "OpenProducer" }
+                }
+                Command::Operate { request_id, operation: Operation::CloseProducer { .. } } => {
+                    Sent::Other { request_id, what: "CloseProducer" }
+                }
                 Command::Operate { request_id, .. } => Sent::Other { request_id, what: "Operate" },
                 Command::Settle { request_id, consumer, started, settlements } => {
                     let ranges = settlements.into_iter().map(|(tags, how)| (tags.first.0, tags.last.0, how)).collect();
@@ -362,9 +371,6 @@ fn read(frame: &Frame) -> Sent {
                 }
                 Command::SendBatch { .. } => unreachable!("`read_all` decodes runs"),
                 Command::Join { .. }
-                | Command::SetQuotas(_)
-                | Command::SetInboxQuota { .. }
-                | Command::UpdateQuotas { .. }
                 | Command::UpdateSession { .. }
                 | Command::DeclareFeatureLevel { .. }
                 | Command::RaiseFeatureLevel { .. }
@@ -373,12 +379,7 @@ fn read(frame: &Frame) -> Sent {
                 | Command::DenySends { .. }
                 | Command::Receive { .. }
                 | Command::ConsumerLost { .. }
-                | Command::ReadClock { .. }
-                | Command::AddServer { .. }
-                | Command::RemoveServer { .. }
-                | Command::AssignServer { .. }
-                | Command::ReassignClients { .. }
-                | Command::SetDrained { .. } => {
+                | Command::ReassignClients { .. } => {
                     panic!("no client sends {command:?}")
                 }
             }
@@ -387,14 +388,10 @@ fn read(frame: &Frame) -> Sent {
             Request::Hello { cluster, .. } => Sent::Hello(cluster),
             Request::Ping(_) => Sent::Ping,
             Request::Status { request_id, .. } => Sent::Other { request_id, what: "Status" },
-            Request::AddServer { request_id, .. } => Sent::Other { request_id, what: "AddServer" },
-            Request::RemoveServer { request_id, .. } => Sent::Other { request_id, what: "RemoveServer" },
+            Request::ChangeMembership { request_id, .. } => Sent::Other { request_id, what: "ChangeMembership" },
             Request::TransferLeadership { request_id, .. } => Sent::Other { request_id, what: "TransferLeadership" },
             Request::Backup { request_id } => Sent::Other { request_id, what: "Backup" },
             Request::ReadBackup { request_id, .. } => Sent::Other { request_id, what: "ReadBackup" },
-            Request::UpdateQuotas { request_id, .. } => Sent::Other { request_id, what: "UpdateQuotas" },
-            Request::SetInboxQuota { request_id, .. } => Sent::Other { request_id, what: "SetInboxQuota" },
-            Request::SetDrained { request_id, .. } => Sent::Other { request_id, what: "SetDrained" },
             Request::Flush => Sent::Flush,
             Request::Query { request_id, wait_ms, .. } => Sent::Query { request_id, wait_ms },
             Request::SetPassword { request_id, .. } => Sent::Other { request_id, what: "SetPassword" },

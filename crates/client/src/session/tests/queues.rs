@@ -2,6 +2,7 @@
 
 use restante_proto::client::{DeliveryRun, SendFailure};
 use restante_proto::consumer::{Attached, Link};
+use restante_proto::operation::Outcome;
 use restante_proto::queue::{History, LeaseStatus, Nack, Settlement, Tags};
 use restante_proto::sharing::{Address, Delivered};
 
@@ -122,7 +123,10 @@ impl Harness {
     fn open_producer_as(&mut self, producer: u64) {
         let sent = self.commands();
         let [Sent::Other { request_id, what: "OpenProducer" }] = sent[..] else { panic!("{sent:?}") };
-        self.reply(&Reply::ProducerOpened { request_id, producer: Id(producer), registration: Id(1) });
+        self.reply(&Reply::Operated {
+            request_id,
+            outcome: Outcome::ProducerOpened { producer: Id(producer), registration: Id(1) },
+        });
         assert_eq!(self.commands(), [Sent::SendWithOptions { producer, sequence: 1, receipt: false }]);
     }
 
@@ -230,7 +234,7 @@ fn expired_messages_are_never_handed_out() {
     harness.lease([1]);
     harness.advance(ms(LEASE_MS / 3));
     harness.answer_settles(LeaseStatus::Expired);
-    assert_eq!(harness.jobs(), [], "the extension has found the lease expired");
+    assert!(harness.jobs().is_empty(), "the extension has found the lease expired");
 }
 
 #[test]
@@ -238,7 +242,7 @@ fn redelivered_message_waits_until_its_start_is_durable() {
     let mut harness = consuming(ConsumeOptions::default());
     harness.lease_as([redelivery(1), redelivery(2)]);
     assert_eq!(harness.commands(), [], "nothing starts before the application asks");
-    assert_eq!(harness.jobs(), []);
+    assert!(harness.jobs().is_empty());
     harness.take_outputs();
     assert_eq!(harness.answer_settles(LeaseStatus::Leased), [(1, vec![])]);
     assert!(matches!(harness.take_outputs()[..], [Output::Arrived(0)]));
@@ -257,7 +261,7 @@ fn failover_resumes_the_consumer_resends_acks_and_skips_duplicates() {
     let Sent::Consume { request_id, connection: 2, resumes: Some(CONSUMER) } = sent.remove(0) else {
         panic!("{sent:?}")
     };
-    assert_eq!(harness.jobs(), [], "the consumer may have ended");
+    assert!(harness.jobs().is_empty(), "the consumer may have ended");
     harness.reply(&Reply::Attached { request_id, attached: Attached::queue(CONSUMER, 0, LEASE_MS) });
     assert_eq!(harness.answer(sent.split_off(1), LeaseStatus::Leased), [(2, vec![(2, LAST, EXTEND)])]);
     assert_eq!(harness.answer(sent, LeaseStatus::Acked), [(2, vec![(1, 1, Settlement::Ack)])]);
@@ -280,7 +284,7 @@ fn ended_consumer_is_replaced_unless_its_queue_is_gone() {
     };
     assert_ne!(request_id, old);
     harness.reply(&Reply::Attached { request_id, attached: Attached::queue(Id(10), 0, LEASE_MS) });
-    assert_eq!(harness.jobs(), [], "the prefetched message is discarded");
+    assert!(harness.jobs().is_empty(), "the prefetched message is discarded");
     harness.ack_job(1);
     let sent = harness.commands();
     assert!(matches!(sent[..], [Sent::Settle { consumer: CONSUMER, .. }]));
@@ -322,7 +326,7 @@ fn close_follows_the_outcomes_of_acks_and_ack_and_sends() {
         panic!("{sent:?}")
     };
     harness.reply(&Reply::Detached { request_id });
-    harness.reply(&Reply::ProducerClosed { request_id: close });
+    harness.reply(&Reply::Operated { request_id: close, outcome: Outcome::Done });
     assert_eq!(harness.commands(), [Sent::Goodbye]);
     assert_eq!(harness.errors(), [None, None]);
 }

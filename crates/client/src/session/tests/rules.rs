@@ -2,6 +2,7 @@
 
 use super::*;
 use restante_proto::client::SendFailure;
+use restante_proto::operation::{Operation, Outcome};
 
 fn failed(harness: &mut Harness, producer: u64, sequence: u64, reason: SendFailure) {
     harness.reply(&Reply::SendFailed { producer: Id(producer), sequence: Sequence(sequence), reason });
@@ -187,7 +188,10 @@ fn closed_producer_reopens_only_if_no_outcome_is_unknown() {
     failed(&mut harness, 5, 3, SendFailure::ProducerClosed);
     let sent = harness.commands();
     let [Sent::Other { request_id, what: "OpenProducer" }] = sent[..] else { panic!("{sent:?}") };
-    harness.reply(&Reply::ProducerOpened { request_id, producer: Id(6), registration: Id(1) });
+    harness.reply(&Reply::Operated {
+        request_id,
+        outcome: Outcome::ProducerOpened { producer: Id(6), registration: Id(1) },
+    });
     let sent = harness.commands();
     assert_eq!(sequences(&sent), [1, 2], "sequence numbers restart at 1");
     let Sent::Send { producer: 6, confirmed: 0, content, .. } = &sent[0] else { panic!("{sent:?}") };
@@ -208,7 +212,10 @@ fn producer_does_not_reopen_under_another_registration() {
     harness.sent();
     failed(&mut harness, 5, 1, SendFailure::ProducerClosed);
     let Sent::Other { request_id, .. } = harness.commands()[0] else { panic!() };
-    harness.reply(&Reply::ProducerOpened { request_id, producer: Id(6), registration: Id(99) });
+    harness.reply(&Reply::Operated {
+        request_id,
+        outcome: Outcome::ProducerOpened { producer: Id(6), registration: Id(99) },
+    });
     assert_eq!(harness.results(), [(1, Err(SendError::Failed(SendFailure::ProducerClosed)))]);
     assert!(matches!(harness.commands()[..], [Sent::Other { what: "CloseProducer", .. }]));
 }
@@ -329,24 +336,24 @@ fn exceeding_prefetch_is_a_protocol_violation() {
 }
 
 #[test]
-fn retries_keep_request_ids_and_deregister_by_name_is_not_retried() {
+fn retries_keep_request_ids() {
     let mut harness = Harness::up(settings());
     let tokens = [harness.token(), harness.token(), harness.token()];
     harness.session.register(harness.now, &name("x"), tokens[0]);
-    harness.session.deregister(harness.now, &name("y"), None, tokens[1]);
-    harness.session.deregister(harness.now, &name("z"), Some(Id(3)), tokens[2]);
+    harness.session.operate(harness.now, Operation::Deregister { name: name("y"), registration: None }, tokens[1]);
+    harness.session.operate(
+        harness.now,
+        Operation::Deregister { name: name("z"), registration: Some(Id(3)) },
+        tokens[2],
+    );
     let first = harness.commands();
     harness.session.disconnected(harness.now, "gone");
-    let outputs = harness.take_outputs();
-    let unknown =
-        |o: &Output| matches!(o, Output::Response { token, result: Err(Error::Unknown { .. }) } if *token == tokens[1]);
-    assert!(outputs.iter().any(unknown), "{outputs:?}");
     harness.connect();
-    assert_eq!(harness.commands(), [first[0].clone(), first[2].clone()]);
+    assert_eq!(harness.commands(), first);
     let Sent::Other { request_id, .. } = first[2] else { panic!() };
-    harness.reply(&Reply::Rejected { request_id: Some(request_id), error_code: ErrorCode::NotRegistered });
+    harness.reply(&Reply::Operated { request_id, outcome: Outcome::Done });
     let outputs = harness.take_outputs();
-    let done = |o: &Output| matches!(o, Output::Response { token, result: Ok(Response::Done) } if *token == tokens[2]);
+    let done = |o: &Output| matches!(o, Output::Response { token, result: Ok(_) } if *token == tokens[2]);
     assert!(outputs.iter().any(done), "the first attempt succeeded: {outputs:?}");
     harness.advance(ms(10_000));
     let outputs = harness.take_outputs();
@@ -365,7 +372,10 @@ fn producer_opened_after_timeout_is_closed() {
         harness.advance(ms(300));
     }
     harness.sent();
-    harness.reply(&Reply::ProducerOpened { request_id, producer: Id(5), registration: Id(1) });
+    harness.reply(&Reply::Operated {
+        request_id,
+        outcome: Outcome::ProducerOpened { producer: Id(5), registration: Id(1) },
+    });
     assert!(matches!(harness.commands()[..], [Sent::Other { what: "CloseProducer", .. }]));
 }
 

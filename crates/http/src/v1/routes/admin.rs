@@ -6,11 +6,10 @@ use std::time::Duration;
 use axum::Extension;
 use axum::http::StatusCode;
 use futures::{StreamExt as _, stream};
-use restante_broker::{AdminRequest, BackupReader, Caller};
+use restante_broker::{BackupReader, Caller};
 use restante_proto::NameKind;
-use restante_proto::ServerAddress;
+use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::query::{self, Answer};
-use restante_runtime as runtime;
 use serde::Deserialize;
 
 use crate::v1::extract::{Json, ServerPath};
@@ -58,8 +57,8 @@ pub(super) async fn add_server(
     Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<AddServerRequest>,
 ) -> Result<Reply, Problem> {
-    let server = ServerAddress { name: name_of(NameKind::Server, "name", &body.name)?, address: body.address };
-    administer(&caller, AdminRequest::AddServer { server }).await
+    let server = name_of(NameKind::Server, "name", &body.name)?;
+    administer(&caller, Operation::Membership(MembershipChange::AddServer { server, address: body.address })).await
 }
 
 /// Removes a server from the cluster. The server exits and keeps its data.
@@ -82,7 +81,8 @@ pub(super) async fn remove_server(
     ServerPath(server): ServerPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    administer(&caller, AdminRequest::RemoveServer { server, force: query.flag("force")? }).await
+    administer(&caller, Operation::Membership(MembershipChange::RemoveServer { server, force: query.flag("force")? }))
+        .await
 }
 
 /// Drains a server, so that it neither leads nor serves clients. Idempotent.
@@ -103,7 +103,7 @@ pub(super) async fn drain(
     Extension(caller): Extension<Caller>,
     ServerPath(server): ServerPath,
 ) -> Result<Reply, Problem> {
-    administer(&caller, AdminRequest::SetDrained { server, drained: true }).await
+    administer(&caller, Operation::Membership(MembershipChange::SetDrained { server, drained: true })).await
 }
 
 /// Ends a server's drain. Send the request to a server that is not drained. Idempotent.
@@ -123,7 +123,7 @@ pub(super) async fn undrain(
     Extension(caller): Extension<Caller>,
     ServerPath(server): ServerPath,
 ) -> Result<Reply, Problem> {
-    administer(&caller, AdminRequest::SetDrained { server, drained: false }).await
+    administer(&caller, Operation::Membership(MembershipChange::SetDrained { server, drained: false })).await
 }
 
 /// Transfers leadership to a server.
@@ -142,8 +142,9 @@ pub(super) async fn transfer_leadership(
     Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<TransferRequest>,
 ) -> Result<Reply, Problem> {
-    administer(&caller, AdminRequest::TransferLeadership { server: name_of(NameKind::Server, "server", &body.server)? })
-        .await
+    let server = name_of(NameKind::Server, "server", &body.server)?;
+    caller.connect()?.transfer_leadership(&server).await?;
+    Ok(Reply::no_content())
 }
 
 /// Returns the cluster's quotas.
@@ -179,7 +180,7 @@ pub(super) async fn update_quotas(
     Extension(caller): Extension<Caller>,
     Json(body, _permit): Json<QuotaChanges>,
 ) -> Result<Reply, Problem> {
-    administer(&caller, AdminRequest::UpdateQuotas { changes: body.changes()? }).await?;
+    administer(&caller, Operation::UpdateQuotas(body.changes()?)).await?;
     // The change is applied, so an error from the read must not say that nothing was done.
     quotas(Extension(caller)).await.map_err(|_| restante_broker::RequestError::Unknown.into())
 }
@@ -199,9 +200,8 @@ pub(super) async fn totals(Extension(caller): Extension<Caller>) -> Result<Reply
     Ok(Reply::json(StatusCode::OK, &Totals { counters, idempotency_keys, idempotency_window_ms }))
 }
 
-async fn administer(caller: &Caller, request: AdminRequest) -> Result<Reply, Problem> {
-    let request_id = rand::RngExt::random(&mut runtime::rng());
-    caller.connect()?.administer(request_id, request).await?;
+async fn administer(caller: &Caller, operation: Operation) -> Result<Reply, Problem> {
+    caller.connect()?.operate(operation).await?;
     Ok(Reply::no_content())
 }
 

@@ -6,7 +6,6 @@ use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Caller;
 use restante_proto::operation::Operation;
-use restante_proto::sharing::ClientUpdate;
 use restante_proto::{ErrorCode, Offset, query};
 
 use super::answers::ask;
@@ -53,7 +52,7 @@ pub(super) async fn set(
     Json(setting, _permit): Json<InboxSettingsRequest>,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    session.update_client(&name, ClientUpdate::SetInbox(setting.settings()?)).await?;
+    session.operate(Operation::SetInbox { client: name.clone(), settings: setting.settings()? }).await?;
     let inbox = ask!(session, Inbox, query::Query::Inbox(name)).map_err(Problem::after_partial_success)?;
     Ok(Reply::json(StatusCode::OK, &InboxSettingsResponse::new(inbox.settings, inbox.retained)))
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use axum::Extension;
 use axum::http::StatusCode;
-use restante_broker::Caller;
+use restante_broker::{Caller, RequestError};
 use restante_proto::operation::Operation;
-use restante_proto::sharing::{Address, ClientUpdate};
-use restante_proto::{Id, Name, NameKind, limits, query};
+use restante_proto::sharing::Address;
+use restante_proto::{ErrorCode, Id, Name, NameKind, limits, query};
 
 use super::answers::ask;
 use crate::v1::extract::{ClientPath, FilterPath, Json, QueuePath, TopicPath};
@@ -59,7 +59,11 @@ pub(super) async fn create(
     Json(body, _permit): Json<CreateTopicRequest>,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    let created = session.create_topic(&name_of(NameKind::Topic, "name", &body.name)?).await?;
+    let topic = name_of(NameKind::Topic, "name", &body.name)?;
+    let created = match session.operate(Operation::CreateTopic { topic }).await {
+        Err(RequestError::Rejected(ErrorCode::TopicExists)) => false,
+        result => result.map(|_| true)?,
+    };
     let status = if created { StatusCode::CREATED } else { StatusCode::OK };
     Ok(Reply::json(status, &CreateTopicResponse { name: body.name.clone(), created }))
 }
@@ -94,7 +98,7 @@ pub(super) async fn delete(
     TopicPath(topic): TopicPath,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    session.delete_topic(&topic).await?;
+    session.operate(Operation::DeleteTopic { topic }).await?;
     Ok(Reply::no_content())
 }
 
@@ -156,7 +160,8 @@ pub(super) async fn add_subscriber(
     query: Query,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    session.update_client(&client, ClientUpdate::Subscribe(&topic, query.when_full()?)).await?;
+    let (subscriber, when_full) = (Address::Inbox(client), query.when_full()?);
+    session.operate(Operation::Subscribe { subscriber, filter: topic, when_full }).await?;
     Ok(Reply::no_content())
 }
 
@@ -180,7 +185,7 @@ pub(super) async fn remove_subscriber(
     ClientPath(client): ClientPath,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    session.update_client(&client, ClientUpdate::Unsubscribe(&topic)).await?;
+    session.remove_subscriber(&topic, client).await?;
     Ok(Reply::no_content())
 }
 
@@ -237,7 +242,8 @@ pub(super) async fn subscribe(
     query: Query,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    session.update_client(&client, ClientUpdate::SubscribeFilter(&filter, query.when_full()?)).await?;
+    let (subscriber, when_full) = (Address::Inbox(client), query.when_full()?);
+    session.operate(Operation::Subscribe { subscriber, filter, when_full }).await?;
     Ok(Reply::no_content())
 }
 
@@ -262,7 +268,7 @@ pub(super) async fn unsubscribe(
     FilterPath(filter): FilterPath,
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
-    session.update_client(&client, ClientUpdate::UnsubscribeFilter(&filter)).await?;
+    session.operate(Operation::Unsubscribe { subscriber: Address::Inbox(client), filter }).await?;
     Ok(Reply::no_content())
 }
 
@@ -350,7 +356,10 @@ pub(super) async fn subscribe_queue(
     FilterPath(filter): FilterPath,
     query: Query,
 ) -> Result<Reply, Problem> {
-    caller.connect()?.operate(Operation::SubscribeQueue { queue, filter, when_full: query.when_full()? }).await?;
+    caller
+        .connect()?
+        .operate(Operation::Subscribe { subscriber: Address::Queue(queue), filter, when_full: query.when_full()? })
+        .await?;
     Ok(Reply::no_content())
 }
 
@@ -374,6 +383,6 @@ pub(super) async fn unsubscribe_queue(
     QueuePath(queue): QueuePath,
     FilterPath(filter): FilterPath,
 ) -> Result<Reply, Problem> {
-    caller.connect()?.operate(Operation::UnsubscribeQueue { queue, filter }).await?;
+    caller.connect()?.operate(Operation::Unsubscribe { subscriber: Address::Queue(queue), filter }).await?;
     Ok(Reply::no_content())
 }

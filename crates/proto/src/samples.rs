@@ -1,0 +1,56 @@
+//! Shorthands for the commands that tests and benchmarks build from literals. They panic on an invalid name.
+
+use crate::command::Command;
+use crate::operation::Operation;
+use crate::sharing::{Address, InboxSettings, WhenFull};
+use crate::types::{Name, Quotas, RegistrationId, RequestId};
+
+fn name(text: &str) -> Name {
+    Name::new(text).expect("a sample has valid names")
+}
+
+/// Registers a client.
+pub fn register(request_id: RequestId, client: &str, server: &str) -> Command<'static> {
+    Operation::Register { name: name(client), server: name(server) }.command(request_id)
+}
+
+/// Deregisters a client.
+pub fn deregister(request_id: RequestId, client: &str, registration: Option<RegistrationId>) -> Command<'static> {
+    Operation::Deregister { name: name(client), registration }.command(request_id)
+}
+
+/// Opens a producer.
+pub fn open_producer(request_id: RequestId, client: &str) -> Command<'static> {
+    Operation::OpenProducer { name: name(client) }.command(request_id)
+}
+
+/// Creates a topic.
+pub fn create_topic(request_id: RequestId, topic: &str) -> Command<'static> {
+    Operation::CreateTopic { topic: name(topic) }.command(request_id)
+}
+
+/// Deletes a topic.
+pub fn delete_topic(request_id: RequestId, topic: &str) -> Command<'static> {
+    Operation::DeleteTopic { topic: name(topic) }.command(request_id)
+}
+
+/// Subscribes an inbox.
+pub fn subscribe(request_id: RequestId, client: &str, filter: &str, when_full: WhenFull) -> Command<'static> {
+    Operation::Subscribe { subscriber: Address::Inbox(name(client)), filter: name(filter), when_full }
+        .command(request_id)
+}
+
+/// Unsubscribes an inbox.
+pub fn unsubscribe(request_id: RequestId, client: &str, filter: &str) -> Command<'static> {
+    Operation::Unsubscribe { subscriber: Address::Inbox(name(client)), filter: name(filter) }.command(request_id)
+}
+
+/// Replaces an inbox's settings.
+pub fn set_inbox(request_id: RequestId, client: &str, settings: InboxSettings) -> Command<'static> {
+    Operation::SetInbox { client: name(client), settings }.command(request_id)
+}
+
+/// Replaces all quotas.
+pub fn set_quotas(request_id: RequestId, quotas: Quotas) -> Command<'static> {
+    Operation::UpdateQuotas(quotas.all().into()).command(request_id)
+}
