@@ -14,7 +14,7 @@
 //!
 //! # Modules
 //!
-//! Each depends only on those below it.
+//! Each depends only on those below it or to its right. `tests/source_rules.rs` checks that against this table.
 //!
 //! | module | responsibility |
 //! |---|---|
@@ -32,12 +32,15 @@
 //! | `replica` | the Raft instance, its storage and the cluster clock |
 //! | `recovery` | loads the WAL and checkpoint at startup |
 //! | `pool` | fair shares of the memory and slots that connections have in common |
+//! | `task`, `error` | background tasks, and why a server stops |
 //! | [`raft`], [`metrics`], `config` | the openraft adapters, counters and settings |
+//! | `trace`, `message`, `audit_text`, `request_error`, `random` | types and helpers that all layers share |
 //!
 //! [`raft`], [`backup`] and [`RecoveredState`] are public for offline tools and the simulator, which work on the files
 //! of a stopped server.
 
 mod api;
+mod audit_text;
 mod auth;
 pub mod backup;
 mod cluster;
@@ -57,6 +60,7 @@ mod recovery;
 mod registry;
 mod replica;
 mod replication;
+mod request_error;
 mod task;
 mod trace;
 
@@ -64,7 +68,6 @@ pub use api::broker::Broker;
 pub use api::caller::Caller;
 pub use api::clients::{MoveOutcome, ServerSelector};
 pub use api::connections::{ConnectionPermit, Port, PushPermit};
-pub use api::error::RequestError;
 pub use api::inbox::{InboxPage, PeekOptions};
 pub use api::pipeline::{EventBatch, Overtake, Pipeline, Replier, SubmitError};
 pub use api::query::QueryResult;
@@ -75,14 +78,14 @@ pub use api::send::{Outcomes, Placement, ReceiptEntry, Sent};
 pub use api::session::Session;
 pub use api::streams::OnlineGuard;
 pub use api::supervisor::Supervisor;
-pub use auth::audit::AUDIT_TARGET;
-pub use auth::jwt::jwks::JwksUrl;
-pub use auth::jwt::keys::{JwtKeyError, JwtKeySet};
-pub use auth::jwt::{JwtClaims, JwtKeys, JwtSettings};
-pub use auth::settings::{AuthSettings, PasswordCost};
+pub use audit_text::AUDIT_TARGET;
+pub use auth::jwt::JwtClaims;
 pub use auth::{Presented, hash_token};
 pub use backup::export::BackupReader;
+pub use config::auth::{AuthSettings, PasswordCost};
 pub use config::batch_limits::{BatchLimits, PoolSizes};
+pub use config::jwt::{JwksUrl, JwtKeys, JwtSettings};
+pub use config::jwt_keys::{JwtKeyError, JwtKeySet};
 pub use config::mqtt::MqttSettings;
 pub use config::proxy::{AllowLists, AllowedHosts, AllowedOrigins, BasePath, ProxySettingError, TrustedProxies};
 pub use config::security::PeerPort;
@@ -94,5 +97,6 @@ pub use monitoring::view::Survey;
 pub use pool::{Holder, PoolPermit};
 pub use recovery::RecoveredState;
 pub use registry::outbox::{Permit, SessionEvent};
+pub use request_error::RequestError;
 pub use restante_state::TokenUse;
 pub use restante_storage::ADMIN_TOKEN_FILE;

@@ -5,12 +5,12 @@ use restante_proto::operation::{MembershipChange, Operation};
 use restante_proto::{ErrorCode, Name, RequestId};
 
 use crate::api::access::Request;
-use crate::api::error::RequestError;
 use crate::api::session::Session;
-use crate::auth::audit;
+use crate::audit_text;
 use crate::backup::export::BackupReader;
 use crate::cluster::admin::{change_membership, transfer_leadership};
 use crate::metrics::limits::Limit;
+use crate::request_error::RequestError;
 
 impl Session {
     /// Changes the cluster's servers, unless `request_id` has done so already, and waits until the change has taken
@@ -78,7 +78,7 @@ impl Session {
 pub(super) fn describe_administration(command: &Command<'_>) -> Option<String> {
     let Command::Operate { operation, .. } = command else { return None };
     Some(match operation {
-        Operation::Access(change) => audit::describe(change),
+        Operation::Access(change) => audit_text::describe(change),
         Operation::Membership(MembershipChange::AddServer { server, address }) => {
             format!("add server {server} at {address}")
         }

@@ -17,13 +17,13 @@ use restante_state::{StateMachine, TokenUse};
 use crate::api::access::{Request, check_request};
 use crate::api::broker::Broker;
 use crate::api::checker::Checker;
-use crate::api::error::RequestError;
 use crate::api::quotas::NamespacePermit;
 use crate::auth::audit::{Audit, Who};
 use crate::auth::{Presented, catch_up};
 use crate::lifecycle::node::Node;
 use crate::metrics::limits::Limit;
 use crate::registry::author::Author;
+use crate::request_error::RequestError;
 
 /// How long [`Caller::revoked`] waits after a revocation, so that a user who has changed its own password or revoked its
 /// own token still gets the reply. The gate admits and delivers nothing meanwhile.

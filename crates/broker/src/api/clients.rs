@@ -8,9 +8,9 @@ use restante_proto::{ErrorCode, Name, RegistrationId, ServerAddress};
 use restante_state::RegistrationView;
 
 use crate::api::access::Request;
-use crate::api::error::RequestError;
 use crate::api::session::Session;
 use crate::cluster::leader::ask_leader;
+use crate::request_error::RequestError;
 
 /// Attempts for an operation that conflicts with concurrent changes.
 const MAX_ATTEMPTS: u32 = 8;

@@ -10,11 +10,12 @@ use restante_runtime as runtime;
 use restante_state::TokenUse;
 
 use crate::api::access::Request;
-use crate::api::error::RequestError;
 use crate::api::session::Session;
-use crate::auth::{audit, hash_token};
+use crate::audit_text;
+use crate::auth::hash_token;
 use crate::random::new_request_id;
 use crate::registry::author::Author;
+use crate::request_error::RequestError;
 
 impl Session {
     /// Sets a user's password, or removes it. That ends the logins that used the old one.
@@ -123,7 +124,7 @@ impl Session {
         operation.validate().map_err(RequestError::Rejected)?;
         // A browser needs a ticket for every stream, and the login that uses it is recorded.
         let is_ticket = matches!(change, AccessChange::AddToken { kind: TokenKind::Ticket(_), .. });
-        let record = (!is_ticket).then(|| self.caller.begin_administration(audit::describe(&change)));
+        let record = (!is_ticket).then(|| self.caller.begin_administration(audit_text::describe(&change)));
         let result = self.propose_authorized(author, &operation.command(request_id)).await;
         record.into_iter().for_each(|record| record.finish_with(&result));
         result.map(drop)

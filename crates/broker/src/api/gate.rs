@@ -26,7 +26,6 @@ use restante_state::Response;
 use crate::api::access::{Request, check_request};
 use crate::api::admin::describe_administration;
 use crate::api::checker::Checker;
-use crate::api::error::RequestError;
 use crate::api::pipeline::{Overtake, SubmitError};
 use crate::api::session::Session;
 use crate::api::validate::{decode_command, validate_command};
@@ -37,6 +36,7 @@ use crate::registry::author::Author;
 use crate::registry::commands::EncodedCommand;
 use crate::registry::reserve::may_overtake;
 use crate::registry::routes::Results;
+use crate::request_error::RequestError;
 use crate::trace;
 
 /// How often a pipeline that waits for its namespace's rate looks whether the quota has changed.

@@ -14,7 +14,6 @@ use restante_runtime as runtime;
 use restante_state::{ConsumerKind, ConsumerView, PendingRun, Response, StateMachine};
 
 use crate::api::access::Request;
-use crate::api::error::RequestError;
 use crate::api::session::Session;
 use crate::api::watch::Watch;
 use crate::delivery::contents::{count_messages, split_messages, truncate_messages};
@@ -23,6 +22,7 @@ use crate::delivery::failure::{MessageList, READ_RETRY_DELAY, ReadFailure};
 use crate::metrics::limits::Limit;
 use crate::random::new_request_id;
 use crate::registry::outbox::Permit;
+use crate::request_error::RequestError;
 use crate::trace;
 
 /// Parameters of [`Session::peek`].

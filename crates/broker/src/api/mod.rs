@@ -15,7 +15,6 @@ pub(crate) mod checker;
 pub(crate) mod clients;
 pub(crate) mod connections;
 pub(crate) mod credentials;
-pub(crate) mod error;
 pub(crate) mod gate;
 pub(crate) mod inbox;
 pub(crate) mod monitoring;

@@ -9,12 +9,12 @@ use restante_proto::{Name, NamespaceId};
 use crate::api::access::Request;
 use crate::api::broker::Broker;
 use crate::api::caller::Caller;
-use crate::api::error::RequestError;
 use crate::auth::hash_token;
 use crate::lifecycle::survey::{cluster_view, local_report};
 use crate::metrics::event_log::ServerEvent;
 use crate::metrics::sampler::Sample;
 use crate::monitoring::prometheus::render_page;
+use crate::request_error::RequestError;
 
 impl Broker {
     /// Renders the metrics of all namespaces if `token` is the

@@ -9,10 +9,10 @@ use restante_proto::permission::Grants;
 use restante_proto::{Name, Time, limits};
 use restante_state::{Oldest, StateMachine, Summary};
 
-use crate::api::error::RequestError;
 use crate::api::session::Session;
 use crate::delivery::failure::ReadFailure;
 use crate::monitoring::scan::{READ_PER_STEP, Smallest, scan_all};
+use crate::request_error::RequestError;
 
 /// An item whose age must still be read, with the last timestamp that is known of it.
 type Unread = (Option<Time>, Name);

@@ -17,7 +17,6 @@ use restante_runtime::{BoxFuture, Instant};
 use restante_state::{PendingRun, Response, StateMachine};
 
 use crate::api::access::Request;
-use crate::api::error::RequestError;
 use crate::api::inbox::PeekOptions;
 use crate::api::queues::truncate_error;
 use crate::api::session::Session;
@@ -28,6 +27,7 @@ use crate::metrics::limits::Limit;
 use crate::monitoring::history::read_history;
 use crate::random::new_request_id;
 use crate::registry::outbox::Permit;
+use crate::request_error::RequestError;
 
 /// The result of [`Session::query`].
 #[derive(Debug)]

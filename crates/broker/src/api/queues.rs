@@ -15,7 +15,6 @@ use restante_runtime::Instant;
 use restante_state::{PendingRun, Response, StateMachine};
 
 use crate::api::access::Request;
-use crate::api::error::RequestError;
 use crate::api::session::Session;
 use crate::delivery::contents::{into_contents, split_run};
 use crate::delivery::expiry::set_ttls;
@@ -25,6 +24,7 @@ use crate::random::new_request_id;
 use crate::registry::SessionRegistry;
 use crate::registry::author::Author;
 use crate::registry::outbox::Permit;
+use crate::request_error::RequestError;
 use crate::trace;
 
 /// Parameters of [`Session::receive`].

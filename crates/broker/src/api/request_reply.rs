@@ -14,12 +14,12 @@ use restante_runtime as runtime;
 use restante_runtime::Instant;
 
 use crate::api::access::Request;
-use crate::api::error::RequestError;
 use crate::api::inbox::PeekOptions;
 use crate::api::session::Session;
 use crate::message::OutgoingMessage;
 use crate::random::new_request_id;
 use crate::registry::outbox::Permit;
+use crate::request_error::RequestError;
 
 /// The correlation id of every request. Each request has its own reply inbox, so a constant is enough.
 const REQUEST_CORRELATION_ID: &str = "1";

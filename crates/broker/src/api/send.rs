@@ -16,7 +16,6 @@ use restante_runtime::Probe;
 use restante_state::{ProducerView, Response};
 
 use crate::api::access::Request;
-use crate::api::error::RequestError;
 use crate::api::session::Session;
 use crate::api::watch::Watch;
 use crate::message::{OutgoingMessage, leading_run};
@@ -24,6 +23,7 @@ use crate::metrics::limits::Limit;
 use crate::random::new_request_id;
 use crate::registry::producer_pool::InternalProducer;
 use crate::registry::routes::SendResult;
+use crate::request_error::RequestError;
 use crate::trace::SendId;
 
 /// Where an accepted message was stored.

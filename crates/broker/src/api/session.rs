@@ -13,11 +13,11 @@ use restante_state::StateMachine;
 
 use crate::api::broker::Broker;
 use crate::api::caller::Caller;
-use crate::api::error::RequestError;
 use crate::lifecycle::node::Node;
 use crate::metrics::Metrics;
 use crate::registry::author::Author;
 use crate::replication::read_index::ReadMark;
+use crate::request_error::RequestError;
 
 /// How long a request may wait for the cluster, excluding any long-poll time. After that its outcome is unknown.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);

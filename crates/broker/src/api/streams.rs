@@ -6,11 +6,11 @@ use restante_proto::consumer::{Attached, Link, Transport};
 use restante_proto::permission::{Action, Kind};
 use restante_proto::{Epoch, Name, RegistrationId};
 
-use crate::api::error::RequestError;
 use crate::api::session::Session;
 use crate::random::new_request_id;
 use crate::registry::SessionRegistry;
 use crate::registry::streams::Streams;
+use crate::request_error::RequestError;
 
 /// Keeps the client of a sessionless consumer online at this server. Hold it while the consumer's stream is open.
 ///

@@ -9,7 +9,7 @@ use restante_runtime::{Host, WatchSender, watch};
 use restante_storage::DataDirectory;
 
 use crate::api::broker::Broker;
-use crate::auth::jwt::JwtSettings;
+use crate::config::jwt::JwtSettings;
 use crate::config::settings::Settings;
 use crate::error::ServerError;
 use crate::lifecycle::process::Process;

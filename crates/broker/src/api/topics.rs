@@ -5,8 +5,8 @@ use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, Name};
 
 use crate::api::access::Request;
-use crate::api::error::RequestError;
 use crate::api::session::Session;
+use crate::request_error::RequestError;
 
 impl Session {
     /// Returns the topics and filters that a client subscribes to.

@@ -9,7 +9,6 @@ pub(crate) mod audit;
 pub(crate) mod jwt;
 mod passwords;
 mod recent;
-pub(crate) mod settings;
 mod throttle;
 mod workers;
 
@@ -25,15 +24,16 @@ use restante_state::{StateMachine, TokenUse};
 use sha2::{Digest, Sha256};
 
 use self::audit::{Audit, Who};
-use self::jwt::{JwtSettings, JwtVerifier};
+use self::jwt::JwtVerifier;
 use self::passwords::Passwords;
 use self::throttle::Source;
-use crate::api::error::RequestError;
+use crate::config::jwt::JwtSettings;
 use crate::config::settings::Settings;
 use crate::lifecycle::node::Node;
 use crate::maintenance::admin_token::install_admin_token;
 use crate::metrics::Metrics;
 use crate::metrics::logins::LoginMethod;
+use crate::request_error::RequestError;
 
 /// How long a login waits for this server to catch up with the leader.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);

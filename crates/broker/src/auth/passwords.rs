@@ -9,12 +9,12 @@ use restante_proto::limits::{PASSWORD_BYTES_MAX, PASSWORD_BYTES_MIN};
 use restante_runtime as runtime;
 
 use super::recent::{Key, Recent, key_of};
-use super::settings::PasswordCost;
 use super::throttle::{Attempt, Source, Throttle};
 use super::workers::Workers;
 use super::{catch_up, current, look_up, rejected};
-use crate::api::error::RequestError;
+use crate::config::auth::PasswordCost;
 use crate::lifecycle::node::Node;
+use crate::request_error::RequestError;
 
 /// Maximum number of passwords that wait to be hashed. At the default cost, the last one waits for about a second.
 const QUEUE_MAX: usize = 64;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use restante_runtime as runtime;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::api::error::RequestError;
+use crate::request_error::RequestError;
 
 /// A few slots for slow computations, and a bounded queue for them.
 pub(super) struct Workers {

@@ -1,6 +1,9 @@
 //! Server configuration.
 
+pub(crate) mod auth;
 pub(crate) mod batch_limits;
+pub(crate) mod jwt;
+pub(crate) mod jwt_keys;
 pub(crate) mod mqtt;
 pub(crate) mod proxy;
 pub(crate) mod security;

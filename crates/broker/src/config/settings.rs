@@ -8,7 +8,7 @@ use restante_proto::{BadName, FeatureLevel, Name, NameKind, Quotas, ServerAddres
 use restante_runtime::tls::ServerTls;
 use restante_storage::CheckpointSettings;
 
-use crate::auth::settings::AuthSettings;
+use crate::config::auth::AuthSettings;
 use crate::config::batch_limits::BatchLimits;
 use crate::config::mqtt::MqttSettings;
 use crate::config::proxy::{AllowLists, BasePath, TrustedProxies};

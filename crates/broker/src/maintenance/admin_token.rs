@@ -12,7 +12,7 @@ use restante_runtime as runtime;
 use restante_runtime::{Disk, OpenMode};
 use restante_storage::ADMIN_TOKEN_FILE;
 
-use crate::auth::audit::{AUDIT_TARGET, describe};
+use crate::audit_text::{AUDIT_TARGET, describe};
 use crate::random::new_request_id;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;

@@ -4,7 +4,7 @@ use prometheus_client::metrics::counter::Counter;
 use restante_proto::ErrorCode;
 use restante_proto::auth::AuthFailure;
 
-use crate::api::error::RequestError;
+use crate::request_error::RequestError;
 
 /// What a client presented to log in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,16 +1,13 @@
 //! Fetches and caches the JSON Web Key Set of an identity provider.
 
 use std::error::Error;
-use std::fmt;
-use std::net::IpAddr;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::header::{ACCEPT, HOST, USER_AGENT};
-use hyper::{Request, StatusCode, Uri};
+use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use jsonwebtoken::Header;
 use parking_lot::Mutex;
@@ -19,8 +16,9 @@ use restante_runtime as runtime;
 use restante_runtime::{Instant, Network};
 
 use super::invalid;
-use super::keys::{JwtKeyError, JwtKeySet};
-use crate::api::error::RequestError;
+use crate::config::jwt::JwksUrl;
+use crate::config::jwt_keys::JwtKeySet;
+use crate::request_error::RequestError;
 use crate::task::AbortOnDrop;
 
 /// The first login this long after a fetch fetches the keys again.
@@ -34,43 +32,6 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Maximum size of a key set, in bytes.
 const KEY_SET_BYTES_MAX: usize = 256 << 10;
-
-/// The URL of a JSON Web Key Set: `https://…`, or `http://…` on the loopback.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JwksUrl(Uri);
-
-impl JwksUrl {
-    /// Whether it needs TLS.
-    pub fn is_https(&self) -> bool {
-        self.0.scheme_str() == Some("https")
-    }
-
-    /// `host:port`.
-    fn address(&self) -> String {
-        let port = self.0.port_u16().unwrap_or(if self.is_https() { 443 } else { 80 });
-        format!("{}:{port}", self.0.host().unwrap_or_default())
-    }
-}
-
-impl FromStr for JwksUrl {
-    type Err = JwtKeyError;
-
-    fn from_str(text: &str) -> Result<Self, JwtKeyError> {
-        let url = Self(text.parse().or(Err(JwtKeyError::BadUrl))?);
-        let authority = url.0.authority().filter(|authority| !authority.as_str().contains('@'));
-        let host = authority.map_or("", |authority| authority.host()).trim_matches(['[', ']']);
-        let is_loopback =
-            host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-        let is_secure = url.is_https() || (url.0.scheme_str() == Some("http") && is_loopback);
-        if is_secure && !host.is_empty() { Ok(url) } else { Err(JwtKeyError::BadUrl) }
-    }
-}
-
-impl fmt::Display for JwksUrl {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
 
 pub(super) struct JwksCache {
     url: JwksUrl,

@@ -1,7 +1,6 @@
 //! Verifies the JWTs of an identity provider.
 
-pub(crate) mod jwks;
-pub(crate) mod keys;
+mod jwks;
 #[cfg(test)]
 mod tests;
 
@@ -18,14 +17,15 @@ use restante_runtime as runtime;
 use restante_state::StateMachine;
 use serde_json::{Map, Value};
 
-use self::jwks::{JwksCache, JwksUrl};
-use self::keys::JwtKeySet;
+use self::jwks::JwksCache;
 use super::recent::Recent;
 use super::throttle::{Buckets, PER_SOURCE, Source};
 use super::workers::Workers;
 use super::{current, hash_token, look_up, rejected};
-use crate::api::error::RequestError;
+use crate::config::jwt::{JwtKeys, JwtSettings};
+use crate::config::jwt_keys::JwtKeySet;
 use crate::lifecycle::node::Node;
+use crate::request_error::RequestError;
 
 /// A JWT is accepted this long before its `nbf`, because the provider's clock may be ahead.
 const NOT_BEFORE_LEEWAY_MS: u64 = 60_000;
@@ -33,55 +33,6 @@ const NOT_BEFORE_LEEWAY_MS: u64 = 60_000;
 const WORKERS: usize = 2;
 /// Maximum number of signatures that wait to be verified.
 const QUEUE_MAX: usize = 1024;
-
-/// Where the keys that verify JWTs come from.
-#[derive(Debug, Clone)]
-pub enum JwtKeys {
-    /// Keys that do not change while the server runs.
-    Fixed(JwtKeySet),
-    /// A JSON Web Key Set that is fetched when it is needed.
-    Jwks {
-        /// Where it is.
-        url: JwksUrl,
-        /// Connects to the provider. If [`JwksUrl::is_https`], it must do so with TLS; otherwise without.
-        network: Arc<dyn runtime::Network>,
-    },
-}
-
-impl PartialEq for JwtKeys {
-    fn eq(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Fixed(keys), Self::Fixed(others)) => keys == others,
-            (Self::Jwks { url, .. }, Self::Jwks { url: other, .. }) => url == other,
-            _ => false,
-        }
-    }
-}
-
-impl Eq for JwtKeys {}
-
-/// Which JWTs a server accepts, and what they stand for.
-///
-/// A claim is named as it is, such as `https://example.com/roles`, or by a dotted path, such as `realm_access.roles`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JwtSettings {
-    /// The provider's keys.
-    pub keys: JwtKeys,
-    /// The required `iss`.
-    pub issuer: String,
-    /// A value that `aud` must contain.
-    pub audience: String,
-    /// The claim with the user's name.
-    pub user_claim: String,
-    /// The claim with the user's roles: an array of strings, or one string of words.
-    pub roles_claim: Option<String>,
-    /// Roles that every user has in addition.
-    pub default_roles: Vec<Name>,
-    /// The namespace of all users, or `None` for the default one. It is ignored if there is a `namespace_claim`.
-    pub namespace: Option<Name>,
-    /// The claim with the user's namespace. A JWT without that claim is rejected.
-    pub namespace_claim: Option<String>,
-}
 
 /// What a JWT with a valid signature says.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,20 +50,6 @@ pub struct JwtClaims {
 }
 
 impl JwtSettings {
-    /// Settings that take the user from `sub`, and give it no roles in the default namespace.
-    pub fn new(keys: JwtKeys, issuer: impl Into<String>, audience: impl Into<String>) -> Self {
-        Self {
-            keys,
-            issuer: issuer.into(),
-            audience: audience.into(),
-            user_claim: "sub".to_owned(),
-            roles_claim: None,
-            default_roles: Vec::new(),
-            namespace: None,
-            namespace_claim: None,
-        }
-    }
-
     /// Verifies the signature, issuer and audience of `token`, and reads its claims. It checks no time.
     ///
     /// # Errors

@@ -11,8 +11,9 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::jwks::{KEYS_AGE_MAX, REFRESH_INTERVAL};
-use super::keys::JwtKeyError;
 use super::*;
+use crate::config::jwt::JwksUrl;
+use crate::config::jwt_keys::JwtKeyError;
 
 const ISSUER: &str = "https://id.example.com";
 const SECRET: &[u8] = b"a secret of at least thirty-two bytes";

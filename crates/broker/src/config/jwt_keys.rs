@@ -6,8 +6,7 @@ use std::sync::Arc;
 use jsonwebtoken::jwk::{Jwk, KeyOperations, PublicKeyUse};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Header};
 use serde::Deserialize;
-
-use crate::auth::recent::{Key, key_of};
+use sha2::{Digest, Sha256};
 
 /// Minimum size of an HMAC secret, in bytes.
 const SECRET_BYTES_MIN: usize = 32;
@@ -84,7 +83,7 @@ impl VerifyingKey {
 #[derive(Clone)]
 pub struct JwtKeySet {
     keys: Arc<[VerifyingKey]>,
-    fingerprint: Key,
+    fingerprint: [u8; 32],
 }
 
 impl JwtKeySet {
@@ -135,11 +134,11 @@ impl JwtKeySet {
     }
 
     fn new(keys: Vec<VerifyingKey>, source: &[u8]) -> Self {
-        Self { keys: keys.into(), fingerprint: key_of(&[source]) }
+        Self { keys: keys.into(), fingerprint: Sha256::digest(source).into() }
     }
 
     /// The keys that may have signed a token with this header.
-    pub(super) fn candidates<'a>(&'a self, header: &'a Header) -> impl Iterator<Item = &'a DecodingKey> {
+    pub(crate) fn candidates<'a>(&'a self, header: &'a Header) -> impl Iterator<Item = &'a DecodingKey> {
         let has_id = |key: &VerifyingKey| key.id.is_none() || header.kid.is_none() || key.id == header.kid;
         self.keys.iter().filter(move |key| has_id(key) && key.algorithms.contains(&header.alg)).map(|key| &key.key)
     }
