@@ -2,9 +2,10 @@
 //!
 //! `clippy.toml` bans individual functions. These tests also catch whole modules, a `select!` without `biased;`, and
 //! production code that depends on the simulator. They also check that the reference documentation names existing tests
-//! and states the real limits.
+//! and states the real limits, and that the modules of `state` and `broker` depend only downwards.
 #![expect(clippy::disallowed_methods, reason = "these tests read the repository's files")]
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use restante_proto::limits;
@@ -29,6 +30,9 @@ const BANNED: &[(&str, &str)] = &[
 ];
 /// Code that may use [`BANNED`] items: runtime implementations, and the load generator, which is never simulated.
 const EXEMPT: &[&str] = &["crates/runtime/", "crates/bench/", "crates/storage/src/testing.rs"];
+/// The main types of the `state` crate, each with the only folder that may give it methods.
+const STATE_OWNERS: &[(&str, &str)] =
+    &[("StateMachine", "machine"), ("Reader", "read"), ("Logs", "logs"), ("Catalog", "catalog"), ("Index", "index")];
 
 struct Source {
     /// The path relative to the repository root, with `/` as separator.
@@ -40,6 +44,17 @@ impl Source {
     /// Yields each line with its 1-based number, without comments.
     fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         self.text.lines().enumerate().map(|(at, line)| (at + 1, without_comment(line)))
+    }
+
+    /// The code before the file's inline test module, without comments.
+    fn product_code(&self) -> String {
+        self.code().map(|(_, line)| line).take_while(|line| *line != "mod tests {").collect::<Vec<_>>().join("\n")
+    }
+
+    /// The file's module path within its crate.
+    fn module(&self) -> Vec<&str> {
+        let (_, path) = self.path.split_once("src/").expect("a path in a crate's sources");
+        path.trim_end_matches(".rs").split('/').filter(|part| !["mod", "lib"].contains(part)).collect()
     }
 }
 
@@ -135,6 +150,135 @@ fn production_code_does_not_reference_the_simulator() {
     let problems: Vec<_> =
         ["crates", "src"].into_iter().flat_map(sources).flat_map(|source| simulator_references(&source)).collect();
     report("production code must be identical in simulations and releases", &problems);
+}
+
+/// The files of a crate's modules, without `lib.rs` and files of tests.
+fn module_sources(directory: &str) -> Vec<Source> {
+    let is_product = |source: &Source| !source.module().is_empty() && !source.module().contains(&"tests");
+    sources(directory).into_iter().filter(is_product).collect()
+}
+
+/// The modules in the first column of the table in a crate's documentation, from the top layer down.
+fn layers(lib: &str) -> Vec<&str> {
+    let cells = lib.lines().filter_map(|line| line.strip_prefix("//! |")?.split('|').next());
+    cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect()
+}
+
+fn leading_identifier(text: &str) -> &str {
+    text.trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default()
+}
+
+/// The identifier after each `prefix` in `code`. For a group such as `{a::{b, c}, d}`, those are `a` and `d`.
+fn names_after<'a>(code: &'a str, prefix: &str) -> Vec<&'a str> {
+    let mut names = Vec::new();
+    for rest in code.split(prefix).skip(1) {
+        names.push(leading_identifier(rest));
+        let mut depth = 0;
+        for (at, c) in rest.char_indices() {
+            depth += i32::from(c == '{') - i32::from(c == '}');
+            match (depth, c) {
+                (..=0, _) => break,
+                (1, '{' | ',') => names.push(leading_identifier(&rest[at + 1..])),
+                _ => {}
+            }
+        }
+    }
+    names.retain(|name| !name.is_empty());
+    names
+}
+
+/// Lists each path to a higher layer, or to a re-export of the crate's root, which could hide one.
+fn upward_paths(source: &Source, layers: &[&str]) -> Vec<String> {
+    let (code, module) = (source.product_code(), source.module());
+    let Some(own) = layers.iter().position(|layer| *layer == module[0]) else {
+        return vec![format!("{}: `{}` is not in the table", source.path, module[0])];
+    };
+    let names = [names_after(&code, "crate::"), names_after(&code, &"super::".repeat(module.len()))].concat();
+    let upward = names.into_iter().filter(|name| own > 0 && !layers[own..].contains(name));
+    upward.map(|name| format!("{}: crate::{name}", source.path)).collect()
+}
+
+/// Whether `source` imports `other`, a file of the same folder, or calls a method that `other` adds to a shared type.
+fn uses_sibling(source: &Source, other: &Source) -> bool {
+    let (&[folder, own], &[other_folder, name]) = (&source.module()[..], &other.module()[..]) else { return false };
+    if folder != other_folder || own == name {
+        return false;
+    }
+    let (code, other_code) = (source.product_code(), other.product_code());
+    let imports =
+        ["super::", &format!("crate::{folder}::")].iter().any(|path| names_after(&code, path).contains(&name));
+    let (types, functions) = (names_after(&code, "\nimpl "), names_after(&code, "fn "));
+    let blocks = other_code.split("\nimpl ").skip(1).filter(|block| types.contains(&leading_identifier(block)));
+    let mut methods = blocks.flat_map(|block| names_after(block, "fn "));
+    imports || methods.any(|method| !functions.contains(&method) && code.contains(&format!("self.{method}(")))
+}
+
+/// Lists the dependencies between the files that form cycles.
+fn sibling_cycles(sources: &[Source]) -> Vec<String> {
+    let pairs = sources.iter().flat_map(|source| sources.iter().map(move |other| (source, other)));
+    let mut edges: Vec<_> =
+        pairs.filter(|(from, to)| uses_sibling(from, to)).map(|(from, to)| (&from.path, &to.path)).collect();
+    for _ in sources {
+        let (users, used): (BTreeSet<_>, BTreeSet<_>) = edges.iter().copied().unzip();
+        edges.retain(|(from, to)| used.contains(from) && users.contains(to));
+    }
+    edges.iter().map(|(from, to)| format!("{from} uses {to}")).collect()
+}
+
+/// Lists each type of [`STATE_OWNERS`] that `source` extends from another folder.
+fn foreign_impls(source: &Source) -> Vec<String> {
+    let mut problems = Vec::new();
+    for (number, line) in source.code().filter(|(_, line)| line.starts_with("impl")) {
+        let names = |name: &str| line.split(|c: char| !c.is_alphanumeric()).any(|word| word == name);
+        let foreign = STATE_OWNERS.iter().filter(|(name, folder)| names(name) && source.module()[0] != *folder);
+        problems.extend(foreign.map(|(name, folder)| format!("{}:{number}: {name} belongs to {folder}", source.path)));
+    }
+    problems
+}
+
+#[test]
+fn state_and_broker_depend_only_downwards() {
+    for (directory, lib) in [
+        ("crates/state/src", include_str!("../crates/state/src/lib.rs")),
+        ("crates/broker/src", include_str!("../crates/broker/src/lib.rs")),
+    ] {
+        let layers = layers(lib);
+        let problems: Vec<_> =
+            module_sources(directory).iter().flat_map(|source| upward_paths(source, &layers)).collect();
+        report(&format!("a module may use only those after it in the table in {directory}/lib.rs"), &problems);
+    }
+}
+
+#[test]
+fn state_files_form_no_cycle() {
+    report("move what these files share into a lower one", &sibling_cycles(&module_sources("crates/state/src")));
+}
+
+#[test]
+fn state_types_are_extended_only_in_their_folders() {
+    let sources = module_sources("crates/state/src");
+    let problems: Vec<_> = sources.iter().flat_map(foreign_impls).collect();
+    report("move these methods to the type's folder, or make them functions", &problems);
+    let files = sources.iter().filter(|source| source.text.contains("impl StateMachine")).count();
+    assert!(files <= 4, "{files} files extend StateMachine: put the logic in the layer that owns its data");
+}
+
+#[test]
+fn layer_checks_detect_violations() {
+    let source = |path: &str, text: &str| Source { path: format!("src/{path}.rs"), text: text.into() };
+    let layers = layers("//! | module | x |\n//! | `top` | `Type` |\n//! | [`middle`], `low` | x |");
+    assert_eq!(layers, ["top", "middle", "low"]);
+    for bad in ["use crate::top::A;", "use crate::{low::{a, b},\n top};", "super::super::top::f()", "use crate::A;"] {
+        assert_eq!(upward_paths(&source("middle/a", bad), &layers).len(), 1, "{bad}");
+    }
+    assert!(upward_paths(&source("middle/a", "use crate::low::A; use super::b; // crate::top"), &layers).is_empty());
+    assert_eq!(upward_paths(&source("unlisted", ""), &layers).len(), 1);
+    for (text, edges) in [("use super::{a, c};", 2), ("\nimpl T { fn g() { self.f() } }", 2), ("use super::c;", 0)] {
+        let files = [source("x/a", "use super::b::B;\nimpl T { fn f() {} }"), source("x/b", text), source("x/c", "")];
+        assert_eq!(sibling_cycles(&files).len(), edges, "{text}");
+    }
+    assert_eq!(foreign_impls(&source("apply/a", "impl Logs<'_> {\nimpl StateMachine {")).len(), 2);
+    assert!(foreign_impls(&source("logs/a", "impl Logs<'_> {")).is_empty());
 }
 
 /// Extracts test references of the form `` `file.rs`: `one`, `another` ``. Files are separated by `;` or `|`.

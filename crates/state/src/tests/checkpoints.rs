@@ -3,8 +3,9 @@ use restante_proto::operation::{MembershipChange, Operation, Outcome};
 use restante_proto::samples;
 use std::collections::BTreeMap;
 
-use super::super::records::{self, Kind};
 use super::*;
+use crate::checkpoint::values::{InboxRecord, MetaRecord};
+use crate::index::records::{self, Kind};
 
 type Records = BTreeMap<Vec<u8>, Bytes>;
 
@@ -245,14 +246,14 @@ fn a_damaged_checkpoint_is_rejected() {
     }
     // An inbox with an impossible size.
     let inbox = records::key(Kind::Inbox, &[b.0]);
-    let mut endless = records::decode_all::<records::InboxRecord<'_>>(&good[&inbox]).unwrap();
+    let mut endless = records::decode_all::<InboxRecord<'_>>(&good[&inbox]).unwrap();
     endless.usage.backlog_bytes = u64::MAX;
     let mut bad = good.clone();
     bad.insert(inbox, records::encode(&endless).into());
     assert!(matches!(verify(&bad), Err(LoadError::Inconsistent(_))));
     // Ids beyond the applied index.
     let meta = records::key(Kind::Meta, &[]);
-    let mut early = records::decode_all::<records::MetaRecord>(&good[&meta]).unwrap();
+    let mut early = records::decode_all::<MetaRecord>(&good[&meta]).unwrap();
     early.applied = 1;
     let mut bad = good.clone();
     bad.insert(meta, records::encode(&early).into());

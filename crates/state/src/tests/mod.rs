@@ -18,7 +18,9 @@ use restante_proto::client::Delivery;
 use restante_proto::command::Command;
 use restante_proto::consumer::Attach;
 use restante_proto::operation::Outcome;
-use restante_proto::{Epoch, Id, Offset, Origin, ProducerId, RegistrationId, RequestId, Sequence, Time, samples};
+use restante_proto::{
+    Epoch, Id, Offset, Origin, ProducerId, Quotas, RegistrationId, RequestId, Sequence, Time, Timestamp, samples,
+};
 
 const ORIGIN: Origin = Origin { replica_id: 1, boot: 1 };
 

@@ -8,6 +8,8 @@ use restante_proto::sharing::WhenFull;
 use restante_proto::{ErrorCode, Name, NamespaceId, samples};
 
 use super::*;
+use crate::apply::remembered::forget_requests;
+use crate::logs::Logs;
 
 const DONE: Response = Response::Operated(Outcome::Done);
 const EXPIRED: Response = Response::Rejected(ErrorCode::NoLeader);
@@ -92,7 +94,7 @@ fn cleanup_never_expires_and_stores_nothing() {
     for cleanup in [Operation::CloseProducer { producer }.command(2), samples::deregister(3, "a", Some(registration))] {
         assert_eq!(fixture.request_formed_at(None, &cleanup), DONE);
     }
-    assert_eq!(fixture.state.messages.requests.len(), 1);
+    assert_eq!(fixture.state.index.requests.len(), 1);
 }
 
 #[test]
@@ -102,8 +104,8 @@ fn full_table_forgets_its_oldest_results_and_expires_their_copies() {
     fixture.request(create.clone());
     fixture.time = 60_000;
     fixture.request(delete.clone());
-    fixture.state.forget_requests(1).unwrap();
-    assert_eq!(fixture.state.messages.requests.len(), 1);
+    forget_requests(&mut Logs::new(&mut fixture.state.catalog, &mut fixture.state.index), 1).unwrap();
+    assert_eq!(fixture.state.index.requests.len(), 1);
     assert_eq!(fixture.request_formed_at(Some(30_000), &create), EXPIRED);
     assert_eq!(fixture.request_formed_at(Some(60_000), &delete), DONE);
 }

@@ -1,0 +1,107 @@
+//! Acks a delivery and sends its results atomically.
+//!
+//! Everything that can fail is checked first, and nothing is changed until all checks have passed.
+
+use std::io;
+
+use restante_proto::limits::FANOUT_MAX;
+use restante_proto::queue::LeaseStatus;
+use restante_proto::sharing::{AckAndSend, Delivered};
+use restante_proto::{Id, Offset, SendOutcome, SendRejection};
+
+use super::fanout::{self, Claims, NotSent, Outgoing, too_many};
+use crate::entry::context::{CommandContext, EffectSink};
+use crate::logs::Logs;
+use crate::logs::leases::Ending;
+
+/// `send` has the contents of all results.
+pub(super) fn ack_and_send(
+    logs: &mut Logs<'_>,
+    send: &Outgoing<'_>,
+    operation: &AckAndSend,
+    emit: EffectSink<'_>,
+) -> Result<SendOutcome, NotSent> {
+    match delivery_status(logs, send.context, &operation.ack)? {
+        LeaseStatus::Leased => {}
+        ended => return Err(SendRejection::DeliveryEnded(ended).into()),
+    }
+    let (mut claims, mut results, mut contents) = (Claims::default(), Vec::new(), send.contents);
+    let (mut inboxes, mut full) = (0, 0);
+    for (id, header) in (send.context.id.0..).zip(&operation.results) {
+        let content;
+        (content, contents) = contents.split_at(header.content_bytes as usize);
+        let mut result = Outgoing {
+            to: header.to.target(),
+            options: header.options,
+            sizes: std::slice::from_ref(&header.content_bytes),
+            contents: content,
+            ..*send
+        };
+        result.context.id = Id(id);
+        let route = fanout::route(logs, &result, content.len() as u64, &claims)?;
+        claims.add(&route, content.len() as u64);
+        (inboxes, full) = (inboxes + route.recipients.len() as u32, full + route.skipped.len() as u32);
+        if inboxes + full > FANOUT_MAX as u32 {
+            return Err(too_many(inboxes + full));
+        }
+        results.push((result, route));
+    }
+    ack_delivery(logs, send.context, &operation.ack, emit)?;
+    for (result, route) in results {
+        fanout::store(logs, &result, &route, emit)?;
+    }
+    Ok(SendOutcome::Reached { inboxes, full })
+}
+
+/// [`LeaseStatus::Leased`] if the delivery can be acked, or else why not.
+fn delivery_status(logs: &Logs<'_>, context: CommandContext<'_>, delivered: &Delivered) -> io::Result<LeaseStatus> {
+    Ok(match delivered {
+        Delivered::Lease { consumer, tag } => logs.catalog.lease_status(context.principal(), *consumer, *tag),
+        Delivered::Inbox { client, registration, epoch, offset: Offset(offset) } => {
+            let client = logs
+                .catalog
+                .destinations
+                .key_of(context.namespace(), client)
+                .map(|key| logs.catalog.destinations.get(key));
+            let client = client.filter(|client| client.id == *registration && context.acting.may_use(client.owner));
+            match client.map(|client| &client.inbox) {
+                Some(inbox) if inbox.epoch() != *epoch => LeaseStatus::Expired,
+                Some(inbox) if !(1..=inbox.end()).contains(offset) => LeaseStatus::NotGranted,
+                Some(inbox) if inbox.log.first(&logs.index.spans, *offset, *offset)?.is_some() => LeaseStatus::Leased,
+                // An inbox does not record how a message has left it.
+                Some(_) => LeaseStatus::Forgotten,
+                None => LeaseStatus::Expired,
+            }
+        }
+        Delivered::Cursor { cursor, offset } => match logs.catalog.check_cursor(context.acting, cursor) {
+            Ok((_, position)) if offset.0 <= position => LeaseStatus::Acked,
+            Ok((key, _)) if offset.0 > logs.catalog.destinations.get(key).inbox.end() => LeaseStatus::NotGranted,
+            Ok(_) => LeaseStatus::Leased,
+            Err(_) => LeaseStatus::Expired,
+        },
+    })
+}
+
+/// Acks a delivery whose status is [`LeaseStatus::Leased`].
+fn ack_delivery(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    delivered: &Delivered,
+    emit: EffectSink<'_>,
+) -> io::Result<()> {
+    match delivered {
+        Delivered::Lease { consumer, tag } => {
+            if let Some(mut taken) = logs.catalog.consumers.take(logs.catalog.id_base.strip(*consumer)) {
+                logs.end_leases(&mut taken, tag.0..tag.0 + 1, Ending::Ack, emit)?;
+                logs.put_consumer(taken);
+            }
+        }
+        Delivered::Inbox { registration, offset, .. } => {
+            if let Some(key) = logs.catalog.destinations.key(*registration) {
+                logs.apply_ack(key, Offset(0), &[(*offset, *offset)], emit)?;
+            }
+        }
+        Delivered::Cursor { cursor, offset } => drop(logs.catalog.commit_cursor(context, cursor, *offset, false)),
+    }
+    Ok(())
+}

@@ -1,0 +1,183 @@
+//! Applies log entries: fires timers, deduplicates batches and dispatches commands.
+
+use std::io;
+
+use bytes::Bytes;
+use restante_proto::auth::Actor;
+use restante_proto::batch::Batch;
+use restante_proto::command::Command;
+use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::{FeatureLevel, Id};
+
+use super::send::{self, SendWithOptions, Sends};
+use super::{attach, clients, producers, remembered, requests, sessions};
+use crate::entry::actor::Acting;
+use crate::entry::context::{CommandContext, EffectSink};
+use crate::entry::effect::{BatchOutcome, Effect};
+use crate::entry::unsupported::Unsupported;
+use crate::entry::validate::{MalformedCommand, check_command};
+use crate::logs::Logs;
+use crate::logs::work::ENTRY_IDS_MAX;
+
+pub(crate) fn apply_batches(
+    logs: &mut Logs<'_>,
+    entry: &Bytes,
+    batches: &[Batch],
+    effect: EffectSink<'_>,
+) -> io::Result<()> {
+    let mut acked = logs.index.counts.counters.acked;
+    logs.continue_trims(effect)?;
+    logs.deliver_due(effect)?;
+    logs.expire(effect)?;
+    logs.evict_expired_retained()?;
+    logs.expire_leases(effect)?;
+    logs.retry_due()?;
+    logs.check_ages(effect)?;
+    remembered::forget_results(logs)?;
+    let mut first = 0u32;
+    for batch in batches {
+        let header = batch.header;
+        Unsupported::check_scope(header.scope)?;
+        let verdict = logs.catalog.servers.admit_batch(header.origin, header.sequence);
+        effect(Effect::Batch { origin: header.origin, sequence: header.sequence, outcome: verdict });
+        if verdict == BatchOutcome::Applied {
+            apply_batch(logs, entry, batch, first, effect)?;
+        }
+        let before = std::mem::replace(&mut acked, logs.index.counts.counters.acked);
+        if acked > before {
+            *logs.catalog.servers.acked_through.entry(header.origin).or_default() += acked - before;
+        }
+        first = first.saturating_add(header.commands);
+    }
+    sessions::expire_sessions(logs, effect)?;
+    logs.review_logs(effect)?;
+    logs.catalog.measure_touched();
+    Ok(())
+}
+
+/// Applies a batch whose first command has ordinal `first` in the entry. Commands that take more than
+/// the declared number of ids are skipped, because their ids would collide with those of the next batch.
+fn apply_batch(logs: &mut Logs<'_>, entry: &Bytes, batch: &Batch, first: u32, emit: EffectSink<'_>) -> io::Result<()> {
+    let (origin, mut frames) = (batch.header.origin, &batch.frames[..]);
+    let (mut ordinal, end) = (first, first.saturating_add(batch.header.commands).min(ENTRY_IDS_MAX));
+    let is_stale = batch.header.formed_at.is_none_or(|time| time < logs.catalog.stale_before);
+    let mut acting = Acting::new(Actor { namespace: batch.header.scope.namespace, subject: None });
+    while let Some(next) = next_frame(&mut frames) {
+        let checked = next.and_then(|(kind, payload)| Ok((payload, check_command(kind, payload)?)));
+        let is_unknown = match &checked {
+            Ok((_, (command, _))) => command.feature_level() > logs.catalog.feature_level,
+            Err(error) => *error == MalformedCommand::UNKNOWN,
+        };
+        if is_unknown {
+            return Err(Unsupported::Command { index: logs.catalog.applied }.into());
+        }
+        let next_ordinal = ordinal.saturating_add(checked.as_ref().map_or(1, |(_, (command, _))| command.id_count()));
+        let too_many = MalformedCommand("the batch holds more commands than its header declares");
+        match checked.and_then(|checked| if next_ordinal <= end { Ok(checked) } else { Err(too_many) }) {
+            Ok((_, (Command::ActAs(actor), _))) => acting = Acting::new(actor),
+            Ok((payload, (command, content))) => {
+                let id = Id::at(logs.catalog.applied, ordinal as u16);
+                let context = CommandContext { entry, origin, id, acting: &acting, is_stale };
+                apply_command(logs, context, command, payload, content, emit)?;
+            }
+            Err(MalformedCommand(reason)) => {
+                logs.catalog.malformed += 1;
+                emit(Effect::Skipped { origin, reason });
+            }
+        }
+        ordinal = next_ordinal;
+    }
+    Ok(())
+}
+
+fn apply_command(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    command: Command<'_>,
+    payload: &[u8],
+    content: &[u8],
+    emit: EffectSink<'_>,
+) -> io::Result<()> {
+    match command {
+        Command::Send { producer, sequence, confirmed, to } => {
+            let (to, sizes) = (&Target::Client(to), &[content.len() as u32]);
+            send::send(logs, context, Sends { producer, sequence, confirmed, to, sizes, contents: content }, emit)?;
+        }
+        Command::SendBatch { producer, sequence, confirmed, ref to, ref sizes } => {
+            send::send(logs, context, Sends { producer, sequence, confirmed, to, sizes, contents: content }, emit)?;
+        }
+        // This must have the same digest as a run of one.
+        Command::SendWithOptions {
+            producer,
+            sequence,
+            confirmed,
+            to: ref to @ (Target::Queue(_) | Target::Topic(_)),
+            options,
+        } if options == SendOptions::default() => {
+            let sizes = &[content.len() as u32];
+            send::send(logs, context, Sends { producer, sequence, confirmed, to, sizes, contents: content }, emit)?;
+        }
+        Command::SendWithOptions { producer, sequence, confirmed, to, options } => {
+            let send = SendWithOptions { producer, sequence, confirmed, to, options, content, payload };
+            send::send_with_options(logs, context, send, emit)?;
+        }
+        Command::CollectReceipts { producer, up_to } => {
+            producers::collect_receipts(logs, context, producer, up_to, emit)
+        }
+        Command::Ack { registration, epoch, up_to, ranges, request_id: None, name } => {
+            if let Ok(key) = logs.catalog.inbox_to_ack(context, registration, epoch, name) {
+                logs.apply_ack(key, up_to, &ranges, emit)?;
+            }
+        }
+        Command::DenySends { producer, sequence, confirmed, count } => {
+            send::deny_sends(logs, context, producer, sequence, confirmed, count, emit)
+        }
+        Command::ConsumerLost { link, server, closed_by_client } => {
+            attach::consumer_lost(logs, link, server, closed_by_client, emit)?
+        }
+        Command::Confirm { producer, confirmed } => {
+            if let Some(key) = logs.catalog.producers.own_key(producer, context.principal()) {
+                logs.catalog.touch_producer(key);
+                logs.catalog.producers.get_mut(key).confirm(confirmed);
+            }
+        }
+        Command::DeclareFeatureLevel { supported } => {
+            logs.catalog.servers.declare_level(context.origin.replica_id, supported)
+        }
+        Command::RaiseFeatureLevel { level } => logs.catalog.raise_level(level)?,
+        Command::Tick => producers::tick(logs, emit),
+        Command::ReassignClients { from, to, until } => clients::reassign_clients(logs, from, &to, until, emit)?,
+        command => requests::apply_request(logs, context, command, content, emit)?,
+    }
+    Ok(())
+}
+
+/// The feature level that a cluster needs for `batch`, or `None` if this build does not know all of its commands.
+pub fn required_level(batch: &Batch) -> Option<FeatureLevel> {
+    Unsupported::check_scope(batch.header.scope).ok()?;
+    let (mut frames, mut level) = (&batch.frames[..], FeatureLevel::INITIAL);
+    while let Some(next) = next_frame(&mut frames) {
+        match next.and_then(|(kind, payload)| check_command(kind, payload)) {
+            Ok((command, _)) => level = level.max(command.feature_level()),
+            Err(error) if error == MalformedCommand::UNKNOWN => return None,
+            Err(_) => {}
+        }
+    }
+    Some(level)
+}
+
+/// Removes the next frame from `rest` and returns its kind and payload. Unlike `frame::split_bytes`, it avoids a
+/// reference count per frame. A truncated frame consumes the rest of the input.
+fn next_frame<'a>(rest: &mut &'a [u8]) -> Option<Result<(u8, &'a [u8]), MalformedCommand>> {
+    if rest.is_empty() {
+        return None;
+    }
+    let bytes = std::mem::take(rest);
+    let truncated = Some(Err(MalformedCommand("truncated frame")));
+    let Some((length, bytes)) = bytes.split_first_chunk::<4>() else { return truncated };
+    let length = u32::from_le_bytes(*length) as usize;
+    let Some((frame, after)) = bytes.split_at_checked(length) else { return truncated };
+    let Some((kind, payload)) = frame.split_first() else { return truncated };
+    *rest = after;
+    Some(Ok((*kind, payload)))
+}

@@ -1,0 +1,203 @@
+//! Commands of queue consumers.
+
+use std::io;
+use std::ops::Range;
+
+use rangemap::RangeMap;
+use restante_proto::consumer::{Attach, Attached};
+use restante_proto::limits::{CLOSED_GRACE_MS, CONSUMERS_MAX, IN_FLIGHT_MAX, LEASE_MS_MAX};
+use restante_proto::queue::{LeaseStatus, Settlement, Tags, check_lease};
+use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Tag, Time};
+
+use crate::catalog::attachment::{Admission, Attachment};
+use crate::catalog::consumers::{Lease, Life, QueueConsumer, Taken};
+use crate::entry::actor::Principal;
+use crate::entry::context::{CommandContext, EffectSink, RequestError};
+use crate::entry::effect::Response;
+use crate::index::store::inconsistent;
+use crate::logs::Logs;
+use crate::logs::leases::{Ending, tags_of};
+
+/// After the settlements of one entry have covered this many ranges of leases, further `Settle` commands are rejected
+/// with `Busy`, unless they name single tags. A range of a few bytes can cover all that a consumer holds and remembers.
+const SETTLED_PER_ENTRY_MAX: u64 = 2 * IN_FLIGHT_MAX;
+
+fn range_of(tags: Tags) -> Range<u64> {
+    tags.first.0..tags.last.0.saturating_add(1)
+}
+
+/// Adds a consumer to a queue, or resumes it.
+pub(super) fn attach_queue(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    attach: &Attach<'_>,
+    new: Attachment,
+    (lease_ms, reports_starts): (Option<u64>, bool),
+    emit: EffectSink<'_>,
+) -> Result<Attached, RequestError> {
+    let known = logs.catalog.consumers.id_of(new.request_id);
+    let named = known.filter(|id| attach.resumes.is_none_or(|resumed| logs.catalog.id_base.strip(resumed) == *id));
+    let current = named.and_then(|id| logs.catalog.consumers.get(id)).filter(|consumer| !consumer.has_ended());
+    let taken = match (new.admit(attach, Epoch(0), current.map(|consumer| &consumer.attachment))?, known) {
+        (Admission::Resumed, Some(id)) => {
+            let mut taken = logs.catalog.consumers.take(id).ok_or_else(|| inconsistent("a consumer is missing"))?;
+            logs.catalog.unlink(&mut taken, Life::Running, emit);
+            taken.consumer.attachment.resume(new);
+            taken
+        }
+        // A queue has no epoch that would tell a delayed first copy from a new consumer.
+        (Admission::New, Some(_)) => return Err(ErrorCode::ConsumerEnded.into()),
+        (_, None) => new_consumer(logs, context, attach.name, new, lease_ms, reports_starts)?.1,
+    };
+    let id = taken.id;
+    logs.put_consumer(taken);
+    Ok(consuming(logs, id))
+}
+
+/// Leases up to `new.prefetch` messages with up to `max_bytes` of content to a new consumer that polls.
+pub(super) fn receive(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    queue: &str,
+    new: Attachment,
+    (lease_ms, max_bytes): (Option<u64>, u32),
+    emit: EffectSink<'_>,
+) -> Result<Attached, RequestError> {
+    if let Some(id) = logs.catalog.consumers.id_of(new.request_id) {
+        return Ok(consuming(logs, id));
+    }
+    let (key, mut taken) = new_consumer(logs, context, queue, new, lease_ms, false)?;
+    let mut bytes = 0;
+    for _ in 0..logs.catalog.leasable(key)?.min(taken.consumer.attachment.prefetch.into()) {
+        let (priority, offsets) = logs.first_ready(key)?;
+        bytes += logs.index.content_bytes(logs.message_at(key, offsets.start)?.span)?;
+        if bytes > max_bytes.into() && taken.consumer.held > 0 {
+            break;
+        }
+        logs.grant(key, &mut taken, priority, offsets.start..offsets.start + 1, emit)?;
+    }
+    logs.put_consumer(taken);
+    Ok(consuming(logs, context.id))
+}
+
+/// Returns the queue's key and a new consumer of it.
+fn new_consumer(
+    logs: &Logs<'_>,
+    context: CommandContext<'_>,
+    queue: &str,
+    attachment: Attachment,
+    lease_ms: Option<u64>,
+    reports_starts: bool,
+) -> Result<(u32, Taken), ErrorCode> {
+    let key = logs.catalog.destinations.queue_key(context.namespace(), queue).ok_or(ErrorCode::NoSuchQueue)?;
+    lease_ms.map(check_lease).transpose()?;
+    if logs.catalog.consumers.live_count() >= CONSUMERS_MAX {
+        return Err(ErrorCode::TooManyConsumers { limit: CONSUMERS_MAX });
+    }
+    let consumer = QueueConsumer {
+        queue: logs.catalog.destinations.get(key).log_id(),
+        principal: context.principal(),
+        attachment,
+        life: Life::Running,
+        lease_ms,
+        reports_starts,
+        last_tag: 0,
+        started: 0,
+        leases: RangeMap::new(),
+        held: 0,
+        check_at: None,
+        progress_at: logs.catalog.time,
+        endings: RangeMap::new(),
+        forgotten: 0,
+    };
+    Ok((key, Taken::new(context.id, consumer)))
+}
+
+fn consuming(logs: &Logs<'_>, id: Id) -> Attached {
+    let found = logs
+        .catalog
+        .consumers
+        .get(id)
+        .map(|consumer| (consumer.attachment.connection, logs.catalog.lease_ms(consumer)));
+    let (connection, lease_ms) = found.unwrap_or_default();
+    Attached::queue(logs.catalog.id_base.apply(id), connection, lease_ms)
+}
+
+pub(super) fn settle(
+    logs: &mut Logs<'_>,
+    principal: Principal,
+    consumer: ConsumerId,
+    started: Tag,
+    settlements: &[(Tags, Settlement)],
+    emit: EffectSink<'_>,
+) -> Result<Response, RequestError> {
+    if logs.work.settled >= SETTLED_PER_ENTRY_MAX && settlements.iter().any(|(tags, _)| tags.first != tags.last) {
+        return Err(ErrorCode::Busy.into());
+    }
+    let Some(mut taken) = logs.catalog.consumers.take_own(logs.catalog.id_base.strip(consumer), principal) else {
+        let statuses =
+            settlements.iter().map(|(tags, _)| (*tags, logs.catalog.lease_status(principal, consumer, tags.first)));
+        return Ok(Response::Settled { lease_ms: 0, statuses: statuses.collect() });
+    };
+    taken.consumer.started = taken.consumer.started.max(started.0.min(taken.consumer.last_tag));
+    let lease_ms = logs.catalog.lease_ms(&taken.consumer);
+    let mut statuses = Vec::<(Tags, LeaseStatus)>::with_capacity(settlements.len());
+    for (tags, settlement) in settlements {
+        let (mut tags, reported) = (range_of(*tags), statuses.len());
+        match settlement {
+            Settlement::Ack => logs.end_leases(&mut taken, tags.clone(), Ending::Ack, emit)?,
+            Settlement::Nack(nack) => logs.end_leases(&mut taken, tags.clone(), Ending::Nack(nack), emit)?,
+            Settlement::Extend { lease_ms: chosen } => {
+                let deadline = Time(logs.catalog.time.0.saturating_add(chosen.unwrap_or(lease_ms).min(LEASE_MS_MAX)));
+                for (tags, lease) in taken.consumer.leases_in(tags.clone()).collect::<Vec<_>>() {
+                    taken.consumer.set_lease(tags, Lease { deadline, ..lease });
+                }
+            }
+        }
+        while !tags.is_empty() {
+            let (status, end) = taken.consumer.status(tags.start);
+            let part = tags_of(&(tags.start..end.min(tags.end)));
+            // Leases with consecutive tags are stored apart if their offsets or deadlines differ.
+            match statuses[reported..].last_mut() {
+                Some((previous, same)) if *same == status => previous.last = part.last,
+                _ => statuses.push((part, status)),
+            }
+            tags.start = end;
+            logs.work.settled += 1;
+        }
+    }
+    logs.put_consumer(taken);
+    Ok(Response::Settled { lease_ms, statuses })
+}
+
+pub(super) fn close_consumer(
+    logs: &mut Logs<'_>,
+    principal: Principal,
+    consumer: ConsumerId,
+    started: u64,
+    emit: EffectSink<'_>,
+) -> io::Result<()> {
+    let Some(mut taken) = logs.catalog.consumers.take_own(logs.catalog.id_base.strip(consumer), principal) else {
+        return Ok(());
+    };
+    if !taken.consumer.has_ended() {
+        taken.consumer.started = taken.consumer.started.max(started.min(taken.consumer.last_tag));
+        logs.lapse(&mut taken, 1..u64::MAX, "the consumer closed without an ack", Ending::Unseen, emit)?;
+        logs.catalog.unlink(&mut taken, Life::Ended { at: logs.catalog.time }, emit);
+    }
+    logs.put_consumer(taken);
+    Ok(())
+}
+
+/// Starts the grace period of a consumer that is connected.
+pub(super) fn lose_consumer(logs: &mut Logs<'_>, id: Id, is_closed: bool, emit: EffectSink<'_>) {
+    let Some(consumer) = logs.catalog.consumers.get(id) else { return };
+    let Some(queue) = logs.catalog.owner_of(consumer.queue).and_then(|key| logs.catalog.destinations.get(key).queue())
+    else {
+        return;
+    };
+    let grace_ms = queue.settings.grace_ms.min(if is_closed { CLOSED_GRACE_MS } else { u64::MAX });
+    let Some(mut taken) = logs.catalog.consumers.take(id) else { return };
+    logs.catalog.unlink(&mut taken, Life::Lost { until: Time(logs.catalog.time.0.saturating_add(grace_ms)) }, emit);
+    logs.put_consumer(taken);
+}

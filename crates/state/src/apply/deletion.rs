@@ -1,0 +1,126 @@
+//! Deletes a destination with everything that depends on it.
+//!
+//! Deletion cascades: a client takes its session with it, and the last session of a group takes the group's queue.
+
+use std::io;
+
+use restante_proto::Id;
+use restante_proto::session::{Source, plain_filters};
+use restante_proto::sharing::InboxSettings;
+
+use super::wills;
+use crate::catalog::activity::Event;
+use crate::catalog::changes::DirtyKey;
+use crate::catalog::destination::{Destination, Role};
+use crate::catalog::sessions::Session;
+use crate::entry::context::EffectSink;
+use crate::entry::effect::Effect;
+use crate::index::reason::ReleaseReason;
+use crate::logs::Logs;
+use crate::logs::release::COMMAND_WORK_MAX;
+
+/// Deletes an inbox, a queue or a topic's log, with its subscriptions and its pending and delayed messages.
+pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+    match logs.catalog.destinations.get(key).role {
+        Role::Anonymous => logs.drop_last_values(key)?,
+        _ => drop_session(logs, key, emit)?,
+    }
+    clear_config(logs, key)?;
+    logs.set_age_check(key, None)?;
+    let mut destination = logs.catalog.destinations.remove(key);
+    let held = destination.meter.held();
+    logs.catalog.activity.count(&mut destination, Event::Ended(ReleaseReason::Deregistered), held);
+    let (log, has_delayed) = (destination.log_id(), destination.details().has_scheduled());
+    let Destination { id, role, inbox, .. } = &mut destination;
+    logs.catalog.changes.registration_removed(*id, logs.catalog.id_base);
+    logs.index.store_tail(&mut inbox.log);
+    if *role != Role::Topic {
+        logs.index.subtract_backlog(inbox.backlog(), inbox.backlog_bytes());
+    }
+    if role.is_counted() {
+        ReleaseReason::Deregistered.add_to(&mut logs.index.counts.counters, inbox.backlog());
+    }
+    logs.index.drop_range(log, inbox.log.floor() + 1, inbox.end(), &mut { COMMAND_WORK_MAX })?;
+    emit(match role.is_inbox() {
+        true => Effect::Fenced { registration: *id, epoch: inbox.epoch(), by: None },
+        false => Effect::Changed { id: *id },
+    });
+    logs.issue_due_receipts(emit);
+    if has_delayed {
+        logs.drop_scheduled(log.0, Id(u64::MAX), emit)?;
+    }
+    Ok(())
+}
+
+pub(super) fn unsubscribe_session(
+    logs: &mut Logs<'_>,
+    key: u32,
+    session: &mut Session,
+    source: &Source,
+    emit: EffectSink<'_>,
+) -> io::Result<()> {
+    let (Some(removed), Some(filter)) = (session.subscriptions.remove(source), source.filter()) else {
+        return Ok(());
+    };
+    let namespace = logs.catalog.destinations.get(key).namespace;
+    if let Source::Topics(_) = source {
+        let unused = plain_filters(filter, removed.includes_parent).filter(|it| session.policy_of(it).is_none());
+        unused.for_each(|filter| logs.catalog.remove_filter(key, filter));
+    } else if logs.catalog.sessions.leave(namespace, source)
+        && let Ok(Some(queue)) = source.queue()
+        && let Some(queue) = logs.catalog.destinations.queue_key(namespace, &queue)
+    {
+        plain_filters(filter, true).for_each(|filter| logs.catalog.remove_filter(queue, filter));
+        if is_unused(logs, queue) {
+            logs.end_consumers(queue, emit);
+            remove_destination(logs, queue, emit)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether a queue has no messages and no subscriptions.
+fn is_unused(logs: &Logs<'_>, key: u32) -> bool {
+    let queue = logs.catalog.destinations.get(key);
+    queue.inbox.used_slots() == 0 && queue.config.as_ref().is_none_or(|config| config.len() == 0)
+}
+
+/// Removes the session of a client that is being deregistered. A will that is not scheduled yet is discarded.
+fn drop_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+    logs.catalog.take_session(key).map_or(Ok(()), |session| release_session(logs, key, session, emit))
+}
+
+pub(super) fn release_session(
+    logs: &mut Logs<'_>,
+    key: u32,
+    mut session: Box<Session>,
+    emit: EffectSink<'_>,
+) -> io::Result<()> {
+    wills::discard_will(logs, &mut session)?;
+    for source in session.subscriptions.keys().cloned().collect::<Vec<_>>() {
+        unsubscribe_session(logs, key, &mut session, &source, emit)?;
+    }
+    Ok(())
+}
+
+/// Removes the subscriptions, inbox settings and retained acked messages of a destination that is being deleted.
+fn clear_config(logs: &mut Logs<'_>, key: u32) -> io::Result<()> {
+    let client = logs.catalog.destinations.get_mut(key);
+    let (registration, namespace) = (client.id, client.namespace);
+    let Some(config) = client.config.take() else { return Ok(()) };
+    if config.settings != InboxSettings::default() {
+        logs.catalog.changes.touch(DirtyKey::Settings(registration));
+    }
+    for id in config.topics.into_keys() {
+        if let Some(subscribers) = logs.catalog.topics.subscribers_mut(id) {
+            subscribers.remove(&registration);
+        }
+        logs.catalog.changes.touch(DirtyKey::Subscriber(id, registration));
+    }
+    for (filter, _) in config.filters {
+        logs.catalog.topics.unsubscribe(namespace, &filter, registration);
+        logs.catalog.changes.touch(DirtyKey::Subscription(registration, filter));
+    }
+    // The default settings retain nothing.
+    logs.trim_retained(key)
+}

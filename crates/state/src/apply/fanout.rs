@@ -1,0 +1,299 @@
+//! Sends with several recipients or with options: finds their route, stores them once and appends the copies.
+
+use std::io;
+
+use restante_proto::limits::{FANOUT_ENTRY_MAX, FANOUT_MAX, LAST_VALUES_MAX, SCHEDULED_MAX};
+use restante_proto::sharing::{DeliveryOutcome, LastValue, SendOptions, Target, Unreached, WhenFull};
+use restante_proto::{ProducerId, SendOutcome, SendRejection, Sequence};
+use rustc_hash::FxHashMap;
+
+use crate::catalog::destination::Role;
+use crate::entry::context::{CommandContext, EffectSink};
+use crate::index::annotations::{KeyHash, key_hashes};
+use crate::index::deadline::Deadline;
+use crate::index::log::Span;
+use crate::index::runs::{DueReceipt, Extra, Run, Sizes, Tracked};
+use crate::index::schedule::{Delayed, DelayedTo};
+use crate::logs::Logs;
+use crate::logs::append::{Arrival, Route};
+
+/// A run that has passed deduplication. It has several messages only if it has no options.
+pub(crate) struct Outgoing<'a> {
+    /// Its `id` is that of the first message.
+    pub context: CommandContext<'a>,
+    pub producer: ProducerId,
+    pub sequence: Sequence,
+    /// The sender's key.
+    pub sender: u32,
+    pub digest: u64,
+    pub to: Target<'a>,
+    pub options: SendOptions,
+    pub sizes: &'a [u32],
+    pub contents: &'a [u8],
+}
+
+/// The slots and bytes that the earlier results of an ack-and-send will take in each destination.
+#[derive(Default)]
+pub(crate) struct Claims(FxHashMap<u32, (u64, u64)>);
+
+impl Claims {
+    pub fn add(&mut self, route: &Route, bytes: u64) {
+        for key in &route.recipients {
+            let claim = self.0.entry(*key).or_default();
+            *claim = (claim.0 + 1, claim.1 + bytes);
+        }
+    }
+}
+
+/// Why a send was not stored.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NotSent {
+    /// Permanent: the rejection consumes the sequence.
+    #[error(transparent)]
+    Rejected(#[from] SendRejection),
+    /// Temporary: the client must retry.
+    #[error("the entry's fan-out budget is used up")]
+    Busy,
+    #[error(transparent)]
+    Read(#[from] io::Error),
+}
+
+/// Finds the route of a message of `bytes` bytes. Changes nothing but the entry's budget.
+pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, bytes: u64, claims: &Claims) -> Result<Route, NotSent> {
+    let namespace = send.context.namespace();
+    // Clearing a last value frees storage, so it must work at the quota.
+    let frees_storage = send.options.last_value == Some(LastValue::Clear)
+        && matches!(send.to, Target::Topic(topic) if logs.catalog.last_values.get(namespace, topic).is_some());
+    if let Some(limit) = logs.catalog.reached_quota(namespace, 0).filter(|_| !frees_storage) {
+        return Err(SendRejection::StorageQuota { limit }.into());
+    }
+    if send.options.receipt && logs.catalog.lacks_capacity(send.sender, 0, 0) {
+        return Err(SendRejection::NoCapacityForReceipt.into());
+    }
+    if let (Target::Topic(topic), Some(LastValue::Set)) = (&send.to, send.options.last_value)
+        && !logs.catalog.last_values.has_capacity_for(namespace, topic)
+    {
+        return Err(SendRejection::TooManyLastValues { limit: LAST_VALUES_MAX }.into());
+    }
+    let is_full = |logs: &Logs<'_>, key: u32| {
+        let (slots, claimed) = claims.0.get(&key).copied().unwrap_or_default();
+        logs.catalog.is_full(key, bytes + claimed, slots + send.receipt_slots(key))
+    };
+    let one = |found: Option<u32>, missing, full| match found {
+        None => Err(missing),
+        Some(key) if is_full(logs, key) => Err(full),
+        Some(key) => Ok(Route { recipients: vec![key], ..Route::default() }),
+    };
+    let mut route = match &send.to {
+        Target::Client(name) => one(
+            logs.catalog.destinations.key_of(namespace, name),
+            SendRejection::NoSuchClient,
+            SendRejection::InboxFull,
+        )?,
+        Target::Queue(name) => one(
+            logs.catalog.destinations.queue_key(namespace, name),
+            SendRejection::NoSuchQueue,
+            SendRejection::QueueFull,
+        )?,
+        Target::Clients(names) => {
+            let (mut route, mut unreached) = (Route::default(), Unreached::default());
+            for (index, name) in names.iter().enumerate() {
+                match logs.catalog.destinations.key_of(namespace, name) {
+                    None => unreached.unknown |= 1 << index,
+                    Some(key) if is_full(logs, key) => unreached.full |= 1 << index,
+                    Some(key) => route.recipients.push(key),
+                }
+            }
+            if !unreached.is_empty() {
+                return Err(SendRejection::Recipients(unreached).into());
+            }
+            route.recipients.sort_unstable_by_key(|key| logs.catalog.destinations.get(*key).id);
+            route.recipients.dedup();
+            route
+        }
+        // Resolving recipients is budgeted separately, because it costs work even if nothing matches.
+        Target::Topic(_) | Target::Broadcast if logs.work.lookups >= FANOUT_ENTRY_MAX => {
+            return Err(NotSent::Busy);
+        }
+        Target::Broadcast if logs.catalog.destinations.names(namespace).client_count() > FANOUT_MAX as u64 => {
+            return Err(too_many(
+                u32::try_from(logs.catalog.destinations.names(namespace).client_count()).unwrap_or(u32::MAX),
+            ));
+        }
+        Target::Topic(_) | Target::Broadcast => {
+            let topic = if let Target::Topic(name) = send.to { Some(name) } else { None };
+            let (subscribers, lookups) = logs.catalog.subscribers(namespace, topic);
+            logs.work.lookups += lookups;
+            if subscribers.len() > FANOUT_MAX {
+                return Err(too_many(subscribers.len() as u32));
+            }
+            let mut route = Route {
+                log: topic.and_then(|name| logs.catalog.destinations.topic_key(namespace, name)),
+                ..Route::default()
+            };
+            if send.options.mandatory && subscribers.is_empty() && route.log.is_none() {
+                return Err(SendRejection::NoSubscribers.into());
+            }
+            for (key, when_full) in subscribers {
+                match (is_full(logs, key), when_full) {
+                    (_, None) | (true, Some(WhenFull::Skip)) => route.skipped.push(key),
+                    (false, _) => route.recipients.push(key),
+                    (true, Some(WhenFull::Reject)) => return Err(SendRejection::SubscriberFull.into()),
+                }
+            }
+            route
+        }
+        Target::AckAndSend(_) => Route::default(),
+    };
+    if logs.work.fanout > 0 && logs.work.fanout + route.recipients.len() > FANOUT_ENTRY_MAX {
+        return Err(NotSent::Busy);
+    }
+    if due(logs, send.options).is_some() && matches!(send.to, Target::Topic(_) | Target::Broadcast) {
+        // The recipients of a delayed publish or broadcast are resolved when it is due.
+        route = Route::default();
+        let scheduled = logs.catalog.destinations.get(send.sender).scheduled;
+        if scheduled >= SCHEDULED_MAX {
+            return Err(SendRejection::TooManyScheduled { limit: SCHEDULED_MAX }.into());
+        }
+    }
+    Ok(route)
+}
+
+/// What it takes to append a run along `route`. A queue links each message of a run with keys, so there every one of
+/// those `keyed` messages counts as a copy.
+pub(super) fn fanout_work(logs: &Logs<'_>, route: &Route, keyed: usize) -> usize {
+    let is_queue = |key: &&u32| logs.catalog.destinations.get(**key).role == Role::Queue;
+    let links = if keyed > 1 { (keyed - 1) * route.recipients.iter().filter(is_queue).count() } else { 0 };
+    route.recipients.len() + links
+}
+
+/// Stores a run and appends it along its route, or schedules it. Returns the outcome of its first message. Call
+/// `Logs::issue_due_receipts` afterwards.
+pub(super) fn store(
+    logs: &mut Logs<'_>,
+    send: &Outgoing<'_>,
+    route: &Route,
+    emit: EffectSink<'_>,
+) -> io::Result<SendOutcome> {
+    let (id, bytes) = (send.context.id, send.contents.len() as u64);
+    for key in &route.recipients {
+        logs.free_capacity(*key, bytes, send.receipt_slots(*key), emit)?;
+    }
+    logs.catalog.count_sent(send.sender, send.sizes.len() as u64);
+    if let (Target::Topic(topic), None) = (&send.to, route.log) {
+        logs.catalog.count_published(send.context.namespace(), topic, send.sizes.len() as u64);
+    }
+    let keys = match send.to {
+        Target::Queue(_) | Target::Topic(_) => key_hashes(send.sizes, send.contents),
+        _ => Vec::new(),
+    };
+    if let Some(due) = due(logs, send.options) {
+        schedule(logs, send, route, keys.first().copied().flatten(), due)?;
+        return Ok(SendOutcome::Scheduled(due.to_utc(logs.catalog.stamp())));
+    }
+    logs.work.fanout += fanout_work(logs, route, keys.len());
+    let (inboxes, full) = (route.recipients.len() as u32, route.skipped.len() as u32);
+    let expires_at = store_run(logs, send, inboxes + u32::from(send.options.last_value.is_some()), route.log.is_some());
+    let span = Span { count: send.sizes.len() as u16, ..Span::single(id) };
+    let arrival = Arrival { span, bytes, priority: send.options.priority, keys: &keys };
+    let offset = logs.distribute(arrival, route, expires_at, emit)?;
+    if let Some(change) = send.options.last_value {
+        // One extra copy has kept the run, which may have no recipient.
+        logs.change_last_value(send.context.namespace(), span, change)?;
+        logs.index.release(span, None)?;
+    }
+    Ok(match (offset, &send.to) {
+        (Some(offset), Target::Client(_) | Target::Queue(_)) => SendOutcome::Accepted(offset),
+        (Some(offset), _) if route.log.is_some() => SendOutcome::Retained { offset, inboxes, full },
+        _ => SendOutcome::Reached { inboxes, full },
+    })
+}
+
+/// Stores a run with `copies` copies of each message, plus one if it `is_retained` by a topic. Returns when it
+/// expires.
+pub(super) fn store_run(logs: &mut Logs<'_>, send: &Outgoing<'_>, copies: u32, is_retained: bool) -> Option<Deadline> {
+    let Outgoing { context, producer, sequence, options, .. } = *send;
+    let mut tracked = options.receipt.then(|| {
+        let producer = logs.catalog.id_base.strip(producer);
+        let inbox = &mut logs.catalog.destination_mut(send.sender).inbox;
+        inbox.reserve(1, 0);
+        Tracked { sender: inbox.log.id(), producer, copies, outcome: DeliveryOutcome::default() }
+    });
+    // No copy will ever be released, so the empty receipt is due now.
+    let empty = tracked.take_if(|_| copies == 0);
+    logs.index.due_receipts.extend(empty.map(|tracked| DueReceipt {
+        message: context.id,
+        sent_by: producer,
+        sequence,
+        tracked,
+    }));
+    let pending = (copies + u32::from(is_retained)) * send.sizes.len() as u32;
+    if pending == 0 {
+        return None;
+    }
+    let due = due(logs, options);
+    let visible_at = due.unwrap_or(Deadline::elapsed(logs.catalog.time));
+    let end_of_ttl = (options.ttl_ms > 0).then(|| visible_at.plus_ms(options.ttl_ms));
+    let deadlines = [options.deadline.map(Deadline::elapsed), end_of_ttl];
+    let expires_at = deadlines.into_iter().flatten().min_by_key(|deadline| deadline.remaining_ms(logs.catalog.stamp()));
+    let due = due.map(|due| due.to_utc(logs.catalog.stamp()));
+    let topic = if let Target::Topic(name) = send.to { Some(name) } else { None };
+    let extra = Extra { topic: None, tracked, receipt: None, expires_at, due, priority: options.priority };
+    let run = Run {
+        producer,
+        sequence,
+        timestamp: logs.catalog.utc,
+        visible_at: logs.catalog.time,
+        from: logs.catalog.destinations.get(send.sender).name.clone(),
+        digest: send.digest,
+        sizes: Sizes::new(send.sizes),
+        pending,
+        retained: 0,
+        extra: logs.index.extras.share(topic, extra),
+    };
+    logs.index.insert(context.id, run, context.entry, send.contents);
+    expires_at
+}
+
+/// When a message enters its destinations, or `None` if it does so at once.
+fn due(logs: &Logs<'_>, options: SendOptions) -> Option<Deadline> {
+    match options {
+        SendOptions { deliver_at: Some(instant), .. } => (instant > logs.catalog.utc).then(|| Deadline::utc(instant)),
+        SendOptions { delay_ms: 0, .. } => None,
+        SendOptions { delay_ms, .. } => Some(Deadline::elapsed(logs.catalog.time).plus_ms(delay_ms)),
+    }
+}
+
+/// Stores a delayed message.
+fn schedule(
+    logs: &mut Logs<'_>,
+    send: &Outgoing<'_>,
+    route: &Route,
+    key: Option<KeyHash>,
+    due: Deadline,
+) -> io::Result<()> {
+    let (namespace, sender) = (send.context.namespace(), logs.catalog.destinations.get(send.sender).log_id());
+    let copies: Vec<DelayedTo> = match send.to {
+        Target::Topic(name) => vec![DelayedTo::publish(namespace, sender, Some(name), send.options.last_value)],
+        Target::Broadcast => vec![DelayedTo::publish(namespace, sender, None, None)],
+        _ => route.recipients.iter().map(|key| DelayedTo::Log(logs.catalog.destinations.get(*key).log_id())).collect(),
+    };
+    store_run(logs, send, copies.len() as u32, false);
+    for to in copies {
+        let delayed = Delayed { to, span: Span::single(send.context.id), key, history: None };
+        logs.reserve_for(&delayed)?;
+        logs.index.insert_delayed(due, delayed)?;
+    }
+    Ok(())
+}
+
+impl Outgoing<'_> {
+    /// The slots that a destination needs besides the message: the sender's inbox needs one for a receipt.
+    fn receipt_slots(&self, key: u32) -> u64 {
+        u64::from(self.options.receipt && key == self.sender)
+    }
+}
+
+pub(crate) fn too_many(inboxes: u32) -> NotSent {
+    NotSent::Rejected(SendRejection::TooManyInboxes { inboxes, limit: FANOUT_MAX as u32 })
+}

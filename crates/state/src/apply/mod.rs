@@ -1,0 +1,24 @@
+//! Applies commands. Each handler is a function over [`Logs`](crate::logs::Logs) that checks its command, makes the
+//! change and returns the response. This layer has no data of its own.
+//!
+//! Start at [`batches`], which dispatches to all the others.
+
+mod ack_and_send;
+mod attach;
+pub(crate) mod batches;
+mod clients;
+mod consumers;
+mod deletion;
+mod fanout;
+mod inboxes;
+mod operations;
+mod producers;
+mod queues;
+pub(crate) mod remembered;
+mod requests;
+mod send;
+mod servers;
+mod session_changes;
+mod sessions;
+mod topics;
+mod wills;

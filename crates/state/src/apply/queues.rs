@@ -1,0 +1,105 @@
+//! Changes and deletes queues, and removes or redrives their messages on request.
+
+use restante_proto::operation::Outcome;
+use restante_proto::queue::{History, QueueSetting};
+use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset};
+
+use super::deletion;
+use crate::entry::context::{EffectSink, RequestError};
+use crate::index::reason::ReleaseReason;
+use crate::logs::Logs;
+
+/// Maximum number of messages that the redrives of one entry examine. Their callers continue with further steps.
+const REDRIVEN_PER_ENTRY_MAX: usize = 2048;
+
+pub(super) fn update_queue(
+    logs: &mut Logs<'_>,
+    namespace: NamespaceId,
+    name: &Name,
+    changes: Vec<QueueSetting>,
+) -> Result<Outcome, RequestError> {
+    let key = logs.catalog.queue_key(namespace, name)?;
+    let settings =
+        logs.catalog.changed_settings(namespace, name, logs.catalog.queue(key)?.settings.clone(), changes)?;
+    logs.catalog.touch_destination(key);
+    logs.catalog.destinations.change_policy(key, |details| {
+        if let Some(queue) = &mut details.queue {
+            queue.settings = settings;
+        }
+    });
+    logs.review_later(key);
+    Ok(Outcome::Done)
+}
+
+pub(super) fn delete_queue(
+    logs: &mut Logs<'_>,
+    namespace: NamespaceId,
+    name: &str,
+    emit: EffectSink<'_>,
+) -> Result<Outcome, RequestError> {
+    let key = logs.catalog.queue_key(namespace, name)?;
+    let destination = logs.catalog.destinations.get(key);
+    let messages = destination.inbox.backlog().saturating_add(destination.details().delayed);
+    logs.end_consumers(key, emit);
+    deletion::remove_destination(logs, key, emit)?;
+    Ok(Outcome::Removed { messages, more: false })
+}
+
+pub(super) fn delete_message(
+    logs: &mut Logs<'_>,
+    namespace: NamespaceId,
+    queue: &str,
+    id: Option<Id>,
+    Offset(offset): Offset,
+    emit: EffectSink<'_>,
+) -> Result<Outcome, RequestError> {
+    let key = logs.catalog.queue_key(namespace, queue)?;
+    if id.is_some_and(|id| id != logs.catalog.destinations.get(key).id) {
+        return Err(ErrorCode::LogReplaced.into());
+    }
+    if logs.catalog.queue(key)?.leased.contains(&offset) {
+        return Err(ErrorCode::MessageLeased.into());
+    }
+    if !logs.withdraw(key, offset, ReleaseReason::Purged, emit)? {
+        return Err(ErrorCode::NoSuchMessage.into());
+    }
+    logs.issue_due_receipts(emit);
+    Ok(Outcome::Done)
+}
+
+pub(super) fn redrive(
+    logs: &mut Logs<'_>,
+    namespace: NamespaceId,
+    queue: &str,
+    to: Option<&str>,
+    Offset(mut from): Offset,
+    up_to: Option<Offset>,
+    emit: EffectSink<'_>,
+) -> Result<Outcome, RequestError> {
+    let (key, to) =
+        (logs.catalog.queue_key(namespace, queue)?, to.map(|to| logs.catalog.queue_key(namespace, to)).transpose()?);
+    if to == Some(key) {
+        return Err(ErrorCode::InvalidSetting("a queue cannot be redriven into itself".into()).into());
+    }
+    let up_to = up_to.map_or(u64::MAX, |offset| offset.0).min(logs.catalog.destinations.get(key).inbox.end());
+    let (mut moved, mut skipped) = (0, 0);
+    while logs.work.redriven < REDRIVEN_PER_ENTRY_MAX {
+        let Some(found) = logs.first_unleased(key, from, up_to)?.map(|found| found.head()) else {
+            return Ok(Outcome::Redriven { moved, skipped, next: None });
+        };
+        from = found.first + 1;
+        logs.work.redriven += 1;
+        let history = logs.catalog.destinations.get(key).history(logs.index, found.first)?.unwrap_or_default();
+        let origin = || logs.catalog.destinations.resolve(namespace, &history.dead_letter.as_ref()?.origin);
+        let bytes = logs.index.content_bytes(found.span)?;
+        let Some(target) = to.or_else(origin).filter(|to| *to != key && !logs.catalog.is_full(*to, bytes, 0)) else {
+            skipped += 1;
+            continue;
+        };
+        logs.unready(key, found)?;
+        let history = History { deliveries: history.deliveries, ..History::default() };
+        logs.move_message(key, found, target, ReleaseReason::Redriven, history, emit)?;
+        moved += 1;
+    }
+    Ok(Outcome::Redriven { moved, skipped, next: Some((Offset(from), Offset(up_to))) })
+}

@@ -1,0 +1,113 @@
+//! Results that are remembered so that a retry can return them: those of sends with an idempotency key, and those of
+//! operations.
+//!
+//! Both are rows of tables, so their number is not limited by memory. Each has a timer that removes it.
+
+use std::io;
+
+use restante_proto::limits::{IDEMPOTENCY_KEY_COST_BYTES, REQUEST_RESULTS_MAX, REQUEST_RETRY_MS, REQUEST_WINDOW_MS};
+use restante_proto::operation::Outcome;
+use restante_proto::{RequestId, SendOutcome, SendRejection, Time};
+
+use crate::catalog::destination::Role;
+use crate::entry::actor::{Principal, secure_hash};
+use crate::entry::context::RequestError;
+use crate::index::deadline::Deadline;
+use crate::index::log::LogId;
+use crate::index::remembered::{KeyedSend, RequestResult};
+use crate::index::timers::{Timer, TimerKey, TimerKind};
+use crate::logs::Logs;
+
+/// Maximum number of results of each kind that one entry forgets. It exceeds the number that an entry can add.
+const FORGOTTEN_PER_ENTRY_MAX: usize = 20_000;
+
+fn halves(value: u128) -> [u64; 2] {
+    [(value >> 64) as u64, value as u64]
+}
+
+/// The row of an idempotency key. Every user has keys of its own under the anonymous sender.
+pub(super) fn key_row(logs: &Logs<'_>, sender: u32, principal: Principal, key: u128) -> [u64; 2] {
+    let sender = logs.catalog.destinations.get(sender);
+    let user = if sender.role == Role::Anonymous { principal } else { Principal::default() };
+    halves(secure_hash(&[&sender.log_id().0.to_le_bytes(), &user.0.to_le_bytes(), &key.to_le_bytes()]))
+}
+
+/// The outcome of a send that its idempotency key decides, or `None` if the key is new and can be stored.
+pub(super) fn check_key(logs: &Logs<'_>, sender: u32, ids: [u64; 2], digest: u64) -> io::Result<Option<SendOutcome>> {
+    let limit = (logs.catalog.quotas.inbox_bytes / IDEMPOTENCY_KEY_COST_BYTES).max(1);
+    Ok(match logs.index.idempotency_keys.get(ids)? {
+        Some(first) if first.digest == digest => Some(first.outcome),
+        Some(_) => Some(SendOutcome::Rejected(SendRejection::KeyReused)),
+        None if logs.catalog.destinations.get(sender).details().idempotency_keys < limit => None,
+        None => Some(SendOutcome::Rejected(SendRejection::TooManyKeys { limit })),
+    })
+}
+
+/// Stores a key for which [`check_key`] returned `None`.
+pub(super) fn store_key(logs: &mut Logs<'_>, sender: u32, ids: [u64; 2], digest: u64, outcome: SendOutcome) {
+    logs.index.idempotency_keys.insert(ids, KeyedSend { digest, outcome });
+    let destination = logs.catalog.destination_mut(sender);
+    let (sender, details) = (destination.log_id(), destination.details_mut());
+    details.idempotency_keys = details.idempotency_keys.saturating_add(1);
+    let timer = TimerKey { kind: TimerKind::IdempotencyKey, deadline: Deadline::elapsed(logs.catalog.time), ids };
+    logs.index.timers.insert(timer, Timer::IdempotencyKey { sender });
+}
+
+/// Returns the remembered result of a request, or else runs `operation` and remembers its result. A rejection is
+/// remembered too: its caller was told that nothing was done, so a delayed copy must not succeed.
+pub(super) fn once(
+    logs: &mut Logs<'_>,
+    request_id: RequestId,
+    operation: impl FnOnce(&mut Logs<'_>) -> Result<Outcome, RequestError>,
+) -> Result<Outcome, RequestError> {
+    let ids = halves(request_id);
+    if let Some(first) = logs.index.requests.get(ids)? {
+        return Ok(first.0.clone()?);
+    }
+    let result = match operation(logs) {
+        Ok(outcome) => Ok(outcome),
+        Err(RequestError::Rejected(code)) => Err(code),
+        Err(error) => return Err(error),
+    };
+    logs.index.requests.insert(ids, RequestResult(result.clone()));
+    let deadline = Deadline::elapsed(logs.catalog.time).plus_ms(REQUEST_WINDOW_MS);
+    logs.index.timers.insert(TimerKey { kind: TimerKind::Request, deadline, ids }, Timer::Request);
+    Ok(result?)
+}
+
+/// Forgets the results of operations whose window has passed, and the oldest of those beyond `limit`. The batches
+/// that may still hold a copy of such a request become stale.
+pub(crate) fn forget_requests(logs: &mut Logs<'_>, limit: u64) -> io::Result<()> {
+    for _ in 0..FORGOTTEN_PER_ENTRY_MAX {
+        let is_over_limit = logs.index.requests.len() > limit;
+        let due = logs.catalog.stamp().plus_ms(if is_over_limit { REQUEST_WINDOW_MS } else { 0 });
+        let Some((timer, _)) = logs.index.timers.pop_due(TimerKind::Request, due)? else { break };
+        logs.index.requests.remove(timer.ids)?;
+        let stored = timer.deadline.to_elapsed(logs.catalog.stamp()).0.saturating_sub(REQUEST_WINDOW_MS);
+        // A window that was cut short is divided in the same proportion, so that current batches stay valid.
+        let kept_ms = logs.catalog.time.0.saturating_sub(stored).min(REQUEST_WINDOW_MS);
+        let retries_end = Time(stored.saturating_add(kept_ms * REQUEST_RETRY_MS / REQUEST_WINDOW_MS));
+        logs.catalog.stale_before = logs.catalog.stale_before.max(retries_end);
+    }
+    Ok(())
+}
+
+/// Forgets the results whose window has passed.
+pub(super) fn forget_results(logs: &mut Logs<'_>) -> io::Result<()> {
+    forget_requests(logs, REQUEST_RESULTS_MAX)?;
+    let window_ms = logs.catalog.quotas.idempotency_window_ms;
+    for _ in 0..if logs.catalog.time.0 >= window_ms { FORGOTTEN_PER_ENTRY_MAX } else { 0 } {
+        let due = logs.index.timers.pop_due(TimerKind::IdempotencyKey, logs.catalog.stamp().minus_ms(window_ms))?;
+        let Some((timer, Timer::IdempotencyKey { sender })) = due else { break };
+        logs.index.idempotency_keys.remove(timer.ids)?;
+        release_key(logs, sender);
+    }
+    Ok(())
+}
+
+fn release_key(logs: &mut Logs<'_>, sender: LogId) {
+    if let Some(key) = logs.catalog.owner_of(sender) {
+        let details = logs.catalog.destination_mut(key).details_mut();
+        details.idempotency_keys = details.idempotency_keys.saturating_sub(1);
+    }
+}

@@ -1,0 +1,224 @@
+//! Applies the changes that a connection makes to its session.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use restante_proto::limits::{FANOUT_ENTRY_MAX, SESSION_COPIES_MAX, SESSION_SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_MAX};
+use restante_proto::queue::{LeaseStatus, QueueSetting, RetrySetting};
+use restante_proto::session::{Copied, Copies, Replay, SessionChange, SessionSubscription, Source, plain_filters};
+use restante_proto::{ConsumerId, ErrorCode, Name, Offset, ProducerId, Tag};
+
+use super::{attach, deletion, wills};
+use crate::catalog::sessions::{Link, Session};
+use crate::entry::context::{CommandContext, EffectSink, RequestError};
+use crate::entry::effect::Response;
+use crate::index::log::{CopyKind, Span};
+use crate::index::store::inconsistent;
+use crate::logs::Logs;
+use crate::logs::append::Arrival;
+use crate::logs::leases::Ending;
+
+pub(super) fn update_session(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    producer: ProducerId,
+    change: SessionChange,
+    emit: EffectSink<'_>,
+) -> Result<Response, RequestError> {
+    let own = logs
+        .catalog
+        .producers
+        .own_key(producer, context.principal())
+        .filter(|key| logs.catalog.is_session_producer(*key));
+    let key = logs.catalog.producers.get(own.ok_or(ErrorCode::AttachedElsewhere)?).owner;
+    let mut session = logs.catalog.take_session(key).ok_or(ErrorCode::AttachedElsewhere)?;
+    let closing = match (&change, session.link) {
+        (SessionChange::Close { delivered, .. }, Link::Connected(epoch)) => Some((epoch, *delivered)),
+        _ => None,
+    };
+    let copied = change_session(logs, context, key, &mut session, change, emit);
+    logs.catalog.put_session(key, session);
+    if let Some((epoch, delivered)) = closing {
+        attach::detach(logs, context, logs.catalog.destinations.get(key).id, epoch, Some(delivered.0), emit)?;
+    }
+    copied.map(|copied| Response::SessionUpdated(Box::new(copied)))
+}
+
+fn change_session(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    key: u32,
+    session: &mut Session,
+    change: SessionChange,
+    emit: EffectSink<'_>,
+) -> Result<Copied, RequestError> {
+    let end = logs.catalog.destinations.get(key).inbox.end();
+    let (source, next) = match change {
+        SessionChange::Subscribe { source, subscription, replay } => {
+            let is_new = !session.subscriptions.contains_key(&source);
+            let replays = replay == Replay::Always || (replay == Replay::IfNew && is_new);
+            check_copying(logs, key, session)?;
+            subscribe_session(logs, context, key, session, &source, subscription)?;
+            let next = match &source {
+                Source::Topics(filter) if replays => {
+                    logs.replay_last_values(key, (filter, subscription.includes_parent), None, emit)?
+                }
+                _ => None,
+            };
+            (source, next)
+        }
+        SessionChange::ContinueReplay { filter, includes_parent, from } => {
+            check_copying(logs, key, session)?;
+            let source = Source::Topics(filter.clone());
+            let next = match session.subscriptions.contains_key(&source) {
+                true => logs.replay_last_values(key, (&filter, includes_parent), Some(&from), emit)?,
+                false => None,
+            };
+            (source, next)
+        }
+        SessionChange::Claim { source, consumer, tag } => {
+            check_copying(logs, key, session)?;
+            claim(logs, context, key, consumer, tag, emit)?;
+            (source, None)
+        }
+        SessionChange::Unsubscribe(source) => {
+            deletion::unsubscribe_session(logs, key, session, &source, emit)?;
+            return Ok(Copied::default());
+        }
+        SessionChange::Progress { released, delivered, completed } => {
+            record_progress(logs, key, session, (&released, &delivered, &completed), emit)?;
+            return Ok(Copied::default());
+        }
+        SessionChange::Close { expiry_ms, publishes_will, .. } => {
+            if session.expiry_ms != Some(0) {
+                session.expiry_ms = expiry_ms;
+            }
+            if !publishes_will {
+                wills::discard_will(logs, session)?;
+            }
+            return Ok(Copied::default());
+        }
+    };
+    let (first, last) = (Offset(end + 1), Offset(logs.catalog.destinations.get(key).inbox.end()));
+    let copies = (first <= last).then_some(Copies { first, last, source });
+    session.copies.extend(copies.clone());
+    Ok(Copied { copies, next })
+}
+
+/// Checks that the entry and the session can take more copies, and forgets the copies that have left the inbox.
+fn check_copying(logs: &Logs<'_>, key: u32, session: &mut Session) -> Result<(), RequestError> {
+    if logs.work.lookups >= FANOUT_ENTRY_MAX {
+        return Err(ErrorCode::Busy.into());
+    }
+    let log = &logs.catalog.destinations.get(key).inbox.log;
+    session.copies.retain(|copies| copies.last.0 > log.floor());
+    // One unacked message holds the floor back, so the later copies must be looked up.
+    if session.copies.len() >= SESSION_COPIES_MAX {
+        for copies in std::mem::take(&mut session.copies) {
+            let pending = log.first(&logs.index.spans, copies.first.0, copies.last.0)?;
+            session.copies.extend(pending.map(|_| copies));
+        }
+    }
+    if session.copies.len() >= SESSION_COPIES_MAX {
+        return Err(ErrorCode::TooManySubscriptions { limit: SESSION_COPIES_MAX as u64 }.into());
+    }
+    Ok(())
+}
+
+fn subscribe_session(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    key: u32,
+    session: &mut Session,
+    source: &Source,
+    subscription: SessionSubscription,
+) -> Result<(), RequestError> {
+    let (namespace, previous) = (context.namespace(), session.subscriptions.get(source).copied());
+    if previous.is_none() && session.subscriptions.len() >= SESSION_SUBSCRIPTIONS_MAX {
+        return Err(ErrorCode::TooManySubscriptions { limit: SESSION_SUBSCRIPTIONS_MAX as u64 }.into());
+    }
+    let subscriber = match (source.queue().map_err(|bad| ErrorCode::Malformed(bad.to_string()))?, source) {
+        (None, _) => key,
+        (Some(queue), Source::Group { .. }) => ensure_group_queue(logs, context, queue)?,
+        (Some(queue), _) => logs.catalog.queue_key(namespace, &queue)?,
+    };
+    // Nothing below can fail if both plain filters fit.
+    if logs
+        .catalog
+        .destinations
+        .get(subscriber)
+        .config
+        .as_ref()
+        .is_some_and(|config| config.len() + 2 > SUBSCRIPTIONS_MAX)
+    {
+        return Err(ErrorCode::TooManySubscriptions { limit: SUBSCRIPTIONS_MAX as u64 }.into());
+    }
+    if previous.is_none() {
+        logs.catalog.sessions.join(namespace, source);
+    }
+    session.subscriptions.insert(source.clone(), subscription);
+    let had_parent = previous.is_some_and(|previous| previous.includes_parent) && subscriber == key;
+    let Some(filter) = source.filter() else { return Ok(()) };
+    for filter in plain_filters(filter, subscription.includes_parent || had_parent) {
+        match if subscriber == key { session.policy_of(filter) } else { Some(subscription.when_full) } {
+            Some(policy) => logs.catalog.add_filter(context, subscriber, filter, policy)?,
+            None => logs.catalog.remove_filter(subscriber, filter),
+        }
+    }
+    Ok(())
+}
+
+/// The key of a group's queue, which is created if it is missing.
+fn ensure_group_queue(logs: &mut Logs<'_>, context: CommandContext<'_>, queue: Name) -> Result<u32, RequestError> {
+    if logs.catalog.destinations.queue_key(context.namespace(), &queue).is_none() {
+        // A member never resumes its leases, and a lost connection is no fault of the message.
+        let settings = vec![QueueSetting::GraceMs(0), QueueSetting::Retry(RetrySetting::MaxAttempts(None))];
+        logs.catalog.create_queue(context, queue.clone(), settings)?;
+    }
+    Ok(logs.catalog.queue_key(context.namespace(), &queue)?)
+}
+
+fn record_progress(
+    logs: &mut Logs<'_>,
+    key: u32,
+    session: &mut Session,
+    (released, delivered, completed): (&[u16], &[(Offset, u16)], &[u16]),
+    emit: EffectSink<'_>,
+) -> io::Result<()> {
+    for packet_id in released {
+        session.received.remove(packet_id);
+    }
+    // Removing the ids that are about to be added keeps each in the list once, which bounds it.
+    let removed: BTreeSet<u16> = completed.iter().copied().chain(delivered.iter().map(|(_, id)| *id)).collect();
+    session.releasing.retain(|packet_id| !removed.contains(packet_id));
+    let mut added = BTreeSet::new();
+    session.releasing.extend(delivered.iter().map(|(_, id)| *id).filter(|id| added.insert(*id)));
+    let ranges: Vec<_> = delivered.iter().map(|(offset, _)| (*offset, *offset)).collect();
+    if ranges.is_empty() { Ok(()) } else { logs.apply_ack(key, Offset(0), &ranges, emit) }
+}
+
+/// Acks a lease and appends its message to the inbox at `key`.
+fn claim(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    key: u32,
+    consumer: ConsumerId,
+    Tag(tag): Tag,
+    emit: EffectSink<'_>,
+) -> io::Result<()> {
+    if logs.catalog.lease_status(context.principal(), consumer, Tag(tag)) != LeaseStatus::Leased {
+        return Ok(());
+    }
+    let missing = || inconsistent("a running lease has no message");
+    let mut taken = logs.catalog.consumers.take(logs.catalog.id_base.strip(consumer)).ok_or_else(missing)?;
+    let (tags, lease) = taken.consumer.leases_in(tag..tag + 1).next().ok_or_else(missing)?;
+    let queue = logs.catalog.owner_of(taken.consumer.queue).ok_or_else(missing)?;
+    let span = Span { copy: CopyKind::Moved, ..logs.message_at(queue, lease.offsets(&tags).start)?.span };
+    let bytes = logs.index.content_bytes(span)?;
+    logs.index.add_copies(span, 1)?;
+    logs.count_received(key, 1);
+    logs.append(key, Arrival { span, bytes, priority: 0, keys: &[] }, emit)?;
+    logs.end_leases(&mut taken, tags, Ending::Ack, emit)?;
+    logs.put_consumer(taken);
+    Ok(())
+}

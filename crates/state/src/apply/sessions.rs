@@ -1,0 +1,137 @@
+//! Opens and ends sessions.
+
+use std::io;
+
+use restante_proto::client::PresenceChange;
+use restante_proto::consumer::{Attach, Attached};
+use restante_proto::internal::{ANONYMOUS, is_reply_name};
+use restante_proto::session::{SessionState, Will, is_assigned_name};
+use restante_proto::{Epoch, ErrorCode};
+
+use super::{deletion, inboxes, wills};
+use crate::catalog::attachment::{Admission, Attachment};
+use crate::catalog::sessions::{Link, Session};
+use crate::entry::actor::secure_hash;
+use crate::entry::context::{CommandContext, EffectSink, RequestError};
+use crate::entry::validate::checked_name;
+use crate::index::reason::ReleaseReason;
+use crate::index::store::inconsistent;
+use crate::logs::Logs;
+
+/// Approximate limit on the messages and subscriptions that one entry removes with sessions that have expired.
+const ENDED_PER_ENTRY_MAX: u64 = 4096;
+
+/// A `ConsumerSource::Session`.
+pub(crate) struct NewSession<'a> {
+    pub is_clean: bool,
+    pub expiry_ms: Option<u64>,
+    pub will: Option<Will>,
+    /// The content of the will.
+    pub content: &'a [u8],
+}
+
+pub(super) fn open_session(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    attach: &Attach<'_>,
+    attachment: Attachment,
+    new: NewSession<'_>,
+    emit: EffectSink<'_>,
+) -> Result<Attached, RequestError> {
+    let (name, server) = (checked_name(attach.name)?, checked_name(attach.transport.server().unwrap_or_default())?);
+    let existing = logs.catalog.destinations.key_of(context.namespace(), &name);
+    attachment.admit(attach, Epoch(logs.catalog.latest_connection(existing).0), None)?;
+    check_opening(logs, context, &name, existing)?;
+    if let Some(key) = existing {
+        wills::disconnect_session(logs, key, emit)?;
+        let has_expired =
+            logs.catalog.session(key).and_then(Session::due).is_some_and(|until| until <= logs.catalog.time);
+        if new.is_clean || has_expired {
+            end_session(logs, key, emit)?;
+        }
+    }
+    // This request id is in no client's hands, so no other command can pass for a retry of this one.
+    let request_id = secure_hash(&[b"session", &logs.catalog.id_base.apply(context.id).0.to_le_bytes()]) >> 1;
+    let found = logs.catalog.destinations.key_of(context.namespace(), &name);
+    let key = found.unwrap_or_else(|| logs.catalog.add_client(context, &name, &server, emit));
+    let attached =
+        inboxes::link_inbox(logs, context, key, Attachment { request_id, ..attachment }, Admission::New, emit)?;
+    let producer = logs.catalog.add_producer(context, request_id, key);
+
+    let resumed = logs.catalog.take_session(key);
+    let (is_resumed, epoch, acked) = (resumed.is_some(), attached.link.epoch, attached.acked);
+    let mut session = resumed.unwrap_or_else(|| Box::new(Session::new(found.is_none(), epoch)));
+    if let Some(row) = wills::delayed_will(logs, key, &session) {
+        logs.cancel(row[0], (row[1], row[1]), ReleaseReason::Cancelled, &mut 1, emit)?;
+    }
+    (session.producer, session.link, session.expiry_ms) = (context.id, Link::Connected(epoch), new.expiry_ms);
+    session.will = new.will.map(|will| wills::store_will(logs, context, (key, producer), will, new.content));
+    session.copies.retain(|copies| copies.last > acked);
+    let state = SessionState {
+        is_resumed,
+        registration: logs.catalog.destinations.get(key).id,
+        epoch,
+        acked,
+        producer,
+        subscriptions: session.subscriptions.iter().map(|(source, it)| (source.clone(), *it)).collect(),
+        received: session.received.iter().copied().collect(),
+        releasing: session.releasing.clone(),
+        copies: session.copies.clone(),
+    };
+    logs.catalog.put_session(key, session);
+    Ok(Attached { session: Some(Box::new(state)), ..attached })
+}
+
+fn check_opening(
+    logs: &Logs<'_>,
+    context: CommandContext<'_>,
+    name: &str,
+    existing: Option<u32>,
+) -> Result<(), ErrorCode> {
+    match existing {
+        _ if name == ANONYMOUS || is_reply_name(name) => Err(ErrorCode::ReservedName),
+        // The broker lets any user open a new session under such a name.
+        Some(key) if is_assigned_name(name) && logs.catalog.session(key).is_none() => {
+            Err(ErrorCode::AlreadyRegistered { registration: logs.catalog.destinations.get(key).id })
+        }
+        Some(_) => Ok(()),
+        None => logs.catalog.check_registration_limit(context.namespace(), name),
+    }
+}
+
+/// Removes a disconnected session, and the client if it owns that. A will that is still delayed becomes due.
+fn end_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+    let Some(mut session) = logs.catalog.take_session(key) else { return Ok(()) };
+    // An operator may have cancelled the will.
+    if let Some(row) = wills::delayed_will(logs, key, &session)
+        && logs.unschedule(row)?.is_some()
+        && let Some(stored) = &mut session.will
+    {
+        wills::schedule_will(logs, key, stored, logs.catalog.time)?;
+    }
+    let deregisters = session.owns_registration;
+    deletion::release_session(logs, key, session, emit)?;
+    if deregisters {
+        logs.close_producers_of(key, emit);
+        logs.catalog.emit_presence(key, PresenceChange::Deregistered, emit);
+        deletion::remove_destination(logs, key, emit)?;
+    }
+    Ok(())
+}
+
+/// Ends the sessions that have expired, and disconnects those that were restored.
+pub(super) fn expire_sessions(logs: &mut Logs<'_>, emit: EffectSink<'_>) -> io::Result<()> {
+    let mut work = 0;
+    while work < ENDED_PER_ENTRY_MAX
+        && let Some((_, log)) = logs.catalog.sessions.next_due().filter(|(due, _)| *due <= logs.catalog.time)
+    {
+        let key = logs.catalog.owner_of(log).ok_or_else(|| inconsistent("a session has no client"))?;
+        let session = logs.catalog.session(key).ok_or_else(|| inconsistent("a session is missing"))?;
+        work += 1 + logs.catalog.destinations.get(key).inbox.backlog() + session.subscriptions.len() as u64;
+        match session.link {
+            Link::Restored => wills::disconnect_session(logs, key, emit)?,
+            _ => end_session(logs, key, emit)?,
+        }
+    }
+    Ok(())
+}

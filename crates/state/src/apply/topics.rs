@@ -1,0 +1,138 @@
+//! Commands that delete topics, set their retention and place their cursors.
+//!
+//! A retained topic has a log that gets a copy of every publish, like one more subscriber. Readers do not change it:
+//! only its limits remove messages.
+
+use std::io;
+
+use restante_proto::consumer::{Attach, Attached};
+use restante_proto::limits::CURSORS_MAX;
+use restante_proto::operation::Outcome;
+use restante_proto::retention::{Retention, Start};
+use restante_proto::{Epoch, ErrorCode, Name, NamespaceId, Offset};
+
+use super::deletion;
+use crate::catalog::attachment::{Admission, Attachment};
+use crate::catalog::changes::DirtyKey;
+use crate::catalog::destination::Role;
+use crate::entry::context::{CommandContext, EffectSink, RequestError};
+use crate::entry::effect::Effect;
+use crate::index::schedule::topic_schedule;
+use crate::logs::Logs;
+
+pub(super) fn set_retention(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    name: &Name,
+    retention: Option<Retention>,
+    emit: EffectSink<'_>,
+) -> Result<Outcome, RequestError> {
+    let namespace = context.namespace();
+    let Some(retention) = retention else {
+        logs.catalog.topics.id_of(namespace, name).ok_or(ErrorCode::NoSuchTopic)?;
+        remove_topic_log(logs, namespace, name, emit)?;
+        return Ok(Outcome::Done);
+    };
+    retention.check()?;
+    if logs.catalog.destinations.topic_key(namespace, name).is_none() {
+        logs.catalog.check_storage(namespace)?;
+    }
+    logs.catalog.ensure_topic(context, name)?;
+    let key = logs
+        .catalog
+        .destinations
+        .topic_key(namespace, name)
+        .unwrap_or_else(|| logs.catalog.add_destination(context.id, Role::Topic, namespace, name.clone()));
+    let topic = logs.catalog.destination_mut(key).details_mut().topic.get_or_insert_default();
+    if retention.last_per_key != topic.retention.last_per_key {
+        topic.compact_from = retention.last_per_key.then_some(0);
+    }
+    topic.retention = retention;
+    logs.review_later(key);
+    Ok(Outcome::Done)
+}
+
+/// Deletes a topic's retained messages and cursors, if it has any.
+fn remove_topic_log(logs: &mut Logs<'_>, namespace: NamespaceId, name: &str, emit: EffectSink<'_>) -> io::Result<()> {
+    let Some(key) = logs.catalog.destinations.topic_key(namespace, name) else { return Ok(()) };
+    let log = logs.catalog.destinations.get(key).log_id();
+    for name in logs.catalog.cursors.by_log.remove(&log).unwrap_or_default().into_keys() {
+        logs.catalog.cursors.count -= 1;
+        logs.catalog.changes.touch(DirtyKey::Cursor(log, name));
+    }
+    deletion::remove_destination(logs, key, emit).map(drop)
+}
+
+/// Attaches the consumer of a cursor, which is created at `start` if it is missing.
+pub(super) fn attach_cursor(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    attach: &Attach<'_>,
+    new: Attachment,
+    (name, start): (&Name, Start),
+    emit: EffectSink<'_>,
+) -> Result<Attached, RequestError> {
+    let key = logs.catalog.topic_log(context.namespace(), attach.name)?;
+    let topic = logs.catalog.destinations.get(key);
+    let cursor = logs.catalog.cursors.get(topic.log_id(), name);
+    if !context.acting.may_use(cursor.and_then(|cursor| cursor.owner)) {
+        return Err(ErrorCode::NotOwner.into());
+    }
+    let epoch = Epoch(cursor.map_or(0, |cursor| logs.catalog.id_base.apply(restante_proto::Id(cursor.epoch)).0));
+    match (new.admit(attach, epoch, cursor.and_then(|cursor| cursor.consumer.as_ref()))?, cursor) {
+        (Admission::Resumed, Some(cursor)) => Ok(Attached::exclusive(topic.id, epoch, 0, Offset(cursor.position))),
+        _ => place_cursor(logs, context, key, (name, start), Some(new), emit),
+    }
+}
+
+/// Gives a cursor of the topic at `key` a new epoch. It moves to `start` if it is new or gets no `consumer`.
+pub(super) fn place_cursor(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    key: u32,
+    (name, start): (&Name, Start),
+    consumer: Option<Attachment>,
+    emit: EffectSink<'_>,
+) -> Result<Attached, RequestError> {
+    let opens = consumer.is_some();
+    let (id, log) = (logs.catalog.destinations.get(key).id, logs.catalog.destinations.get(key).log_id());
+    let position = match logs.catalog.cursors.get(log, name) {
+        Some(cursor) if opens => cursor.position,
+        None if logs.catalog.cursors.count >= CURSORS_MAX => {
+            return Err(ErrorCode::TooManyCursors { limit: CURSORS_MAX }.into());
+        }
+        _ => logs.catalog.destinations.get(key).resolve_start(logs.index, start)?,
+    };
+    let cursor = logs.catalog.cursors.entry(log, name);
+    (cursor.position, cursor.epoch, cursor.consumer, cursor.last_seen) =
+        (position, context.id.0, consumer, logs.catalog.time);
+    cursor.owner = cursor.owner.or(context.acting.as_owner().filter(|_| opens));
+    logs.catalog.changes.touch(DirtyKey::Cursor(log, name.clone()));
+    emit(Effect::Changed { id });
+    let epoch = Epoch(logs.catalog.id_base.apply(context.id).0);
+    Ok(Attached::exclusive(id, epoch, 0, Offset(position)))
+}
+
+/// Deletes a topic with its direct subscriptions, its retained messages and its delayed ones.
+pub(super) fn delete_topic(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    name: &str,
+    emit: EffectSink<'_>,
+) -> Result<Outcome, RequestError> {
+    let had_delayed = logs.drop_scheduled(topic_schedule(context.namespace(), Some(name)), context.id, emit)?;
+    let Some((id, topic)) =
+        logs.catalog.topics.id_of(context.namespace(), name).and_then(|id| Some((id, logs.catalog.topics.remove(id)?)))
+    else {
+        return if had_delayed { Ok(Outcome::Done) } else { Err(ErrorCode::NoSuchTopic.into()) };
+    };
+    remove_topic_log(logs, context.namespace(), name, emit)?;
+    logs.catalog.changes.touch(DirtyKey::Topic(id));
+    for (&subscriber, &(key, _)) in topic.subscribers() {
+        if let Some(config) = &mut logs.catalog.destinations.get_mut(key).config {
+            config.topics.remove(&id);
+        }
+        logs.catalog.changes.touch(DirtyKey::Subscriber(id, subscriber));
+    }
+    Ok(Outcome::Done)
+}

@@ -1,0 +1,100 @@
+//! Disconnects sessions, and stores and schedules their wills.
+
+use std::io;
+use std::sync::Arc;
+
+use restante_proto::session::Will;
+use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::{ProducerId, Sequence, Time};
+
+use super::fanout::{self, Outgoing};
+use crate::catalog::sessions::{Link, Session, StoredWill};
+use crate::entry::context::{CommandContext, EffectSink};
+use crate::index::deadline::Deadline;
+use crate::index::log::Span;
+use crate::index::schedule::{Delayed, DelayedTo, topic_schedule};
+use crate::index::store::inconsistent;
+use crate::logs::Logs;
+
+/// Stores the message of a will, with one copy for the session to hold.
+pub(super) fn store_will(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    (sender, producer): (u32, ProducerId),
+    will: Will,
+    contents: &[u8],
+) -> Box<StoredWill> {
+    let send = Outgoing {
+        context,
+        producer,
+        sequence: Sequence(0),
+        sender,
+        digest: xxhash_rust::xxh3::xxh3_64(contents),
+        to: Target::Topic(&will.topic),
+        options: SendOptions::default(),
+        sizes: &[contents.len() as u32],
+        contents,
+    };
+    fanout::store_run(logs, &send, 1, false);
+    Box::new(StoredWill { will, message: context.id, due: None })
+}
+
+/// The row in the schedule of a will that waits for its delay to end.
+pub(super) fn delayed_will(logs: &Logs<'_>, key: u32, session: &Session) -> Option<[u64; 2]> {
+    let stored = session.will.as_ref().filter(|will| will.due.is_some_and(|due| due > logs.catalog.time))?;
+    Some([topic_schedule(logs.catalog.destinations.get(key).namespace, Some(&stored.will.topic)), stored.message.0])
+}
+
+/// Turns the copy that the session of `key` holds into a delayed publish.
+pub(super) fn schedule_will(logs: &mut Logs<'_>, key: u32, stored: &mut StoredWill, due: Time) -> io::Result<()> {
+    let (client, span, deadline) =
+        (logs.catalog.destinations.get(key), Span::single(stored.message), Deadline::elapsed(due));
+    let Will { topic, last_value, ttl_ms, .. } = &stored.will;
+    let to = DelayedTo::publish(client.namespace, client.log_id(), Some(topic), *last_value);
+    let (timestamp, due_at) = (logs.catalog.utc, deadline.to_utc(logs.catalog.stamp()));
+    let run = logs.index.runs.get_mut(span.run)?;
+    let extra = run.extra.as_mut().map(Arc::make_mut).ok_or_else(|| inconsistent("a will has no topic"))?;
+    (extra.due, extra.expires_at) = (Some(due_at), (*ttl_ms > 0).then(|| deadline.plus_ms(*ttl_ms)));
+    (run.timestamp, stored.due) = (timestamp, Some(due));
+    let delayed = Delayed { to, span, key: None, history: None };
+    logs.reserve_for(&delayed)?;
+    logs.index.insert_delayed(deadline, delayed)
+}
+
+/// Discards the will that a session holds.
+pub(super) fn discard_will(logs: &mut Logs<'_>, session: &mut Session) -> io::Result<()> {
+    let held = session.held_will();
+    session.will = None;
+    held.map_or(Ok(()), |message| logs.index.release(Span::single(message), None).map(drop))
+}
+
+/// Disconnects the session of the client at `key` if it has lost its inbox. Call it whenever a consumer attaches,
+/// detaches or is lost.
+pub(super) fn follow_inbox(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+    let inbox = &logs.catalog.destinations.get(key).inbox;
+    match logs.catalog.session(key).map(|session| session.link) {
+        Some(Link::Connected(epoch)) if epoch != inbox.epoch() || !inbox.is_attached() => {
+            disconnect_session(logs, key, emit)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Closes the producer of a session, schedules its will and starts its expiry, unless it is disconnected already.
+pub(super) fn disconnect_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+    let Some(mut session) = logs.catalog.take_session(key) else { return Ok(()) };
+    if !matches!(session.link, Link::Disconnected { .. }) {
+        if let Some(producer) = logs.catalog.producers.key(logs.catalog.id_base.apply(session.producer)) {
+            logs.close_producer(producer, emit);
+        }
+        let (now, expiry_ms) = (logs.catalog.time, session.expiry_ms);
+        let after = |millis: u64| Time(now.0.saturating_add(millis));
+        if let Some(stored) = &mut session.will {
+            let delay_ms = stored.will.delay_ms.min(expiry_ms.unwrap_or(u64::MAX));
+            schedule_will(logs, key, stored, after(delay_ms))?;
+        }
+        session.link = Link::Disconnected { until: expiry_ms.map(after) };
+    }
+    logs.catalog.put_session(key, session);
+    Ok(())
+}

@@ -1,0 +1,94 @@
+//! Tracks which catalog records have changed since the last flush started.
+//!
+//! An object's id shows whether it can be in the checkpoint. The tables of the index track their own changes.
+
+use std::collections::BTreeSet;
+
+use restante_proto::{Id, IdBase, Name, NamespaceId, ProducerId, RegistrationId};
+
+use super::access::AccessKey;
+use super::destination::Destination;
+use super::producers::Producer;
+use super::topics::{Filter, TopicId};
+use crate::index::log::LogId;
+
+/// Removed objects that may still be in the checkpoint.
+#[derive(Debug, Default)]
+pub(crate) struct Removed {
+    pub registrations: Vec<RegistrationId>,
+    pub producers: Vec<ProducerId>,
+}
+
+/// A dirty record that has no flag of its own. The next flush writes it if it exists and removes it otherwise.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum DirtyKey {
+    Topic(TopicId),
+    Subscriber(TopicId, RegistrationId),
+    Subscription(RegistrationId, Filter),
+    Settings(RegistrationId),
+    Consumer(Id),
+    Cursor(LogId, Name),
+    Access(AccessKey),
+    Session(LogId),
+    LastValue(NamespaceId, Name),
+}
+
+/// Everything that changed since the last flush started.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    /// Keys of dirty clients. A key may have been freed or reused since.
+    pub clients: Vec<u32>,
+    /// Keys of the destinations that the current entry has touched. See [`super::usage`].
+    pub unmeasured: Vec<u32>,
+    pub producers: Vec<u32>,
+    pub dirty_keys: BTreeSet<DirtyKey>,
+    pub removed: Removed,
+    /// Objects created after this log index cannot be in the checkpoint.
+    pub taken_up_to: u64,
+}
+
+impl Changes {
+    /// The empty change set of a freshly loaded state.
+    pub fn stored(applied: u64) -> Self {
+        Self { taken_up_to: applied, ..Self::default() }
+    }
+
+    pub fn touch(&mut self, dirty_key: DirtyKey) {
+        self.dirty_keys.insert(dirty_key);
+    }
+
+    pub fn consumer_removed(&mut self, id: Id) {
+        if id.index() <= self.taken_up_to {
+            self.touch(DirtyKey::Consumer(id));
+        } else {
+            self.dirty_keys.remove(&DirtyKey::Consumer(id));
+        }
+    }
+
+    pub fn producer_removed(&mut self, producer: ProducerId, base: IdBase) {
+        self.removed.producers.extend(Some(producer).filter(|id| base.strip(*id).index() <= self.taken_up_to));
+    }
+
+    pub fn registration_removed(&mut self, registration: RegistrationId, base: IdBase) {
+        self.removed.registrations.extend(Some(registration).filter(|id| base.strip(*id).index() <= self.taken_up_to));
+    }
+
+    /// Marks a client dirty.
+    pub fn touch_destination(&mut self, key: u32, client: &mut Destination) {
+        if !std::mem::replace(&mut client.is_unmeasured, true) {
+            self.unmeasured.push(key);
+        }
+        if !client.dirty {
+            client.dirty = true;
+            self.clients.push(key);
+        }
+    }
+
+    /// Marks a producer dirty.
+    pub fn touch_producer(&mut self, key: u32, producer: &mut Producer) {
+        if !producer.dirty {
+            producer.dirty = true;
+            self.producers.push(key);
+        }
+    }
+}

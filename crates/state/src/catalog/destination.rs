@@ -1,0 +1,307 @@
+//! A **destination** is whatever has a log: a client with its inbox, a queue, or a retained topic. Storage, limits,
+//! TTLs, delays and subscriptions work alike for all of them.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::LazyLock;
+
+use rangemap::RangeSet;
+use restante_proto::client::ClientInfo;
+use restante_proto::internal::INTERNAL_REQUEST_ID_MIN;
+use restante_proto::limits::{
+    DESTINATION_COST_BYTES, IDEMPOTENCY_KEY_COST_BYTES, MESSAGE_OVERHEAD_BYTES, PRIORITY_MAX,
+};
+use restante_proto::queue::{History, QueueSettings, RetryPolicy, default_dead_letter_queue};
+use restante_proto::retention::{Bookmark, Retention, Start};
+use restante_proto::sharing::Address;
+use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, RequestId, Time, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::inbox::Inbox;
+use super::meter::{Meter, Observed};
+use super::topics::ClientConfig;
+use crate::entry::actor::Principal;
+use crate::entry::context::RequestError;
+use crate::index::Index;
+use crate::index::annotations::{Annotated, Annotation};
+use crate::index::log::{CopyKind, Located, LogId};
+use crate::index::ready::ReadyTail;
+
+/// The kinds of destination.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Role {
+    Client,
+    ReplyInbox,
+    /// It owns producers, idempotency keys and the last values of topics, and its log stays empty.
+    Anonymous,
+    Queue,
+    Topic,
+}
+
+impl Role {
+    /// Whether its log has one exclusive consumer.
+    pub fn is_inbox(self) -> bool {
+        matches!(self, Self::Client | Self::ReplyInbox)
+    }
+
+    /// Whether its messages are part of the cluster's counters.
+    pub fn is_counted(self) -> bool {
+        matches!(self, Self::Client | Self::Queue)
+    }
+}
+
+/// The parts of a destination that most inboxes never need.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Details {
+    pub annotated: Annotated,
+    /// Number of delayed messages for it that are not due yet.
+    pub delayed: u64,
+    /// Number of its messages that wait for their next attempt.
+    pub retrying: u64,
+    /// Number of stored idempotency keys that it has sent with.
+    pub idempotency_keys: u64,
+    /// An inbox's retry policy. That of a queue is in its settings.
+    pub retry: RetryPolicy,
+    /// The first and last offset that a purge has yet to cover.
+    pub purge: Option<(u64, u64)>,
+    /// The deadline of its age timer.
+    pub age_check: Option<Time>,
+    pub queue: Option<Box<Queue>>,
+    pub topic: Option<RetainedTopic>,
+}
+
+impl Details {
+    /// Whether the schedule may list messages for the destination.
+    pub fn has_scheduled(&self) -> bool {
+        self.delayed > 0 || self.retrying > 0
+    }
+}
+
+/// A client, a queue or a retained topic.
+#[derive(Debug)]
+pub(crate) struct Destination {
+    pub id: RegistrationId,
+    pub role: Role,
+    pub namespace: NamespaceId,
+    pub name: Name,
+    /// The user who registered it, if it is a reply inbox.
+    pub owner: Option<Principal>,
+    /// Who attached under the inbox's current epoch.
+    pub attached_by: Principal,
+    /// The server that the client last registered on, attached on or was reassigned to. Change it through
+    /// `Destinations::assign_server`. Only an inbox's has a meaning.
+    pub assigned_server: Name,
+    /// Time of the last attach, detach, send or ack.
+    pub last_seen: Time,
+    /// Keys of the client's open producers, by the request that opened each.
+    pub producers: BTreeMap<RequestId, u32>,
+    /// Its log. Only that of an inbox has a consumer here.
+    pub inbox: Inbox,
+    pub meter: Meter,
+    pub observed: Observed,
+    /// Allocated when one of them is first changed.
+    pub details: Option<Box<Details>>,
+    /// Allocated by the client's first subscription or settings update.
+    pub config: Option<Box<ClientConfig>>,
+    /// Number of delayed publishes and broadcasts from this client that are not due yet.
+    pub scheduled: u32,
+    /// What it contributes to the stored bytes of its namespace.
+    pub accounted: u64,
+    /// Whether the current entry has touched it, so that `accounted` may be out of date.
+    pub is_unmeasured: bool,
+    pub dirty: bool,
+}
+
+impl Destination {
+    pub fn is_reply_inbox(&self) -> bool {
+        self.role == Role::ReplyInbox
+    }
+
+    pub fn log_id(&self) -> LogId {
+        self.inbox.log.id()
+    }
+
+    pub fn address(&self) -> Address {
+        match self.role {
+            Role::Queue => Address::Queue(self.name.clone()),
+            Role::Topic => Address::Topic(self.name.clone()),
+            Role::Client | Role::ReplyInbox | Role::Anonymous => Address::Inbox(self.name.clone()),
+        }
+    }
+
+    #[inline]
+    pub fn details(&self) -> &Details {
+        static DEFAULT: LazyLock<Details> = LazyLock::new(Details::default);
+        self.details.as_deref().unwrap_or_else(|| &DEFAULT)
+    }
+
+    pub fn details_mut(&mut self) -> &mut Details {
+        self.details.get_or_insert_default()
+    }
+
+    /// Number of producers that the client opened itself.
+    pub fn own_producers(&self) -> usize {
+        self.producers.len() - self.internal_producers()
+    }
+
+    /// Number of producers that servers opened on the client's behalf.
+    pub fn internal_producers(&self) -> usize {
+        self.producers.range(INTERNAL_REQUEST_ID_MIN..).count()
+    }
+
+    pub fn presence(&self) -> Presence {
+        Presence { server: self.current_server().clone(), online: self.inbox.connected_server().is_some() }
+    }
+
+    /// The server of the client's connected consumer, or else its assigned server.
+    pub fn current_server(&self) -> &Name {
+        self.inbox.connected_server().unwrap_or(&self.assigned_server)
+    }
+
+    /// The client as shown in listings.
+    pub fn info(&self) -> ClientInfo {
+        ClientInfo {
+            name: self.name.clone(),
+            registration: self.id,
+            server: self.current_server().clone(),
+            online: self.inbox.connected_server().is_some(),
+            last_seen: self.last_seen,
+            backlog: self.inbox.backlog(),
+            backlog_bytes: self.inbox.backlog_bytes(),
+            producers: self.own_producers() as u32,
+        }
+    }
+
+    pub fn queue(&self) -> Option<&Queue> {
+        self.details().queue.as_deref()
+    }
+
+    /// Number of messages in a queue that can be leased.
+    pub fn ready(&self) -> u64 {
+        let Some(queue) = self.queue() else { return 0 };
+        [queue.in_flight, queue.blocked, self.details().retrying]
+            .into_iter()
+            .fold(self.inbox.backlog(), u64::saturating_sub)
+    }
+
+    pub fn retry_policy(&self) -> &RetryPolicy {
+        self.queue().map_or(&self.details().retry, |queue| &queue.settings.retry)
+    }
+
+    /// The name of its dead-letter queue, which may not exist.
+    pub fn dead_letter_queue(&self) -> Name {
+        let chosen = self.retry_policy().dead_letter_queue.clone();
+        chosen.unwrap_or_else(|| default_dead_letter_queue(&self.name, self.role != Role::Queue))
+    }
+
+    pub fn topic(&self) -> Option<&RetainedTopic> {
+        self.details().topic.as_ref()
+    }
+
+    /// What the destination counts against the storage quota of its namespace, in bytes.
+    pub fn stored_bytes(&self) -> u64 {
+        let inbox = &self.inbox;
+        let messages = inbox.used_slots().saturating_add(inbox.retained.messages);
+        counted_bytes(messages, inbox.used_bytes().saturating_add(inbox.retained.bytes))
+            .saturating_add(self.details().idempotency_keys.saturating_mul(IDEMPOTENCY_KEY_COST_BYTES))
+            .saturating_add(DESTINATION_COST_BYTES)
+    }
+
+    pub(crate) fn annotation<'a>(&self, index: &'a Index, offset: u64) -> io::Result<Option<Cow<'a, Annotation>>> {
+        if offset > self.details().annotated.last {
+            return Ok(None);
+        }
+        index.annotations.get([self.log_id().0, offset])
+    }
+
+    pub(crate) fn history(&self, index: &Index, offset: u64) -> io::Result<Option<Box<History>>> {
+        if offset > self.details().annotated.last_history {
+            return Ok(None);
+        }
+        Ok(self.annotation(index, offset)?.and_then(|annotation| annotation.history.clone()))
+    }
+
+    /// When the first message of `found` entered its log.
+    pub(crate) fn entered_at(&self, index: &Index, found: Located) -> io::Result<Time> {
+        if found.span.copy == CopyKind::Moved
+            && let Some(at) = self.annotation(index, found.first)?.and_then(|annotation| annotation.moved_at)
+        {
+            return Ok(at);
+        }
+        Ok(index.runs.get(found.span.run)?.visible_at)
+    }
+
+    /// The offset after which a read from `start` begins.
+    pub(crate) fn resolve_start(&self, index: &Index, start: Start) -> Result<u64, RequestError> {
+        let Destination { id, inbox, .. } = self;
+        let after = match start {
+            Start::Earliest => inbox.log.floor(),
+            Start::Latest => inbox.end(),
+            Start::Offset(offset) => offset.0.saturating_sub(1),
+            Start::Time(instant) => self.last_offset_before(index, instant)?,
+            Start::Bookmark(Bookmark { log, after }) if log == *id => after.0,
+            Start::Bookmark(_) => return Err(ErrorCode::LogReplaced.into()),
+        };
+        if after > inbox.end() {
+            return Err(ErrorCode::OffsetOutOfRange { end: Offset(inbox.end()) }.into());
+        }
+        Ok(after)
+    }
+
+    /// Finds where the messages from `instant` on begin, by binary search. If UTC was stepped back over `instant`, there
+    /// are two such places, and it finds one of them.
+    fn last_offset_before(&self, index: &Index, instant: Timestamp) -> io::Result<u64> {
+        let log = &self.inbox.log;
+        let (mut low, mut high) = (log.floor(), log.end());
+        while low < high {
+            let middle = low + (high - low) / 2;
+            match log.first(&index.spans, middle + 1, high)? {
+                Some(found) if index.runs.get(found.span.run)?.visible_since() < instant => low = found.last(),
+                _ => high = middle,
+            }
+        }
+        Ok(low)
+    }
+}
+
+/// What `messages` messages with `bytes` bytes of content count against a byte limit.
+pub(crate) fn counted_bytes(messages: u64, bytes: u64) -> u64 {
+    messages.saturating_mul(MESSAGE_OVERHEAD_BYTES).saturating_add(bytes)
+}
+
+/// A client's server and online status.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Presence {
+    pub(super) server: Name,
+    pub(super) online: bool,
+}
+
+/// What a queue has in addition to its log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Queue {
+    pub settings: QueueSettings,
+    pub ready: [ReadyTail; PRIORITY_MAX as usize + 1],
+    /// Number of messages that wait for an earlier one with their key.
+    pub blocked: u64,
+    /// The consumer that was last given messages. The next turn is that of its successor.
+    pub last_served: Id,
+    /// The offsets that are leased, and their number. Both are derived from the consumers.
+    #[serde(skip)]
+    pub leased: RangeSet<u64>,
+    #[serde(skip)]
+    pub in_flight: u64,
+    /// Every message below this offset is leased. It shortens searches and has no influence on their results.
+    #[serde(skip)]
+    pub unleased_from: u64,
+}
+
+/// What a retained topic has in addition to its log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RetainedTopic {
+    pub retention: Retention,
+    /// The highest offset that the age limit, a size limit or a purge has removed.
+    pub trimmed: u64,
+    /// Messages from this offset on may still be replaced ones, because `last_per_key` was just turned on.
+    pub compact_from: Option<u64>,
+}

@@ -1,0 +1,369 @@
+//! Destinations, indexed by id, by namespace and name, and by assigned server.
+//!
+//! Reply inboxes and the anonymous sender are stored like clients, but are in none of the listings or counts of clients.
+//! See [`restante_proto::internal`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::LazyLock;
+
+use restante_proto::internal::requester_of;
+use restante_proto::sharing::Address;
+use restante_proto::{Id, Name, NamespaceId, RegistrationId};
+use rustc_hash::FxHashMap;
+use slab::Slab;
+
+use super::destination::{Destination, Details, Role};
+use super::slabs::at_or_after;
+
+/// The keys of the destinations of one namespace.
+#[derive(Debug, Default)]
+pub(crate) struct Names {
+    /// The clients and reply inboxes.
+    inboxes: FxHashMap<Name, u32>,
+    queues: BTreeMap<Name, u32>,
+    topics: BTreeMap<Name, u32>,
+    anonymous: Option<u32>,
+    /// The clients, for listings. Sends use `inboxes`, which is much faster with many clients.
+    clients: BTreeMap<Name, u32>,
+    /// The clients in registration order, for broadcasts.
+    clients_by_id: BTreeMap<RegistrationId, u32>,
+    reply_inboxes: BTreeMap<Name, u32>,
+    /// Number of reply inboxes of each requester that has any.
+    requesters: BTreeMap<Box<str>, u64>,
+    /// Number of queues and inboxes that have chosen each dead-letter queue.
+    dead_letter_queues: BTreeMap<Name, u64>,
+    /// The sum of [`Destination::accounted`].
+    pub stored_bytes: u64,
+}
+
+impl Names {
+    pub fn client_count(&self) -> u64 {
+        self.clients.len() as u64
+    }
+
+    pub fn queue_count(&self) -> u64 {
+        self.queues.len() as u64
+    }
+
+    pub fn reply_inbox_count_of(&self, requester: &str) -> u64 {
+        self.requesters.get(requester).copied().unwrap_or(0)
+    }
+
+    /// The clients in registration order.
+    pub fn oldest_clients(&self) -> impl Iterator<Item = u32> {
+        self.clients_by_id.values().copied()
+    }
+
+    /// The reply inboxes and the anonymous sender.
+    pub fn internal_keys(&self) -> Vec<u32> {
+        self.reply_inboxes.values().copied().chain(self.anonymous).collect()
+    }
+}
+
+/// All destinations.
+#[derive(Debug, Default)]
+pub(crate) struct Destinations {
+    destinations: Slab<Destination>,
+    by_id: FxHashMap<RegistrationId, u32>,
+    names: BTreeMap<NamespaceId, Names>,
+    /// Number of destinations of each [`Role`].
+    counts: [u64; 5],
+    /// The clients assigned to each server.
+    by_server: BTreeMap<Name, BTreeSet<RegistrationId>>,
+}
+
+impl Destinations {
+    #[inline]
+    pub fn names(&self, namespace: NamespaceId) -> &Names {
+        static EMPTY: LazyLock<Names> = LazyLock::new(Names::default);
+        self.names.get(&namespace).unwrap_or_else(|| &EMPTY)
+    }
+
+    /// Drops the indexes of a namespace that has no destinations.
+    pub fn forget_namespace(&mut self, namespace: NamespaceId) {
+        self.names.remove(&namespace);
+    }
+
+    /// Number of destinations with this role in all namespaces.
+    pub fn count(&self, role: Role) -> u64 {
+        self.counts[role as usize]
+    }
+
+    /// The reply inboxes of all namespaces after this one, by namespace and name.
+    pub fn reply_inboxes_after<'a>(
+        &'a self,
+        after: Option<(NamespaceId, &'a Name)>,
+    ) -> impl Iterator<Item = &'a Destination> {
+        let namespaces = self.names.range(after.map_or(NamespaceId::DEFAULT, |(namespace, _)| namespace)..);
+        namespaces.flat_map(move |(namespace, names)| {
+            self.after(&names.reply_inboxes, after.filter(|after| after.0 == *namespace).map(|(_, name)| name))
+        })
+    }
+
+    fn after<'a>(
+        &'a self,
+        index: &'a BTreeMap<Name, u32>,
+        name: Option<&Name>,
+    ) -> impl Iterator<Item = &'a Destination> + use<'a> {
+        let after = name.map_or(Bound::Unbounded, Bound::Excluded);
+        index.range::<Name, _>((after, Bound::Unbounded)).map(|(_, key)| self.get(*key))
+    }
+
+    /// Looks up a client or a reply inbox by id.
+    pub fn key(&self, id: RegistrationId) -> Option<u32> {
+        self.any_key(id).filter(|key| self.get(*key).role.is_inbox())
+    }
+
+    /// Looks up any destination by id.
+    pub fn any_key(&self, id: Id) -> Option<u32> {
+        self.by_id.get(&id).copied()
+    }
+
+    pub fn queue_key(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
+        self.names(namespace).queues.get(name).copied()
+    }
+
+    /// Looks up the log of a retained topic.
+    pub fn topic_key(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
+        self.names(namespace).topics.get(name).copied()
+    }
+
+    pub fn anonymous_key(&self, namespace: NamespaceId) -> Option<u32> {
+        self.names(namespace).anonymous
+    }
+
+    /// Looks up a client, a queue or a retained topic.
+    pub fn resolve(&self, namespace: NamespaceId, address: &Address) -> Option<u32> {
+        match address {
+            Address::Inbox(name) => self.client_key_of(namespace, name),
+            Address::Queue(name) => self.queue_key(namespace, name),
+            Address::Topic(name) => self.topic_key(namespace, name),
+            Address::Broadcast => None,
+        }
+    }
+
+    /// Whether a destination with this role and name exists.
+    pub fn has(&self, role: Role, namespace: NamespaceId, name: &str) -> bool {
+        let key = match role {
+            Role::Client | Role::ReplyInbox => self.key_of(namespace, name),
+            Role::Anonymous => self.anonymous_key(namespace),
+            Role::Queue => self.queue_key(namespace, name),
+            Role::Topic => self.topic_key(namespace, name),
+        };
+        key.is_some()
+    }
+
+    /// Number of destinations of all roles.
+    pub fn total(&self) -> u64 {
+        self.destinations.len() as u64
+    }
+
+    /// The queues after `name`, in name order.
+    pub fn queues_after(&self, namespace: NamespaceId, name: Option<&Name>) -> impl Iterator<Item = &Destination> {
+        self.after(&self.names(namespace).queues, name)
+    }
+
+    /// The queues, or for any other role the clients, in name order from `from`.
+    pub fn range(&self, namespace: NamespaceId, role: Role, from: Bound<&Name>) -> impl Iterator<Item = &Destination> {
+        let names = self.names(namespace);
+        let index = if role == Role::Queue { &names.queues } else { &names.clients };
+        index.range::<Name, _>((from, Bound::Unbounded)).map(|(_, key)| self.get(*key))
+    }
+
+    /// Whether a destination is a queue that has the name of a default dead-letter queue, or was chosen as one.
+    pub fn is_dead_letter_queue(&self, destination: &Destination) -> bool {
+        let Destination { role, namespace, name, .. } = destination;
+        *role == Role::Queue && (name.ends_with(".dlq") || self.names(*namespace).dead_letter_queues.contains_key(name))
+    }
+
+    /// Calls `change`, which may change the retry policy of a destination, and updates the index of dead-letter queues.
+    pub fn change_policy(&mut self, key: u32, change: impl FnOnce(&mut Details)) {
+        self.index_dead_letter_queue(key, -1);
+        change(self.get_mut(key).details_mut());
+        self.index_dead_letter_queue(key, 1);
+    }
+
+    fn index_dead_letter_queue(&mut self, key: u32, change: i64) {
+        let destination = &self.destinations[key as usize];
+        let Some(name) = &destination.retry_policy().dead_letter_queue else { return };
+        let index = &mut self.names.entry(destination.namespace).or_default().dead_letter_queues;
+        match index.remove(name).unwrap_or(0).saturating_add_signed(change) {
+            0 => {}
+            count => drop(index.insert(name.clone(), count)),
+        }
+    }
+
+    /// All destinations, in an order that differs between servers.
+    pub fn iter(&self) -> impl Iterator<Item = &Destination> {
+        self.destinations.iter().map(|(_, destination)| destination)
+    }
+
+    /// Looks up a client or a reply inbox.
+    #[inline]
+    pub fn key_of(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
+        self.names(namespace).inboxes.get(name).copied()
+    }
+
+    /// Looks up a client, for operations that do not apply to reply inboxes.
+    pub fn client_key_of(&self, namespace: NamespaceId, name: &str) -> Option<u32> {
+        self.key_of(namespace, name).filter(|key| self.get(*key).role == Role::Client)
+    }
+
+    pub fn get(&self, key: u32) -> &Destination {
+        &self.destinations[key as usize]
+    }
+
+    pub fn get_mut(&mut self, key: u32) -> &mut Destination {
+        &mut self.destinations[key as usize]
+    }
+
+    /// The client at `key`, for keys that may have been freed.
+    pub fn try_get(&self, key: u32) -> Option<&Destination> {
+        self.destinations.get(key as usize)
+    }
+
+    /// The mutable form of [`Self::try_get`].
+    pub fn try_get_mut(&mut self, key: u32) -> Option<&mut Destination> {
+        self.destinations.get_mut(key as usize)
+    }
+
+    pub fn find(&self, id: RegistrationId) -> Option<&Destination> {
+        self.key(id).map(|key| self.get(key))
+    }
+
+    /// Scans for a client from a slab index. See [`at_or_after`].
+    pub fn at_or_after(&self, index: usize) -> Option<(usize, Option<&Destination>)> {
+        at_or_after(&self.destinations, index)
+    }
+
+    /// The clients whose names start with `prefix` and follow `after`, in name order.
+    pub fn clients_with_prefix(
+        &self,
+        namespace: NamespaceId,
+        prefix: &str,
+        after: Option<&Name>,
+    ) -> impl Iterator<Item = &Destination> {
+        let from =
+            after.map(Name::as_str).filter(|after| *after >= prefix).map_or(Bound::Included(prefix), Bound::Excluded);
+        let clients = self.names(namespace).clients.range::<str, _>((from, Bound::Unbounded));
+        clients.take_while(move |(name, _)| name.starts_with(prefix)).map(|(_, key)| self.get(*key))
+    }
+
+    /// Adds a destination. Its name must be unused among those of its role in its namespace.
+    pub fn insert(&mut self, destination: Destination) -> u32 {
+        let (id, role, name) = (destination.id, destination.role, destination.name.clone());
+        let key = self.destinations.vacant_key() as u32;
+        let names = self.names.entry(destination.namespace).or_default();
+        if role.is_inbox() {
+            self.by_server.entry(destination.assigned_server.clone()).or_default().insert(id);
+            names.inboxes.insert(name.clone(), key);
+        }
+        self.destinations.insert(destination);
+        self.counts[role as usize] += 1;
+        let existing = self.by_id.insert(id, key);
+        assert!(existing.is_none(), "ids are never reused");
+        let existing = match role {
+            Role::Client => names.clients_by_id.insert(id, key).or(names.clients.insert(name, key)),
+            Role::ReplyInbox => {
+                *names.requesters.entry(requester_of(&name).unwrap_or_default().into()).or_default() += 1;
+                names.reply_inboxes.insert(name, key)
+            }
+            Role::Anonymous => names.anonymous.replace(key),
+            Role::Queue => names.queues.insert(name, key),
+            Role::Topic => names.topics.insert(name, key),
+        };
+        assert!(existing.is_none(), "a name has one destination");
+        self.measure(key);
+        self.index_dead_letter_queue(key, 1);
+        key
+    }
+
+    /// Removes a destination and frees its name.
+    pub fn remove(&mut self, key: u32) -> Destination {
+        self.index_dead_letter_queue(key, -1);
+        let removed = self.destinations.remove(key as usize);
+        self.by_id.remove(&removed.id);
+        self.counts[removed.role as usize] -= 1;
+        let names = self.names.entry(removed.namespace).or_default();
+        names.stored_bytes = names.stored_bytes.wrapping_sub(removed.accounted);
+        match removed.role {
+            Role::Client => names.clients_by_id.remove(&removed.id).and(names.clients.remove(&removed.name)),
+            Role::ReplyInbox => {
+                let requester = requester_of(&removed.name).unwrap_or_default();
+                match names.requesters.get_mut(requester) {
+                    Some(count @ 2..) => *count -= 1,
+                    _ => drop(names.requesters.remove(requester)),
+                }
+                names.reply_inboxes.remove(&removed.name)
+            }
+            Role::Anonymous => names.anonymous.take(),
+            Role::Queue => names.queues.remove(&removed.name),
+            Role::Topic => names.topics.remove(&removed.name),
+        };
+        if removed.role.is_inbox() {
+            names.inboxes.remove(&removed.name);
+            self.remove_from_server_index(&removed.assigned_server, removed.id);
+        }
+        removed
+    }
+
+    /// Counts `bytes` more for a destination until it is measured.
+    #[inline]
+    pub fn add_usage(&mut self, key: u32, bytes: u64) {
+        let destination = &mut self.destinations[key as usize];
+        destination.accounted = destination.accounted.wrapping_add(bytes);
+        if let Some(names) = self.names.get_mut(&destination.namespace) {
+            names.stored_bytes = names.stored_bytes.wrapping_add(bytes);
+        }
+    }
+
+    /// Makes the usage of a destination exact, unless `key` was freed.
+    pub fn measure(&mut self, key: u32) {
+        let Some(destination) = self.try_get_mut(key) else { return };
+        destination.is_unmeasured = false;
+        let change = destination.stored_bytes().wrapping_sub(destination.accounted);
+        self.add_usage(key, change);
+    }
+
+    /// Assigns a client to a server and updates the index.
+    pub fn assign_server(&mut self, key: u32, server: Name) {
+        let client = &mut self.destinations[key as usize];
+        if client.assigned_server != server {
+            let id = client.id;
+            let before = std::mem::replace(&mut client.assigned_server, server.clone());
+            self.remove_from_server_index(&before, id);
+            self.by_server.entry(server).or_default().insert(id);
+        }
+    }
+
+    fn remove_from_server_index(&mut self, server: &Name, id: RegistrationId) {
+        if let Some(clients) = self.by_server.get_mut(server) {
+            clients.remove(&id);
+            if clients.is_empty() {
+                self.by_server.remove(server);
+            }
+        }
+    }
+
+    /// The first `limit` clients assigned to `server`, in registration order.
+    pub fn assigned_to(&self, server: &str, limit: usize) -> Vec<RegistrationId> {
+        self.by_server.get(server).into_iter().flatten().take(limit).copied().collect()
+    }
+
+    /// The clients assigned to `server` after the registration `after`, in registration order.
+    pub fn assigned_to_after(&self, server: &str, after: RegistrationId) -> impl Iterator<Item = RegistrationId> {
+        let later = (Bound::Excluded(after), Bound::Unbounded);
+        self.by_server.get(server).into_iter().flat_map(move |clients| clients.range(later)).copied()
+    }
+
+    /// Whether the server index lists the client under its assigned server.
+    pub fn is_in_server_index(&self, client: &Destination) -> bool {
+        self.by_server.get(&client.assigned_server).is_some_and(|clients| clients.contains(&client.id))
+    }
+
+    /// The servers that have assigned clients, in name order.
+    pub fn assigned_servers(&self) -> impl Iterator<Item = &Name> {
+        self.by_server.keys()
+    }
+}

@@ -1,0 +1,131 @@
+//! Turns verified credentials into logins, and logins into permissions.
+
+use std::sync::Arc;
+
+use restante_proto::access::TokenKind;
+use restante_proto::auth::{AuthFailure, Login, Proof, Subject, TokenHash, split_login_name};
+use restante_proto::permission::{Action, Grants, Kind};
+use restante_proto::{Id, Name, NamespaceId, Timestamp};
+
+use super::access::{Access, Namespace, Token, TokenUse, User};
+use super::destination::{Destination, Role};
+
+fn check_expiry(expires_at: Option<Timestamp>, now: Timestamp) -> Result<(), AuthFailure> {
+    expires_at.filter(|at| *at <= now).map_or(Ok(()), |at| Err(AuthFailure::Expired(at)))
+}
+
+pub(crate) fn stored_subject(namespace: NamespaceId, name: &Name) -> Arc<Subject> {
+    Arc::new(Subject { namespace, name: name.clone(), claimed_roles: None })
+}
+
+impl Namespace {
+    /// The roles of a user of this namespace. Empty if it is disabled or does not exist.
+    pub(crate) fn roles_of<'a>(&'a self, subject: &'a Subject) -> &'a [Name] {
+        match (self.users.get(&subject.name), &subject.claimed_roles) {
+            (Some(User { disabled: true, .. }), _) | (None, None) => &[][..],
+            (_, Some(roles)) | (Some(User { roles, .. }), None) => roles.as_slice(),
+        }
+    }
+}
+
+impl Access {
+    /// See [`crate::StateMachine::login_with_token`].
+    pub(crate) fn login_with_token(&self, hash: TokenHash, now: Timestamp) -> Result<(Login, TokenUse), AuthFailure> {
+        let token = self.tokens.get(&hash.id()).filter(|token| token.hash == hash);
+        let token = token.ok_or(AuthFailure::UnknownToken)?;
+        check_expiry(token.expires_at, now)?;
+        let (proof, expires_at) = (Proof::Token(hash.id()), token.expires_at);
+        let login = match &token.kind {
+            TokenKind::Api { user, .. } => Login { subject: stored_subject(token.namespace, user), proof, expires_at },
+            TokenKind::Session(parent) => {
+                let expires_at = expires_at.into_iter().chain(parent.expires_at).min();
+                Login { subject: parent.subject.clone(), proof, expires_at }
+            }
+            TokenKind::Ticket(parent) => parent.clone(),
+        };
+        self.check_login(&login, now).map(|()| (login, token.usage()))
+    }
+
+    /// See [`crate::StateMachine::login_with_password`].
+    pub(crate) fn login_with_password(&self, login_name: &str) -> Option<(String, Login)> {
+        let (subject, user) = self.stored_user(login_name)?;
+        let (hash, generation) = user.password.clone()?;
+        Some((hash, Login { subject, proof: Proof::Password { generation }, expires_at: None }))
+    }
+
+    /// See [`crate::StateMachine::login_with_certificate`].
+    pub(crate) fn login_with_certificate(
+        &self,
+        common_name: &str,
+        expires_at: Timestamp,
+    ) -> Result<Login, AuthFailure> {
+        let unknown = || AuthFailure::UnknownCertificateUser(common_name.chars().take(320).collect());
+        let (subject, _) = self.stored_user(common_name).ok_or_else(unknown)?;
+        Ok(Login { subject, proof: Proof::Certificate, expires_at: Some(expires_at) })
+    }
+
+    fn stored_user(&self, login_name: &str) -> Option<(Arc<Subject>, &User)> {
+        let (namespace, name) = split_login_name(login_name);
+        let namespace = self.namespace_id(namespace)?;
+        let (name, user) = self.namespaces.get(&namespace)?.users.get_key_value(name)?;
+        Some((stored_subject(namespace, name), user))
+    }
+
+    /// See [`crate::StateMachine::check_login`].
+    pub(crate) fn check_login(&self, login: &Login, now: Timestamp) -> Result<(), AuthFailure> {
+        check_expiry(login.expires_at, now)?;
+        let namespace = self.namespaces.get(&login.subject.namespace).ok_or(AuthFailure::Revoked)?;
+        let user = namespace.users.get(&login.subject.name);
+        if user.is_some_and(|user| user.disabled) {
+            return Err(AuthFailure::Disabled);
+        }
+        let (mut proof, mut below) = (login.proof, Id(u64::MAX));
+        while let Proof::Token(id) = proof {
+            // A session is younger than the token that started it. That rules out a revoked token that was added again.
+            let token = self.tokens.get(&id).filter(|token| token.added_by < below);
+            let is_own =
+                |token: &&Token| token.namespace == login.subject.namespace && *token.user() == login.subject.name;
+            let token = token.filter(is_own).ok_or(AuthFailure::UnknownToken)?;
+            match &token.kind {
+                TokenKind::Api { .. } => return Ok(()),
+                TokenKind::Session(parent) | TokenKind::Ticket(parent) => {
+                    (proof, below) = (parent.proof, token.added_by)
+                }
+            }
+        }
+        let is_current = match proof {
+            Proof::Password { generation } => {
+                user.and_then(|user| user.password.as_ref()).is_some_and(|(_, current)| *current == generation)
+            }
+            Proof::Certificate => user.is_some(),
+            Proof::Jwt | Proof::Token(_) => true,
+        };
+        if is_current { Ok(()) } else { Err(AuthFailure::Revoked) }
+    }
+
+    /// See [`crate::StateMachine::grants`].
+    pub(crate) fn grants(&self, login: &Login, namespace: NamespaceId, now: Timestamp) -> Result<Grants, AuthFailure> {
+        self.check_login(login, now)?;
+        let grants = self.grants_of(&login.subject, namespace);
+        if namespace != login.subject.namespace && !grants.is_cluster_admin() {
+            return Err(AuthFailure::OtherNamespace);
+        }
+        self.check_namespace(namespace).map(|()| grants).map_err(|_| AuthFailure::Revoked)
+    }
+
+    pub(crate) fn grants_of(&self, subject: &Arc<Subject>, namespace: NamespaceId) -> Grants {
+        let home = self.namespaces.get(&subject.namespace).into_iter();
+        let roles = home.flat_map(|home| home.roles_of(subject).iter().filter_map(|role| home.role(role)));
+        Grants::new(namespace, subject.clone(), roles.flatten())
+    }
+
+    /// Whether a subscription that `subject` made would now show it messages of `filter` that it may not read.
+    ///
+    /// A subscription outlives a user who can no longer consume from its inbox or queue, such as an administrator who
+    /// set it up for others and has left.
+    pub(crate) fn is_suspended(&self, subject: &Arc<Subject>, subscriber: &Destination, filter: &str) -> bool {
+        let grants = self.grants_of(subject, subscriber.namespace);
+        let kind = if subscriber.role == Role::Queue { Kind::Queue } else { Kind::Client };
+        !grants.allows(Action::Subscribe, Kind::Topic, filter) && grants.allows(Action::Consume, kind, &subscriber.name)
+    }
+}

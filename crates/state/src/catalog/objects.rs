@@ -1,0 +1,149 @@
+//! The [`Catalog`] type, with the lookups and change tracking that all of its rules use.
+
+use std::collections::BTreeMap;
+
+use restante_proto::sharing::Address;
+use restante_proto::{ErrorCode, FeatureLevel, Id, IdBase, Name, NamespaceId, Quotas, Stamp, Time, Timestamp};
+
+use super::access::Access;
+use super::activity::Activity;
+use super::changes::Changes;
+use super::consumers::Consumers;
+use super::cursors::Cursors;
+use super::destination::{Destination, Role};
+use super::destinations::Destinations;
+use super::inbox::Inbox;
+use super::last_values::LastValues;
+use super::meter::{Meter, Observed};
+use super::producers::Producers;
+use super::servers::Servers;
+use super::sessions::Sessions;
+use super::topics::Topics;
+use crate::entry::actor::Principal;
+use crate::entry::unsupported::Unsupported;
+use crate::index::log::{Log, LogCounters, LogId};
+use crate::index::schedule::topic_schedule;
+
+/// The part of the state that is kept in memory.
+#[derive(Debug, Default)]
+pub(crate) struct Catalog {
+    /// The log index of the entry that is being applied, or else of the last one.
+    pub applied: u64,
+    pub id_base: IdBase,
+    pub feature_level: FeatureLevel,
+    /// The three parts of the last stamp. See [`Self::stamp`].
+    pub time: Time,
+    pub utc: Timestamp,
+    utc_error_ms: u64,
+    pub quotas: Quotas,
+    /// A batch that was formed before this time may repeat a request whose result is forgotten.
+    pub stale_before: Time,
+    /// Total number of malformed commands skipped.
+    pub malformed: u64,
+    pub servers: Servers,
+    pub access: Access,
+    pub destinations: Destinations,
+    pub producers: Producers,
+    pub topics: Topics,
+    pub consumers: Consumers,
+    pub cursors: Cursors,
+    pub sessions: Sessions,
+    pub last_values: LastValues,
+    pub changes: Changes,
+    /// Not replicated.
+    pub activity: Activity,
+}
+
+impl Catalog {
+    pub(crate) fn set_stamp(&mut self, stamp: Stamp) {
+        (self.time, self.utc, self.utc_error_ms) = (stamp.elapsed, stamp.utc, stamp.utc_error_ms);
+    }
+
+    /// Marks a destination dirty for the next checkpoint.
+    pub(crate) fn touch_destination(&mut self, key: u32) {
+        self.changes.touch_destination(key, self.destinations.get_mut(key));
+    }
+
+    /// Marks a destination dirty and returns it.
+    pub(crate) fn destination_mut(&mut self, key: u32) -> &mut Destination {
+        self.touch_destination(key);
+        self.destinations.get_mut(key)
+    }
+
+    /// The key of the destination whose log is `log`, unless it was deleted.
+    pub(crate) fn owner_of(&self, log: LogId) -> Option<u32> {
+        self.destinations.any_key(self.id_base.apply(Id(log.0)))
+    }
+
+    /// Resets a producer's idle timer and marks it dirty.
+    pub(crate) fn touch_producer(&mut self, key: u32) {
+        let producer = self.producers.get_mut(key);
+        producer.last_used = self.time;
+        self.changes.touch_producer(key, producer);
+    }
+
+    /// The number under which the schedule lists the messages for `address`.
+    pub(crate) fn schedule_of(&self, namespace: NamespaceId, address: &Address) -> Result<u64, ErrorCode> {
+        let log = |missing| {
+            self.destinations
+                .resolve(namespace, address)
+                .map(|key| self.destinations.get(key).log_id().0)
+                .ok_or(missing)
+        };
+        match address {
+            Address::Inbox(_) => log(ErrorCode::NotRegistered),
+            Address::Queue(_) => log(ErrorCode::NoSuchQueue),
+            Address::Topic(name) => Ok(topic_schedule(namespace, Some(name))),
+            Address::Broadcast => Ok(topic_schedule(namespace, None)),
+        }
+    }
+
+    /// Raises the level, unless a member was added or downgraded since the leader proposed it.
+    pub(crate) fn raise_level(&mut self, level: FeatureLevel) -> Result<(), Unsupported> {
+        if self.feature_level < level && level <= self.servers.common_level() {
+            Unsupported::check_level(level)?;
+            self.feature_level = level;
+        }
+        Ok(())
+    }
+
+    /// See [`crate::StateMachine::stamp`].
+    pub(crate) fn stamp(&self) -> Stamp {
+        Stamp { elapsed: self.time, utc: self.utc, utc_error_ms: self.utc_error_ms }
+    }
+
+    pub(crate) fn queue_key(&self, namespace: NamespaceId, name: &str) -> Result<u32, ErrorCode> {
+        self.destinations.queue_key(namespace, name).ok_or(ErrorCode::NoSuchQueue)
+    }
+
+    /// Creates a destination with an empty log. `id` is without the cluster's id base.
+    pub(super) fn new_destination(&self, id: Id, role: Role, namespace: NamespaceId, name: Name) -> Destination {
+        Destination {
+            id: self.id_base.apply(id),
+            role,
+            namespace,
+            owner: None,
+            attached_by: Principal::default(),
+            assigned_server: name.clone(),
+            name,
+            last_seen: self.time,
+            producers: BTreeMap::new(),
+            inbox: Inbox::new(Log::new(LogCounters::new(LogId(id.0)))),
+            meter: Meter::default(),
+            observed: Observed::default(),
+            details: None,
+            config: None,
+            scheduled: 0,
+            accounted: 0,
+            is_unmeasured: false,
+            dirty: false,
+        }
+    }
+
+    /// Adds a [`Self::new_destination`] and returns its key.
+    pub(crate) fn add_destination(&mut self, id: Id, role: Role, namespace: NamespaceId, name: Name) -> u32 {
+        let key = self.destinations.insert(self.new_destination(id, role, namespace, name));
+        self.touch_destination(key);
+        key
+    }
+}

@@ -1,0 +1,154 @@
+//! Creates queues, checks their settings and looks up their leases.
+
+use std::io;
+
+use restante_proto::limits::{IN_FLIGHT_MAX, QUEUES_MAX};
+use restante_proto::operation::Outcome;
+use restante_proto::queue::{
+    LeaseStatus, QueueSetting, QueueSettings, RetryPolicy, RetrySetting, default_dead_letter_queue,
+};
+use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Name, NamespaceId, Tag};
+
+use super::attachment::disconnect;
+use super::consumers::{Life, QueueConsumer, Taken};
+use super::destination::{Queue, Role};
+use super::objects::Catalog;
+use crate::entry::actor::Principal;
+use crate::entry::context::{CommandContext, EffectSink, RequestError};
+use crate::index::store::inconsistent;
+
+/// Length of the longest chain of dead-letter queues that is searched for a cycle.
+const DEAD_LETTER_CHAIN_MAX: usize = 64;
+
+pub(crate) fn not_a_queue() -> io::Error {
+    inconsistent("a queue has no settings")
+}
+
+impl Catalog {
+    /// The duration of a consumer's new leases, or 0 if it has ended.
+    pub(crate) fn lease_ms(&self, consumer: &QueueConsumer) -> u64 {
+        let queue = self.owner_of(consumer.queue).and_then(|key| self.destinations.get(key).queue());
+        queue.filter(|_| !consumer.has_ended()).map_or(0, |queue| consumer.lease_ms.unwrap_or(queue.settings.lease_ms))
+    }
+
+    /// Ends a consumer's link, and says how the consumer goes on.
+    pub(crate) fn unlink(&self, taken: &mut Taken, life: Life, emit: EffectSink<'_>) {
+        disconnect(&mut taken.consumer.attachment, self.id_base.apply(taken.id), Epoch(0), emit);
+        taken.consumer.life = life;
+    }
+
+    /// Number of messages that a queue may lease now.
+    pub(crate) fn leasable(&self, key: u32) -> io::Result<u64> {
+        let (destination, queue) = (self.destinations.get(key), self.queue(key)?);
+        if queue.settings.paused || destination.details().purge.is_some() {
+            return Ok(0);
+        }
+        Ok(destination.ready().min(IN_FLIGHT_MAX.saturating_sub(queue.in_flight)))
+    }
+
+    /// See [`crate::StateMachine::lease_status`].
+    pub(crate) fn lease_status(&self, principal: Principal, consumer: ConsumerId, tag: Tag) -> LeaseStatus {
+        let id = self.id_base.strip(consumer);
+        match self.consumers.get(id).filter(|consumer| consumer.principal == principal) {
+            Some(consumer) => consumer.status(tag.0).0,
+            None if id.index() > self.applied => LeaseStatus::NotGranted,
+            None => LeaseStatus::Forgotten,
+        }
+    }
+
+    pub(crate) fn create_queue(
+        &mut self,
+        context: CommandContext<'_>,
+        name: Name,
+        changes: Vec<QueueSetting>,
+    ) -> Result<Outcome, RequestError> {
+        let namespace = context.namespace();
+        if let Some(key) = self.destinations.queue_key(namespace, &name) {
+            let current = &self.queue(key)?.settings;
+            let is_same = self.changed_settings(namespace, &name, current.clone(), changes)? == *current;
+            return if is_same { Ok(Outcome::Done) } else { Err(ErrorCode::QueueExists.into()) };
+        }
+        if name.ends_with(".inbox") {
+            let reason = "a queue's name must not end in .inbox, or it would share its dead-letter queue with a client";
+            return Err(ErrorCode::InvalidSetting(reason.into()).into());
+        }
+        let settings = self.changed_settings(namespace, &name, QueueSettings::default(), changes)?;
+        if self.destinations.count(Role::Queue) >= QUEUES_MAX {
+            return Err(ErrorCode::TooManyQueues { limit: QUEUES_MAX }.into());
+        }
+        self.check_storage(namespace)?;
+        self.add_queue(context.id, namespace, name, settings);
+        Ok(Outcome::Created)
+    }
+
+    pub(crate) fn add_queue(&mut self, id: Id, namespace: NamespaceId, name: Name, settings: QueueSettings) -> u32 {
+        let key = self.add_destination(id, Role::Queue, namespace, name);
+        let queue = Box::new(Queue { settings, ..Queue::default() });
+        self.destinations.change_policy(key, |details| details.queue = Some(queue));
+        key
+    }
+
+    /// Applies and checks changes to the settings of the queue `name`.
+    pub(crate) fn changed_settings(
+        &self,
+        namespace: NamespaceId,
+        name: &Name,
+        mut settings: QueueSettings,
+        changes: Vec<QueueSetting>,
+    ) -> Result<QueueSettings, ErrorCode> {
+        for change in changes {
+            if let QueueSetting::Retry(change) = &change
+                && *change != RetrySetting::DeadLetterQueue(Some(name.clone()))
+            {
+                self.check_retry_setting(namespace, change)?;
+            }
+            settings.set(change)?;
+        }
+        // A default dead-letter queue may be missing now, but will be created, so the chain continues through it.
+        let (mut queue, mut policy) = (name.clone(), &settings.retry);
+        for _ in 0..DEAD_LETTER_CHAIN_MAX {
+            let next = policy.dead_letter_queue.clone().unwrap_or_else(|| default_dead_letter_queue(&queue, false));
+            if next == *name {
+                return Err(ErrorCode::DeadLetterCycle { through: queue });
+            }
+            let existing =
+                self.destinations.queue_key(namespace, &next).map(|key| self.destinations.get(key).retry_policy());
+            (queue, policy) = (next, existing.unwrap_or(const { &RetryPolicy::UNLIMITED }));
+        }
+        Ok(settings)
+    }
+
+    fn check_retry_setting(&self, namespace: NamespaceId, setting: &RetrySetting) -> Result<(), ErrorCode> {
+        match setting {
+            RetrySetting::DeadLetterQueue(Some(queue)) if self.destinations.queue_key(namespace, queue).is_none() => {
+                Err(ErrorCode::NoSuchDeadLetterQueue { queue: queue.clone() })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn queue(&self, key: u32) -> io::Result<&Queue> {
+        self.destinations.get(key).queue().ok_or_else(not_a_queue)
+    }
+
+    pub(crate) fn queue_mut(&mut self, key: u32) -> io::Result<&mut Queue> {
+        self.destination_mut(key).details_mut().queue.as_deref_mut().ok_or_else(not_a_queue)
+    }
+
+    pub(crate) fn update_inbox_retry(
+        &mut self,
+        namespace: NamespaceId,
+        client: &str,
+        changes: Vec<RetrySetting>,
+    ) -> Result<Outcome, ErrorCode> {
+        let key = self.destinations.client_key_of(namespace, client).ok_or(ErrorCode::NotRegistered)?;
+        let mut policy = self.destinations.get(key).retry_policy().clone();
+        for change in changes {
+            self.check_retry_setting(namespace, &change)?;
+            policy.set(change)?;
+        }
+        self.touch_destination(key);
+        self.destinations.change_policy(key, |details| details.retry = policy);
+        Ok(Outcome::Done)
+    }
+}

@@ -1,0 +1,219 @@
+//! Creates topics, and changes subscriptions, cursors and inbox settings.
+//!
+//! The log orders these changes with the messages: a publish reaches exactly those that are subscribed when it
+//! is applied.
+
+use restante_proto::limits::{FANOUT_MAX, SUBSCRIPTIONS_MAX, TOPICS_MAX};
+use restante_proto::operation::Outcome;
+use restante_proto::retention::OpenCursor;
+use restante_proto::sharing::{Address, WhenFull, is_topic};
+use restante_proto::{BadName, ErrorCode, Name, NameKind, NamespaceId, Offset};
+
+use super::changes::DirtyKey;
+use super::objects::Catalog;
+use super::topics::{ClientConfig, Filter, Subscribed, Topic, TopicId};
+use crate::entry::actor::Acting;
+use crate::entry::context::{CommandContext, EffectSink};
+use crate::entry::effect::Effect;
+use crate::index::reason::ReleaseReason;
+
+impl Catalog {
+    pub(crate) fn create_topic(&mut self, context: CommandContext<'_>, name: &str) -> Result<Outcome, ErrorCode> {
+        if self.topics.id_of(context.namespace(), name).is_some() {
+            return Err(ErrorCode::TopicExists);
+        }
+        self.ensure_topic(context, name).map(|_| Outcome::Done)
+    }
+
+    /// The id of a topic, which is created if it is missing.
+    pub(crate) fn ensure_topic(&mut self, context: CommandContext<'_>, name: &str) -> Result<TopicId, ErrorCode> {
+        let (id, namespace) = (context.id, context.namespace());
+        if let Some(existing) = self.topics.id_of(namespace, name) {
+            return Ok(existing);
+        }
+        let name = Name::topic(name).map_err(malformed)?;
+        if self.topics.len() >= TOPICS_MAX {
+            return Err(ErrorCode::TooManyTopics { limit: TOPICS_MAX });
+        }
+        self.topics.insert(id, Topic::new(namespace, name));
+        self.changes.touch(DirtyKey::Topic(id));
+        Ok(id)
+    }
+
+    pub(crate) fn config_mut(&mut self, key: u32) -> &mut ClientConfig {
+        self.destination_mut(key).config.get_or_insert_default()
+    }
+
+    fn subscriber_key(&self, namespace: NamespaceId, subscriber: &Address) -> Result<u32, ErrorCode> {
+        match subscriber {
+            Address::Inbox(client) => {
+                self.destinations.client_key_of(namespace, client).ok_or(ErrorCode::NotRegistered)
+            }
+            Address::Queue(queue) => self.queue_key(namespace, queue),
+            Address::Topic(_) | Address::Broadcast => {
+                Err(ErrorCode::InvalidSetting("only an inbox or a queue can subscribe".into()))
+            }
+        }
+    }
+
+    /// Checks that the client or queue at `key` can have one more subscription.
+    fn check_subscription_limit(&self, key: u32) -> Result<(), ErrorCode> {
+        match self.destinations.get(key).config.as_ref().map_or(0, |config| config.len()) {
+            0..SUBSCRIPTIONS_MAX => Ok(()),
+            _ => Err(ErrorCode::TooManySubscriptions { limit: SUBSCRIPTIONS_MAX as u64 }),
+        }
+    }
+
+    /// Subscribes a client or a queue to a topic, which is created if it is missing, or to a filter with wildcards.
+    pub(crate) fn add_subscription(
+        &mut self,
+        context: CommandContext<'_>,
+        subscriber: &Address,
+        filter: &str,
+        when_full: WhenFull,
+    ) -> Result<Outcome, ErrorCode> {
+        let key = self.subscriber_key(context.namespace(), subscriber)?;
+        if !is_topic(filter) {
+            return self.add_filter(context, key, filter, when_full).map(|()| Outcome::Done);
+        }
+        let subscriber = self.destinations.get(key).id;
+        let existing = self.topics.id_of(context.namespace(), filter).and_then(|id| self.topics.get(id));
+        if !existing.is_some_and(|topic| topic.subscribers().contains_key(&subscriber)) {
+            self.check_subscription_limit(key)?;
+            if existing.is_some_and(|topic| topic.subscribers().len() >= FANOUT_MAX) {
+                return Err(ErrorCode::TopicFull { limit: FANOUT_MAX as u64 });
+            }
+        }
+        let id = self.ensure_topic(context, filter)?;
+        let subscribed = Subscribed { when_full, by: context.acting.actor.subject.clone() };
+        self.topics.subscribers_mut(id).ok_or(ErrorCode::NoSuchTopic)?.insert(subscriber, (key, subscribed.clone()));
+        self.config_mut(key).topics.insert(id, subscribed);
+        self.changes.touch(DirtyKey::Subscriber(id, subscriber));
+        Ok(Outcome::Done)
+    }
+
+    /// Removes a subscription to a topic or a filter. A session can have a filter without wildcards, so both are tried.
+    pub(crate) fn remove_subscription(
+        &mut self,
+        namespace: NamespaceId,
+        subscriber: &Address,
+        filter: &str,
+    ) -> Result<Outcome, ErrorCode> {
+        let key = self.subscriber_key(namespace, subscriber)?;
+        let subscriber = self.destinations.get(key).id;
+        if let Some(id) = self.topics.id_of(namespace, filter)
+            && self.topics.subscribers_mut(id).is_some_and(|all| all.remove(&subscriber).is_some())
+        {
+            self.config_mut(key).topics.remove(&id);
+            self.changes.touch(DirtyKey::Subscriber(id, subscriber));
+        }
+        self.remove_filter(key, filter);
+        Ok(Outcome::Done)
+    }
+
+    /// Adds a filter subscription of a client or a queue, or changes its policy.
+    pub(crate) fn add_filter(
+        &mut self,
+        context: CommandContext<'_>,
+        key: u32,
+        filter: &str,
+        when_full: WhenFull,
+    ) -> Result<(), ErrorCode> {
+        NameKind::Filter.check(filter).map_err(malformed)?;
+        if !self.config_mut(key).filters.contains_key(filter) {
+            self.check_subscription_limit(key)?;
+        }
+        let (subscriber, filter) = (self.destinations.get(key).id, Filter::from(filter));
+        let subscribed = Subscribed { when_full, by: context.acting.actor.subject.clone() };
+        self.config_mut(key).filters.insert(filter.clone(), subscribed.clone());
+        self.topics.subscribe(context.namespace(), filter.clone(), subscriber, key, subscribed);
+        self.changes.touch(DirtyKey::Subscription(subscriber, filter));
+        Ok(())
+    }
+
+    /// Removes a filter subscription of a client or a queue, if it exists.
+    pub(crate) fn remove_filter(&mut self, key: u32, filter: &str) {
+        let subscriber = self.destinations.get_mut(key);
+        if subscriber.config.as_mut().is_some_and(|config| config.filters.remove(filter).is_some()) {
+            let filter = Filter::from(filter);
+            self.topics.unsubscribe(subscriber.namespace, &filter, subscriber.id);
+            self.changes.touch(DirtyKey::Subscription(subscriber.id, filter));
+        }
+    }
+
+    /// The subscribers of a topic, or all clients for `None`, with the number of lookups that it took to find them. A
+    /// subscriber has no policy if all of its matching subscriptions are suspended. The search stops one past the fan-out
+    /// limit.
+    pub(crate) fn subscribers(
+        &mut self,
+        namespace: NamespaceId,
+        topic: Option<&str>,
+    ) -> (Vec<(u32, Option<WhenFull>)>, usize) {
+        match topic {
+            Some(topic) => self.topics.recipients(namespace, topic, |subject, key| {
+                self.access.is_suspended(subject, self.destinations.get(key), topic)
+            }),
+            None => {
+                let clients = self.destinations.names(namespace).oldest_clients().take(FANOUT_MAX);
+                let clients: Vec<_> = clients.map(|key| (key, Some(WhenFull::Skip))).collect();
+                let lookups = clients.len();
+                (clients, lookups)
+            }
+        }
+    }
+
+    pub(crate) fn topic_log(&self, namespace: NamespaceId, topic: &str) -> Result<u32, ErrorCode> {
+        self.destinations.topic_key(namespace, topic).ok_or(ErrorCode::NotRetained)
+    }
+
+    /// Checks that a cursor is the actor's and has not been fenced. Returns its topic's key and its position.
+    pub(crate) fn check_cursor(&self, acting: &Acting, open: &OpenCursor) -> Result<(u32, u64), ErrorCode> {
+        let key = self.topic_log(acting.actor.namespace, &open.topic)?;
+        let cursor =
+            self.cursors.get(self.destinations.get(key).log_id(), &open.name).ok_or(ErrorCode::NoSuchCursor)?;
+        match cursor.epoch == self.id_base.strip(restante_proto::Id(open.epoch.0)).0 {
+            _ if !acting.may_use(cursor.owner) => Err(ErrorCode::NotOwner),
+            true => Ok((key, cursor.position)),
+            false if cursor.consumer.is_some() => Err(ErrorCode::CursorTaken),
+            false => Err(ErrorCode::CursorMoved),
+        }
+    }
+
+    pub(crate) fn commit_cursor(
+        &mut self,
+        context: CommandContext<'_>,
+        open: &OpenCursor,
+        up_to: Offset,
+        close: bool,
+    ) -> Result<Outcome, ErrorCode> {
+        let (key, position) = self.check_cursor(context.acting, open)?;
+        let (log, end) = (self.destinations.get(key).log_id(), Offset(self.destinations.get(key).inbox.end()));
+        if up_to > end {
+            return Err(ErrorCode::OffsetOutOfRange { end });
+        }
+        let cursor = self.cursors.entry(log, &open.name);
+        cursor.meter.end(self.time, ReleaseReason::Acked, up_to.0.saturating_sub(position));
+        (cursor.position, cursor.last_seen) = (position.max(up_to.0), self.time);
+        cursor.consumer.take_if(|_| close);
+        self.changes.touch(DirtyKey::Cursor(log, open.name.clone()));
+        Ok(Outcome::Done)
+    }
+
+    pub(crate) fn delete_cursor(
+        &mut self,
+        namespace: NamespaceId,
+        topic: &str,
+        name: &Name,
+        emit: EffectSink<'_>,
+    ) -> Result<Outcome, ErrorCode> {
+        let destination = self.destinations.get(self.topic_log(namespace, topic)?);
+        self.cursors.remove(destination.log_id(), name).ok_or(ErrorCode::NoSuchCursor)?;
+        self.changes.touch(DirtyKey::Cursor(destination.log_id(), name.clone()));
+        emit(Effect::Changed { id: destination.id });
+        Ok(Outcome::Done)
+    }
+}
+
+fn malformed(error: BadName) -> ErrorCode {
+    ErrorCode::Malformed(error.to_string())
+}

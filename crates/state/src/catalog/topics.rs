@@ -1,0 +1,376 @@
+//! Topics, their subscribers, and filter subscriptions.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use litemap::LiteMap;
+use restante_proto::auth::Subject;
+use restante_proto::limits::FANOUT_MAX;
+use restante_proto::sharing::{InboxSettings, WhenFull};
+use restante_proto::{Id, Name, NamespaceId, RegistrationId};
+use rustc_hash::FxHashMap;
+use serde::{Deserialize, Serialize};
+
+use super::meter::Observed;
+
+/// The [`Id`] of a topic.
+pub(crate) type TopicId = Id;
+
+/// A topic filter, possibly with wildcards.
+pub(crate) type Filter = Arc<str>;
+
+/// Maps the ids of inboxes and queues to their keys and their subscriptions.
+pub(crate) type Subscribers = BTreeMap<Id, (u32, Subscribed)>;
+
+/// One subscription, without its subscriber and its filter.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Subscribed {
+    pub when_full: WhenFull,
+    /// The user who made it.
+    pub by: Option<Arc<Subject>>,
+}
+
+/// Recipient searches stop one past the fan-out limit, which is enough to detect that it is exceeded.
+const RECIPIENT_SEARCH_LIMIT: usize = FANOUT_MAX + 1;
+
+/// The cache of matching subscriptions is cleared when it holds this many topics.
+const CACHED_TOPICS_MAX: usize = 1024;
+
+/// A topic with more matching subscriptions than this is not cached, because its fan-out costs more than the search.
+const CACHED_SUBSCRIPTIONS_MAX: usize = 16;
+
+#[derive(Debug)]
+pub(crate) struct Topic {
+    pub namespace: NamespaceId,
+    pub name: Name,
+    /// Private, so that every change goes through [`Topics::subscribers_mut`], which clears the cache.
+    subscribers: Subscribers,
+    pub observed: Observed,
+}
+
+impl Topic {
+    pub fn new(namespace: NamespaceId, name: Name) -> Self {
+        Self { namespace, name, subscribers: Subscribers::new(), observed: Observed::default() }
+    }
+
+    pub fn subscribers(&self) -> &Subscribers {
+        &self.subscribers
+    }
+}
+
+/// All topics and filter subscriptions.
+#[derive(Debug, Default)]
+pub(crate) struct Topics {
+    by_id: BTreeMap<TopicId, Topic>,
+    by_name: BTreeMap<NamespaceId, BTreeMap<Name, TopicId>>,
+    filters: BTreeMap<NamespaceId, Filters>,
+    /// The matching subscriptions of recently published topics. Any change to a subscription clears this cache.
+    cache: FxHashMap<Box<str>, (NamespaceId, Matches)>,
+}
+
+/// The subscriptions that match a topic.
+#[derive(Debug, PartialEq, Eq)]
+struct Matches {
+    /// The subscriber's id, its key and the subscription.
+    subscriptions: Vec<(Id, u32, Subscribed)>,
+    /// Number of lookups that the search took. A cache hit charges the same number to the entry's work budget, so
+    /// replicas agree whatever their caches hold.
+    lookups: usize,
+}
+
+impl Matches {
+    fn recipients(&self, is_suspended: impl Fn(&Arc<Subject>, u32) -> bool) -> (Vec<(u32, Option<WhenFull>)>, usize) {
+        let rank = |(id, key, Subscribed { when_full, by }): &(Id, u32, Subscribed)| {
+            (*id, by.as_ref().is_some_and(|by| is_suspended(by, *key)), *when_full, *key)
+        };
+        let mut found: Vec<_> = self.subscriptions.iter().map(rank).collect();
+        found.sort();
+        found.dedup_by_key(|(id, ..)| *id);
+        let found = found.into_iter().take(RECIPIENT_SEARCH_LIMIT);
+        let found = found.map(|(_, is_suspended, when_full, key)| (key, (!is_suspended).then_some(when_full)));
+        (found.collect(), self.lookups)
+    }
+}
+
+/// The filter subscriptions of one namespace.
+type Filters = BTreeMap<Filter, Subscribers>;
+
+/// The subscriptions of a client or a queue, and a client's inbox settings.
+#[derive(Debug, Default)]
+pub(crate) struct ClientConfig {
+    pub topics: BTreeMap<TopicId, Subscribed>,
+    pub filters: LiteMap<Filter, Subscribed>,
+    pub settings: InboxSettings,
+}
+
+impl ClientConfig {
+    /// Number of subscriptions, topics and filters combined.
+    pub fn len(&self) -> usize {
+        self.topics.len() + self.filters.len()
+    }
+}
+
+impl Topics {
+    pub fn len(&self) -> u64 {
+        self.by_id.len() as u64
+    }
+
+    pub fn count_in(&self, namespace: NamespaceId) -> u64 {
+        self.by_name.get(&namespace).map_or(0, |names| names.len() as u64)
+    }
+
+    pub fn id_of(&self, namespace: NamespaceId, name: &str) -> Option<TopicId> {
+        self.by_name.get(&namespace)?.get(name).copied()
+    }
+
+    pub fn get(&self, id: TopicId) -> Option<&Topic> {
+        self.by_id.get(&id)
+    }
+
+    pub fn get_mut(&mut self, id: TopicId) -> Option<&mut Topic> {
+        self.by_id.get_mut(&id)
+    }
+
+    pub fn subscribers_mut(&mut self, id: TopicId) -> Option<&mut Subscribers> {
+        self.cache.clear();
+        self.get_mut(id).map(|topic| &mut topic.subscribers)
+    }
+
+    /// The first topic whose id is at least `id`.
+    pub fn at_or_after(&self, id: TopicId) -> Option<(TopicId, &Topic)> {
+        self.by_id.range(id..).next().map(|(id, topic)| (*id, topic))
+    }
+
+    /// The topics after `name`, in name order.
+    pub fn after(&self, namespace: NamespaceId, name: Option<&Name>) -> impl Iterator<Item = &Topic> {
+        self.range(namespace, name.map_or(Bound::Unbounded, Bound::Excluded)).map(|(_, topic)| topic)
+    }
+
+    /// The topics in name order from `from`, with their ids.
+    pub fn range(&self, namespace: NamespaceId, from: Bound<&Name>) -> impl Iterator<Item = (TopicId, &Topic)> {
+        let names = self.by_name.get(&namespace).map(|names| names.range::<Name, _>((from, Bound::Unbounded)));
+        names.into_iter().flatten().filter_map(|(_, id)| Some((*id, self.by_id.get(id)?)))
+    }
+
+    /// Number of subscriptions to a topic and to the filters that match it.
+    pub fn subscription_count(&self, namespace: NamespaceId, topic: &str) -> u64 {
+        let mut count = 0;
+        self.visit_matches(namespace, topic, &mut |_, subscribers| count += subscribers.len() as u64);
+        count
+    }
+
+    /// Adds a topic. Its name must be unused in its namespace.
+    pub fn insert(&mut self, id: TopicId, topic: Topic) {
+        self.by_name.entry(topic.namespace).or_default().insert(topic.name.clone(), id);
+        self.by_id.insert(id, topic);
+    }
+
+    pub fn remove(&mut self, id: TopicId) -> Option<Topic> {
+        let topic = self.by_id.remove(&id)?;
+        self.cache.clear();
+        remove_nested(&mut self.by_name, &topic.namespace, &topic.name);
+        Some(topic)
+    }
+
+    pub fn subscribe(
+        &mut self,
+        namespace: NamespaceId,
+        filter: Filter,
+        registration: RegistrationId,
+        key: u32,
+        subscribed: Subscribed,
+    ) {
+        self.cache.clear();
+        self.filters.entry(namespace).or_default().entry(filter).or_default().insert(registration, (key, subscribed));
+    }
+
+    pub fn unsubscribe(&mut self, namespace: NamespaceId, filter: &Filter, registration: RegistrationId) {
+        self.cache.clear();
+        if let Some(filters) = self.filters.get_mut(&namespace) {
+            remove_nested(filters, filter, &registration);
+            if filters.is_empty() {
+                self.filters.remove(&namespace);
+            }
+        }
+    }
+
+    /// The keys of a topic's direct and filter subscribers, deduplicated and in id order, up to
+    /// [`RECIPIENT_SEARCH_LIMIT`]. Each has the strictest policy of its subscriptions that are not suspended, if there
+    /// are any. Also returns the number of lookups, which counts against the entry's work budget even if nothing matched.
+    pub fn recipients(
+        &mut self,
+        namespace: NamespaceId,
+        topic: &str,
+        is_suspended: impl Fn(&Arc<Subject>, u32) -> bool,
+    ) -> (Vec<(u32, Option<WhenFull>)>, usize) {
+        if let Some((_, cached)) = self.cache.get(topic).filter(|(owner, _)| *owner == namespace) {
+            debug_assert_eq!(*cached, self.search(namespace, topic));
+            return cached.recipients(is_suspended);
+        }
+        let matches = self.search(namespace, topic);
+        let recipients = matches.recipients(is_suspended);
+        if matches.subscriptions.len() <= CACHED_SUBSCRIPTIONS_MAX {
+            if self.cache.len() == CACHED_TOPICS_MAX {
+                self.cache.clear();
+            }
+            self.cache.insert(topic.into(), (namespace, matches));
+        }
+        recipients
+    }
+
+    fn search(&self, namespace: NamespaceId, topic: &str) -> Matches {
+        let mut subscriptions = Vec::new();
+        let prefixes_visited = self.visit_matches(namespace, topic, &mut |_, subscribers| {
+            // The oldest N subscribers overall are among the oldest N of each filter.
+            let oldest = subscribers.iter().take(RECIPIENT_SEARCH_LIMIT);
+            subscriptions.extend(oldest.map(|(id, (key, subscribed))| (*id, *key, subscribed.clone())));
+        });
+        Matches { lookups: prefixes_visited + subscriptions.len(), subscriptions }
+    }
+
+    /// The subscriptions that match a topic, with the subscriber's key and the filter: of each filter, the first `limit`
+    /// whose subscribers are visible, from the subscriber `from` on.
+    pub fn subscriptions(
+        &self,
+        namespace: NamespaceId,
+        topic: &str,
+        from: Id,
+        limit: usize,
+        is_visible: impl Fn(u32) -> bool,
+    ) -> Vec<(u32, &str, &Subscribed)> {
+        let mut found = Vec::new();
+        self.visit_matches(namespace, topic, &mut |filter, subscribers| {
+            let all = subscribers.range(from..).map(|(_, (key, subscribed))| (*key, filter, subscribed));
+            found.extend(all.filter(|(key, ..)| is_visible(*key)).take(limit));
+        });
+        found
+    }
+
+    /// Calls `visit` for the topic, if it exists, and for each filter that matches it. Returns the number of prefixes
+    /// visited.
+    fn visit_matches<'a>(&'a self, namespace: NamespaceId, topic: &str, visit: Visitor<'_, 'a>) -> usize {
+        if let Some(existing) = self.id_of(namespace, topic).and_then(|id| self.get(id)) {
+            visit(&existing.name, &existing.subscribers);
+        }
+        self.filters
+            .get(&namespace)
+            .map_or(0, |filters| walk(filters, &mut String::with_capacity(topic.len()), topic, visit))
+    }
+}
+
+/// Removes an entry of an inner map, and that map if it becomes empty.
+fn remove_nested<A: Ord, B: Ord, V>(map: &mut BTreeMap<A, BTreeMap<B, V>>, outer: &A, inner: &B) {
+    if map.get_mut(outer).is_some_and(|entries| entries.remove(inner).is_some() && entries.is_empty()) {
+        map.remove(outer);
+    }
+}
+
+/// Visits the filters that start with `prefix` and match `rest`, the remaining levels of a topic name. Returns the
+/// number of prefixes visited, which can double with each level.
+fn walk<'a>(filters: &'a Filters, prefix: &mut String, rest: &str, visit: Visitor<'_, 'a>) -> usize {
+    let mut prefixes_visited = 1;
+    let (level, more) = rest.split_once('.').map_or((rest, None), |(level, more)| (level, Some(more)));
+    let length = prefix.len();
+    visit_filter(filters, prefix, ">", visit);
+    for level in [level, "*"] {
+        match more {
+            None => visit_filter(filters, prefix, level, visit),
+            Some(more) => {
+                prefix.push_str(level);
+                prefix.push('.');
+                let next = filters.range::<str, _>((Bound::Included(&**prefix), Bound::Unbounded)).next();
+                if next.is_some_and(|(filter, _)| filter.starts_with(&**prefix)) {
+                    prefixes_visited += walk(filters, prefix, more, visit);
+                }
+                prefix.truncate(length);
+            }
+        }
+    }
+    prefixes_visited
+}
+
+fn visit_filter<'a>(filters: &'a Filters, prefix: &mut String, level: &str, visit: Visitor<'_, 'a>) {
+    let length = prefix.len();
+    prefix.push_str(level);
+    if let Some((filter, subscribers)) = filters.get_key_value(&**prefix) {
+        visit(filter, subscribers);
+    }
+    prefix.truncate(length);
+}
+
+/// Receives a topic or filter with its subscribers.
+type Visitor<'v, 'a> = &'v mut dyn FnMut(&'a str, &'a Subscribers);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use restante_proto::sharing::{is_filter, is_topic, matches_filter};
+
+    const NAMESPACE: NamespaceId = NamespaceId::DEFAULT;
+    const SKIP: Subscribed = Subscribed { when_full: WhenFull::Skip, by: None };
+
+    #[test]
+    fn recipients_are_exactly_the_matching_filters() {
+        let parts = ["a", "b", "", "*"];
+        let mut filters: Vec<String> = vec![">".into()];
+        let mut of_length: Vec<String> = parts.map(str::to_owned).to_vec();
+        for _ in 0..3 {
+            filters.extend(of_length.iter().flat_map(|p| [p.clone(), format!("{p}.>")]));
+            of_length = of_length.iter().flat_map(|p| parts.map(|level| format!("{p}.{level}"))).collect();
+        }
+        filters.retain(|filter| !filter.is_empty());
+        let mut topics = Topics::default();
+        for (n, filter) in filters.iter().enumerate() {
+            assert!(is_filter(filter), "{filter}");
+            topics.subscribe(NAMESPACE, filter.as_str().into(), Id(n as u64), n as u32, SKIP);
+        }
+        for name in ["a", "b", "a.b", "b.b", "a.b.a", "b.a.b.a", "c", "c.a", "a.b.c", ".", "a.", ".a", "a..b", "a%2Eb"]
+        {
+            assert!(is_topic(name));
+            let (found, lookups) = topics.recipients(NAMESPACE, name, |_, _| false);
+            assert!(lookups > found.len());
+            let expected = (0..filters.len()).filter(|n| matches_filter(name, &filters[*n]));
+            assert_eq!(found, expected.map(|n| (n as u32, Some(WhenFull::Skip))).collect::<Vec<_>>(), "{name}");
+        }
+        for (n, filter) in filters.iter().enumerate() {
+            topics.unsubscribe(NAMESPACE, &filter.as_str().into(), Id(n as u64));
+        }
+        assert!(topics.filters.is_empty());
+    }
+
+    #[test]
+    fn recipients_follow_every_change_to_a_subscription() {
+        let mut topics = Topics::default();
+        let count = |topics: &mut Topics, namespace| topics.recipients(namespace, "a", |_, _| false).0.len();
+        topics.insert(Id(9), Topic::new(NAMESPACE, Name::new("a").unwrap()));
+        assert_eq!(count(&mut topics, NAMESPACE), 0);
+        topics.subscribe(NAMESPACE, "*".into(), Id(1), 1, SKIP);
+        assert_eq!(count(&mut topics, NAMESPACE), 1);
+        assert_eq!(count(&mut topics, NamespaceId(7)), 0);
+        assert_eq!(count(&mut topics, NAMESPACE), 1);
+        topics.subscribers_mut(Id(9)).unwrap().insert(Id(2), (2, SKIP));
+        assert_eq!(count(&mut topics, NAMESPACE), 2);
+        topics.unsubscribe(NAMESPACE, &"*".into(), Id(1));
+        assert_eq!(count(&mut topics, NAMESPACE), 1);
+        topics.remove(Id(9));
+        assert_eq!(count(&mut topics, NAMESPACE), 0);
+    }
+
+    #[test]
+    fn truncated_recipients_are_the_oldest_across_filters() {
+        let mut topics = Topics::default();
+        for n in 0..2 * RECIPIENT_SEARCH_LIMIT as u64 {
+            let filter = if n % 2 == 0 { "a" } else { "*" };
+            topics.subscribe(NAMESPACE, filter.into(), Id(n), n as u32, SKIP);
+        }
+        assert!(
+            topics
+                .recipients(NAMESPACE, "a", |_, _| false)
+                .0
+                .into_iter()
+                .map(|(key, _)| key)
+                .eq(0..RECIPIENT_SEARCH_LIMIT as u32)
+        );
+    }
+}

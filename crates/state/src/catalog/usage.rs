@@ -1,0 +1,167 @@
+//! What destinations and namespaces hold and send, and the limits on that.
+//!
+//! A destination's usage is measured again at the end of each entry that has touched it, so the sum for its namespace is
+//! exact between entries. Within an entry it only grows, by what is added.
+
+use restante_proto::access::NamespaceInfo;
+use restante_proto::history::{Sample, Subject};
+use restante_proto::sharing::{InboxSettings, Overflow};
+use restante_proto::{ErrorCode, ExceededQuota, Id, NamespaceId};
+
+use super::activity::{Event, SampleKey, sum, unchanged};
+use super::destination::{Destination, Role, counted_bytes};
+use super::objects::Catalog;
+
+/// The limits of one log.
+#[derive(Clone, Copy)]
+pub(crate) struct Limits {
+    pub max_messages: u64,
+    pub max_bytes: u64,
+    pub overflow: Overflow,
+}
+
+impl Limits {
+    /// Whether a log that holds `slots` messages with `used` bytes lacks capacity for another of `bytes` bytes.
+    fn are_exceeded(self, slots: u64, used: u64, bytes: u64) -> bool {
+        slots >= self.max_messages || counted_bytes(slots + 1, used.saturating_add(bytes)) > self.max_bytes
+    }
+}
+
+impl Catalog {
+    /// What a namespace counts against its storage quota, in bytes.
+    fn namespace_bytes(&self, namespace: NamespaceId) -> u64 {
+        let delayed = self.access.namespaces.get(&namespace).map_or(0, |namespace| namespace.record.delayed_bytes);
+        self.destinations.names(namespace).stored_bytes.saturating_add(delayed)
+    }
+
+    /// The storage quota of a namespace, if it would be reached after `added` more bytes.
+    #[inline]
+    pub(crate) fn reached_quota(&self, namespace: NamespaceId, added: u64) -> Option<u64> {
+        let limit = self.access.namespaces.get(&namespace)?.record.quotas.storage_bytes?;
+        (self.namespace_bytes(namespace).saturating_add(added) >= limit).then_some(limit)
+    }
+
+    /// Checks that a namespace may get another destination.
+    pub(crate) fn check_storage(&self, namespace: NamespaceId) -> Result<(), ErrorCode> {
+        let reached = self.reached_quota(namespace, 0);
+        reached.map_or(Ok(()), |limit| Err(ErrorCode::QuotaExceeded(ExceededQuota::StorageBytes(limit))))
+    }
+
+    /// Measures the destinations that the entry has touched.
+    pub(crate) fn measure_touched(&mut self) {
+        while let Some(key) = self.changes.unmeasured.pop() {
+            self.destinations.measure(key);
+        }
+    }
+
+    /// See [`crate::StateMachine::namespace_info`].
+    pub(crate) fn namespace_info(&self, id: NamespaceId) -> Option<NamespaceInfo> {
+        let (namespace, names) = (self.access.namespaces.get(&id)?, self.destinations.names(id));
+        Some(NamespaceInfo {
+            name: namespace.record.name.clone(),
+            quotas: namespace.record.quotas,
+            stored_bytes: self.namespace_bytes(id),
+            clients: names.client_count(),
+            queues: names.queue_count(),
+            topics: self.topics.count_in(id),
+            users: namespace.users.len() as u64,
+        })
+    }
+
+    /// Counts messages that were accepted from the sender at `key`.
+    #[inline]
+    pub(crate) fn count_sent(&mut self, key: u32, messages: u64) {
+        let sender = self.destinations.get_mut(key);
+        sender.observed.sends.get_or_insert_default().receive(self.time, messages);
+        self.activity.count(sender, Event::Sent, messages);
+    }
+
+    /// Counts messages that were published to a topic without a log, if that topic exists.
+    pub(crate) fn count_published(&mut self, namespace: NamespaceId, topic: &str, messages: u64) {
+        let Some(id) = self.topics.id_of(namespace, topic) else { return };
+        let Some(topic) = self.topics.get_mut(id) else { return };
+        topic.observed.sends.get_or_insert_default().receive(self.time, messages);
+        Event::Passed.add_to(self.activity.sample(id, Role::Topic, &mut topic.observed, || 0), messages);
+    }
+
+    /// See [`crate::StateMachine::open_sample`].
+    pub(crate) fn open_sample(
+        &self,
+        namespace: NamespaceId,
+        subject: &Subject,
+    ) -> Result<(SampleKey, Sample), ErrorCode> {
+        let activity = &self.activity;
+        let of = |key: u32, kind: fn(Id) -> SampleKey| {
+            let Destination { id, role, observed, meter, .. } = self.destinations.get(key);
+            (kind(*id), activity.find(*id, *role, observed).unwrap_or_else(|| unchanged(meter.held())))
+        };
+        Ok(match subject {
+            Subject::Cluster => (SampleKey::Cluster, sum(activity.namespaces.values())),
+            Subject::Namespace => {
+                (SampleKey::Namespace(namespace), activity.namespaces.get(&namespace).copied().unwrap_or_default())
+            }
+            Subject::Queue(name) => of(self.queue_key(namespace, name)?, SampleKey::Queue),
+            Subject::Client(name) => {
+                of(self.destinations.client_key_of(namespace, name).ok_or(ErrorCode::NotRegistered)?, SampleKey::Client)
+            }
+            Subject::Topic(name) => match self.destinations.topic_key(namespace, name) {
+                Some(key) => of(key, SampleKey::Topic),
+                None => {
+                    let id = self.topics.id_of(namespace, name).ok_or(ErrorCode::NoSuchTopic)?;
+                    let sample = self.topics.get(id).and_then(|topic| activity.find(id, Role::Topic, &topic.observed));
+                    (SampleKey::Topic(id), sample.unwrap_or_default())
+                }
+            },
+        })
+    }
+
+    pub(crate) fn limits(&self, key: u32) -> Limits {
+        let destination = self.destinations.get(key);
+        let (max_messages, max_bytes, overflow) = match (destination.queue(), destination.topic()) {
+            (Some(queue), _) => (queue.settings.max_messages, queue.settings.max_bytes, queue.settings.overflow),
+            (_, Some(topic)) => (topic.retention.max_messages, topic.retention.max_bytes, Overflow::DropOldest),
+            _ => {
+                let settings = self.inbox_settings(key);
+                (None, settings.max_bytes, settings.overflow)
+            }
+        };
+        Limits {
+            max_messages: max_messages.unwrap_or(self.quotas.inbox_messages),
+            max_bytes: max_bytes.unwrap_or(self.quotas.inbox_bytes),
+            overflow,
+        }
+    }
+
+    /// Whether a log lacks capacity for a message of `bytes` bytes plus `extra_slots` slots.
+    pub(crate) fn lacks_capacity(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
+        let inbox = &self.destinations.get(key).inbox;
+        self.limits(key).are_exceeded(inbox.used_slots() + extra_slots, inbox.used_bytes(), bytes)
+    }
+
+    /// Whether the log's policy is drop-oldest and dropping all pending messages would free enough capacity.
+    pub(crate) fn can_free_capacity(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
+        let (limits, usage) = (self.limits(key), &self.destinations.get(key).inbox.usage);
+        limits.overflow == Overflow::DropOldest
+            && !limits.are_exceeded(usage.reserved + extra_slots, usage.reserved_bytes, bytes)
+    }
+
+    /// Whether a log cannot take the message and `extra_slots` slots, even by dropping older ones.
+    pub(crate) fn is_full(&self, key: u32, bytes: u64, extra_slots: u64) -> bool {
+        self.lacks_capacity(key, bytes, extra_slots) && !self.can_free_capacity(key, bytes, extra_slots)
+    }
+
+    /// A client's inbox settings, or the defaults.
+    pub(crate) fn inbox_settings(&self, key: u32) -> InboxSettings {
+        self.destinations.get(key).config.as_ref().map_or_else(InboxSettings::default, |config| config.settings)
+    }
+
+    /// By how many messages and bytes a log that drops its oldest messages exceeds its limits.
+    pub(crate) fn excess(&self, key: u32) -> (u64, u64) {
+        let (limits, inbox) = (self.limits(key), &self.destinations.get(key).inbox);
+        if limits.overflow != Overflow::DropOldest {
+            return (0, 0);
+        }
+        let (slots, bytes) = (inbox.used_slots(), inbox.used_bytes());
+        (slots.saturating_sub(limits.max_messages), counted_bytes(slots, bytes).saturating_sub(limits.max_bytes))
+    }
+}

@@ -1,0 +1,433 @@
+//! Loads the catalog from a checkpoint.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::ControlFlow;
+
+use restante_proto::sharing::{InboxSettings, is_filter};
+use restante_proto::{BadName, FeatureLevel, Id, IdBase, Name, NamespaceId, ReplicaId, RequestId, Scope, ShardId};
+use rustc_hash::FxHashMap;
+
+use super::values::{
+    InboxRecord, MetaRecord, OwnedProducerRecord, ProgressRecord, RegistrationRecord, ServerRecord, TopicRecord,
+};
+use crate::catalog::Catalog;
+use crate::catalog::access::{Namespace, Token};
+use crate::catalog::activity::Activity;
+use crate::catalog::changes::Changes;
+use crate::catalog::consumers::{QueueConsumer, Taken};
+use crate::catalog::destination::{Destination, Role};
+use crate::catalog::inbox::Inbox;
+use crate::catalog::meter::Observed;
+use crate::catalog::producers::Producer;
+use crate::catalog::servers::{Progress, ServerEntry, ServerHistory};
+use crate::catalog::topics::{ClientConfig, Filter, Subscribed, Topic};
+use crate::entry::actor::Principal;
+use crate::entry::unsupported::Unsupported;
+use crate::index::Index;
+use crate::index::log::{Log, LogId};
+use crate::index::records::{self, BadRecord, Kind};
+use crate::index::store::SharedStore;
+use crate::index::tables::IndexRecord;
+
+/// Counters in a checkpoint must be below this, so that adding to them cannot overflow.
+const COUNTER_MAX: u64 = u64::MAX / 8;
+
+/// A checkpoint that cannot be loaded. After quarantining a corrupt one, the server can fetch a snapshot from a peer.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LoadError {
+    /// A record cannot be read.
+    #[error("cannot read {kind} record in the checkpoint: {source}")]
+    Record {
+        /// The kind of record.
+        kind: &'static str,
+        /// The decoding error.
+        source: BadRecord,
+    },
+    /// A record contains an invalid name.
+    #[error("a checkpoint record contains an {0}")]
+    Name(#[from] BadName),
+    /// Records contradict each other.
+    #[error("inconsistent checkpoint: {0}")]
+    Inconsistent(&'static str),
+    /// The checkpoint is intact, but needs another build. It must not be quarantined.
+    #[error(transparent)]
+    Unsupported(#[from] Unsupported),
+}
+
+impl From<LoadError> for io::Error {
+    fn from(error: LoadError) -> Self {
+        match error {
+            LoadError::Unsupported(reason) => reason.into(),
+            error => Self::new(io::ErrorKind::InvalidData, error),
+        }
+    }
+}
+
+/// A partially loaded catalog.
+#[derive(Default)]
+pub(crate) struct Loader {
+    pub catalog: Catalog,
+    pub messages: Option<IndexRecord>,
+    last_key: Vec<u8>,
+    meta: bool,
+    /// Registrations whose inbox record has not been read yet.
+    names: BTreeMap<Id, (Role, NamespaceId, Name, Option<Principal>)>,
+    /// Interned server names.
+    known_names: FxHashMap<Name, ()>,
+}
+
+/// Reads the catalog from a checkpoint, and opens its index.
+pub(crate) fn load(store: &SharedStore) -> io::Result<(Catalog, Index)> {
+    let (mut loader, mut loaded) = (Loader::default(), Ok(()));
+    store.scan(&[], &records::last_catalog_key(), &mut |key, value| {
+        loaded = loader.record(key, value).map(drop);
+        if loaded.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    loaded?;
+    let (mut catalog, record) = loader.finish()?;
+    catalog.activity = Activity::loaded(catalog.time, catalog.destinations.iter());
+    let index = Index::open(store, &record, catalog.applied)?;
+    Ok((catalog, index))
+}
+
+impl Loader {
+    /// Reads the next record and returns its kind. Records of the message state are only checked for their order.
+    pub fn record(&mut self, key: &[u8], value: &[u8]) -> Result<Kind, LoadError> {
+        if self.meta && &self.last_key[..] >= key {
+            return Err(LoadError::Inconsistent("keys are not in ascending order"));
+        }
+        if let Some(shard) = key.first_chunk() {
+            Unsupported::check_scope(Scope { shard: ShardId::from_be_bytes(*shard), ..Scope::DEFAULT })?;
+        }
+        let (kind, ids) = records::split_key(key).map_err(|source| LoadError::Record { kind: "unknown", source })?;
+        if kind != Kind::Meta && !self.meta {
+            return Err(LoadError::Inconsistent("the metadata record is missing"));
+        }
+        let bad = |kind: &'static str| move |source| LoadError::Record { kind, source };
+        match kind {
+            Kind::Meta => {
+                let record = records::decode_all::<MetaRecord>(value).map_err(|error| match error {
+                    BadRecord::Version { found, known } => Unsupported::Records { found, known }.into(),
+                    error => bad("state")(error),
+                })?;
+                if record.feature_level < FeatureLevel::INITIAL {
+                    return Err(LoadError::Inconsistent("the feature level is 0"));
+                }
+                Unsupported::check_level(record.feature_level)?;
+                self.catalog.feature_level = record.feature_level;
+                self.meta = true;
+                self.catalog.applied = record.applied;
+                self.catalog.set_stamp(record.time);
+                self.catalog.quotas = record.quotas;
+                self.catalog.malformed = record.malformed;
+                self.catalog.stale_before = record.stale_before;
+                self.catalog.id_base = record.id_base;
+            }
+            Kind::Progress => {
+                let ProgressRecord { boot, last } = records::decode_all(value).map_err(bad("progress"))?;
+                let progress = Progress { boot, last, dirty: false };
+                self.catalog.servers.progress.insert(records::id_at(ids, 0), progress);
+            }
+            Kind::Server => {
+                let record = records::decode_all::<ServerRecord<'_>>(value).map_err(bad("server"))?;
+                let name = Name::new(&String::from_utf8_lossy(ids))?;
+                let ServerRecord { address, replica_id, drained, declared_level, .. } = record;
+                let listed = address.map(|address| ServerEntry { address: address.to_owned(), replica_id, drained });
+                let named = ServerHistory { entry: listed, declared_level };
+                self.catalog.servers.names.insert(name, named);
+            }
+            Kind::Retired => drop(self.catalog.servers.retired.insert(records::id_at(ids, 0))),
+            Kind::Disk => {
+                let replica_id = records::decode_all::<ReplicaId>(value).map_err(bad("disk"))?;
+                let disk = RequestId::from(records::id_at(ids, 0)) << 64 | RequestId::from(records::id_at(ids, 1));
+                self.catalog.servers.disks.insert(disk, replica_id);
+            }
+            Kind::Registration => {
+                let record = records::decode_all::<RegistrationRecord<'_>>(value).map_err(bad("registration"))?;
+                let name = Name::new(record.name)?;
+                let id = self.checked_id(ids, self.catalog.id_base)?;
+                self.names.insert(id, (record.role, record.namespace, name, record.owner));
+            }
+            Kind::Inbox => {
+                let record = records::decode_all(value).map_err(bad("inbox"))?;
+                self.inbox(Id(records::id_at(ids, 0)), record)?;
+            }
+            Kind::Producer => {
+                let record = records::decode_all(value).map_err(bad("producer"))?;
+                let id = self.checked_id(ids, self.catalog.id_base)?;
+                self.producer(id, record)?;
+            }
+            Kind::Topic => {
+                let record = records::decode_all::<TopicRecord<'_>>(value).map_err(bad("topic"))?;
+                let id = self.checked_id(ids, IdBase(0))?;
+                let name = self.name(record.name)?;
+                if self.catalog.topics.id_of(record.namespace, &name).is_some() {
+                    return Err(LoadError::Inconsistent("two topics have the same name"));
+                }
+                self.catalog.topics.insert(id, Topic::new(record.namespace, name));
+            }
+            Kind::Subscriber => {
+                let subscribed = records::decode_all(value).map_err(bad("subscriber"))?;
+                self.subscriber(Id(records::id_at(ids, 0)), Id(records::id_at(ids, 1)), subscribed)?;
+            }
+            Kind::Subscription => {
+                let subscribed = records::decode_all(value).map_err(bad("subscription"))?;
+                let filter = std::str::from_utf8(&ids[8..]).ok().filter(|filter| is_filter(filter));
+                let filter = filter.ok_or(LoadError::Inconsistent("a subscription has an invalid filter"))?;
+                self.subscription(Id(records::id_at(ids, 0)), filter, subscribed)?;
+            }
+            Kind::Settings => {
+                let settings = records::decode_all::<InboxSettings>(value).map_err(bad("settings"))?;
+                let key = self.catalog.destinations.key(Id(records::id_at(ids, 0)));
+                let key = key.ok_or(LoadError::Inconsistent("settings have no inbox"))?;
+                config(&mut self.catalog, key)?.settings = settings;
+            }
+            Kind::Consumer => {
+                let consumer = records::decode_all(value).map_err(bad("consumer"))?;
+                self.consumer(self.checked_id(ids, IdBase(0))?, consumer)?;
+            }
+            Kind::Cursor => {
+                let (log, name) = (LogId(records::id_at(ids, 0)), Name::new(&String::from_utf8_lossy(&ids[8..]))?);
+                let topic = self.catalog.owner_of(log).and_then(|key| self.catalog.destinations.get(key).topic());
+                topic.ok_or(LoadError::Inconsistent("a cursor has no retained topic"))?;
+                *self.catalog.cursors.entry(log, &name) = records::decode_all(value).map_err(bad("cursor"))?;
+            }
+            Kind::Access => self.catalog.access.summary = records::decode_all(value).map_err(bad("access"))?,
+            Kind::Namespace => {
+                let id = u32::try_from(records::id_at(ids, 0))
+                    .ok()
+                    .filter(|id| *id <= self.catalog.access.summary.last_namespace);
+                let record = records::decode_all(value).map_err(bad("namespace"))?;
+                if !id.is_some_and(|id| self.catalog.access.insert_namespace(NamespaceId(id), record)) {
+                    return Err(LoadError::Inconsistent("a namespace has an invalid id or the name of another one"));
+                }
+            }
+            Kind::Role => {
+                let (namespace, name) = self.member_of_namespace(ids)?;
+                namespace.roles.insert(name, records::decode_all(value).map_err(bad("role"))?);
+            }
+            Kind::User => {
+                let (namespace, name) = self.member_of_namespace(ids)?;
+                namespace.users.insert(name, records::decode_all(value).map_err(bad("user"))?);
+            }
+            Kind::Token => {
+                let token: Token = records::decode_all(value).map_err(bad("token"))?;
+                if token.hash.id().0 != records::id_at(ids, 0)
+                    || self.catalog.access.check_namespace(token.namespace).is_err()
+                {
+                    return Err(LoadError::Inconsistent("a token has another id than its key, or no namespace"));
+                }
+                self.catalog.access.insert_token(token);
+            }
+            Kind::Session => {
+                let log = LogId(records::id_at(ids, 0));
+                let client = self.catalog.owner_of(log).map(|key| self.catalog.destinations.get(key));
+                let client = client.filter(|client| client.role == Role::Client);
+                let namespace = client.ok_or(LoadError::Inconsistent("a session has no client"))?.namespace;
+                self.catalog.sessions.load(namespace, log, records::decode_all(value).map_err(bad("session"))?);
+            }
+            Kind::LastValue => {
+                let namespace = u32::try_from(records::id_at(ids, 0)).ok().map(NamespaceId);
+                let namespace =
+                    namespace.filter(|namespace| self.catalog.destinations.anonymous_key(*namespace).is_some());
+                let namespace = namespace.ok_or(LoadError::Inconsistent("a last value has no namespace"))?;
+                let topic = Name::topic(&String::from_utf8_lossy(&ids[8..]))?;
+                self.catalog.last_values.insert(
+                    namespace,
+                    topic,
+                    records::decode_all(value).map_err(bad("last value"))?,
+                );
+            }
+            Kind::Messages => self.messages = Some(records::decode_all(value).map_err(bad("messages"))?),
+            Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => {}
+            Kind::Annotation | Kind::Chain | Kind::Ready | Kind::Schedule | Kind::IdempotencyKey | Kind::Request => {}
+        }
+        key.clone_into(&mut self.last_key);
+        Ok(kind)
+    }
+
+    /// The namespace and the name in the key of a role or a user.
+    fn member_of_namespace(&mut self, ids: &[u8]) -> Result<(&mut Namespace, Name), LoadError> {
+        let id = u32::try_from(records::id_at(ids, 0)).ok();
+        let namespace = id.and_then(|id| self.catalog.access.namespaces.get_mut(&NamespaceId(id)));
+        let namespace = namespace.ok_or(LoadError::Inconsistent("a role or a user has no namespace"))?;
+        Ok((namespace, Name::new(&String::from_utf8_lossy(&ids[8..]))?))
+    }
+
+    /// Adds a queue consumer, and its leases to its queue.
+    fn consumer(&mut self, id: Id, consumer: QueueConsumer) -> Result<(), LoadError> {
+        let invalid = LoadError::Inconsistent("a queue consumer's leases are invalid");
+        let mut held = 0;
+        if !consumer.has_ended() {
+            let key = self.catalog.owner_of(consumer.queue);
+            let destination =
+                self.catalog.destinations.get_mut(key.ok_or(LoadError::Inconsistent("a consumer has no queue"))?);
+            let end = destination.inbox.end();
+            let queue =
+                destination.details_mut().queue.as_mut().ok_or(LoadError::Inconsistent("a consumer has no queue"))?;
+            for (tags, lease) in consumer.leases.iter() {
+                let offsets = lease.offsets(tags);
+                if offsets.is_empty() || offsets.end > end + 1 || queue.leased.overlaps(&offsets) {
+                    return Err(invalid);
+                }
+                held += offsets.end - offsets.start;
+                queue.leased.insert(offsets);
+            }
+            queue.in_flight += held;
+        }
+        let tags_fit =
+            consumer.leases.last_range_value().is_none_or(|(tags, _)| held > 0 && tags.end - 1 <= consumer.last_tag);
+        if held != consumer.held || !tags_fit || consumer.last_tag > COUNTER_MAX {
+            return Err(invalid);
+        }
+        self.catalog.consumers.put(Taken::new(id, consumer));
+        Ok(())
+    }
+
+    fn subscriber(&mut self, id: Id, registration: Id, subscribed: Subscribed) -> Result<(), LoadError> {
+        let catalog = &mut self.catalog;
+        let client = catalog.destinations.any_key(registration);
+        let (Some(key), Some(topic)) = (client, catalog.topics.get(id)) else {
+            return Err(LoadError::Inconsistent("a subscriber record refers to a missing client or topic"));
+        };
+        if topic.namespace != catalog.destinations.get(key).namespace {
+            return Err(LoadError::Inconsistent("a subscriber is in another namespace than its topic"));
+        }
+        if let Some(subscribers) = catalog.topics.subscribers_mut(id) {
+            subscribers.insert(registration, (key, subscribed.clone()));
+        }
+        config(catalog, key)?.topics.insert(id, subscribed);
+        Ok(())
+    }
+
+    fn subscription(&mut self, registration: Id, filter: &str, subscribed: Subscribed) -> Result<(), LoadError> {
+        let catalog = &mut self.catalog;
+        let key = catalog.destinations.any_key(registration);
+        let key = key.ok_or(LoadError::Inconsistent("a subscription has no registration"))?;
+        let filter: Filter = filter.into();
+        config(catalog, key)?.filters.insert(filter.clone(), subscribed.clone());
+        catalog.topics.subscribe(catalog.destinations.get(key).namespace, filter, registration, key, subscribed);
+        Ok(())
+    }
+
+    /// Reads an id from a key. An id beyond the applied index is rejected, because the log would assign it again.
+    fn checked_id(&self, ids: &[u8], base: IdBase) -> Result<Id, LoadError> {
+        let id = Id(records::id_at(ids, 0));
+        if base.strip(id).index() > self.catalog.applied {
+            return Err(LoadError::Inconsistent("an id is beyond the last applied entry"));
+        }
+        Ok(id)
+    }
+
+    fn inbox(&mut self, id: Id, record: InboxRecord<'_>) -> Result<(), LoadError> {
+        let (role, namespace, name, owner) =
+            self.names.remove(&id).ok_or(LoadError::Inconsistent("an inbox has no registration"))?;
+        if self.catalog.destinations.has(role, namespace, &name) {
+            return Err(LoadError::Inconsistent("a name is registered twice"));
+        }
+        let details = record.details.as_deref();
+        let parts = details.map_or((false, false), |details| (details.queue.is_some(), details.topic.is_some()));
+        if parts != (role == Role::Queue, role == Role::Topic) {
+            return Err(LoadError::Inconsistent("a destination has the settings of another role"));
+        }
+        let InboxRecord { log, usage, retained, .. } = record;
+        let counters = [usage.backlog_bytes, usage.reserved, usage.reserved_bytes, retained.messages, retained.bytes];
+        if !log.is_valid()
+            || log.id().0 != self.catalog.id_base.strip(id).0
+            || counters.iter().any(|n| *n > COUNTER_MAX)
+        {
+            return Err(LoadError::Inconsistent("an inbox's counters are invalid"));
+        }
+        let mut inbox =
+            Inbox::restored(record.epoch, record.consumer, record.redelivered_up_to, record.possibly_seen_up_to);
+        (inbox.log, inbox.usage, inbox.retained) = (Log::new(log), usage, retained);
+        let client = Destination {
+            id,
+            role,
+            namespace,
+            owner,
+            attached_by: record.attached_by,
+            accounted: 0,
+            is_unmeasured: false,
+            meter: record.meter.into_owned(),
+            observed: Observed::default(),
+            details: record.details.map(|details| Box::new(details.into_owned())),
+            name,
+            assigned_server: self.name(record.server)?,
+            last_seen: record.last_seen,
+            producers: BTreeMap::new(),
+            inbox,
+            config: record.has_config.then(Box::default),
+            scheduled: record.scheduled,
+            dirty: false,
+        };
+        self.catalog.destinations.insert(client);
+        Ok(())
+    }
+
+    fn producer(&mut self, id: Id, record: OwnedProducerRecord) -> Result<(), LoadError> {
+        let OwnedProducerRecord { registration, request_id, confirmed, last_used: used, last_checked: checked, .. } =
+            record;
+        let OwnedProducerRecord { principal, outcomes, collected, receipts, .. } = record;
+        let destinations = &mut self.catalog.destinations;
+        let owner =
+            destinations.any_key(registration).ok_or(LoadError::Inconsistent("a producer has no registration"))?;
+        if confirmed.max(collected) > u64::MAX / 2 {
+            return Err(LoadError::Inconsistent("a producer's sequence or receipt index is out of range"));
+        }
+        let producer = Producer {
+            id,
+            owner,
+            principal,
+            registration,
+            request_id,
+            confirmed,
+            outcomes,
+            collected,
+            receipts,
+            last_used: used,
+            last_checked: checked,
+            dirty: false,
+        };
+        let key = self.catalog.producers.insert(producer);
+        match destinations.get_mut(owner).producers.insert(request_id, key) {
+            None => Ok(()),
+            Some(_) => Err(LoadError::Inconsistent("two producers have the same request id")),
+        }
+    }
+
+    /// Returns the catalog and the description of the message state.
+    pub fn finish(mut self) -> Result<(Catalog, IndexRecord), LoadError> {
+        if !self.names.is_empty() {
+            return Err(LoadError::Inconsistent("a registration has no inbox"));
+        }
+        if self.meta && self.messages.is_none() {
+            return Err(LoadError::Inconsistent("the description of the message state is missing"));
+        }
+        let record = self.messages.unwrap_or_default();
+        let counts = record.counts;
+        let totals = [counts.backlog, counts.backlog_bytes, counts.messages, counts.content_bytes, counts.tracked];
+        if totals.into_iter().chain(record.summaries().map(|table| table.rows)).any(|n| n > COUNTER_MAX) {
+            return Err(LoadError::Inconsistent("a total is out of range"));
+        }
+        self.catalog.changes = Changes::stored(self.catalog.applied);
+        Ok((self.catalog, record))
+    }
+
+    /// Validates and interns a name.
+    fn name(&mut self, text: &str) -> Result<Name, BadName> {
+        if let Some((name, ())) = self.known_names.get_key_value(text) {
+            return Ok(name.clone());
+        }
+        let name = Name::new(text)?;
+        self.known_names.insert(name.clone(), ());
+        Ok(name)
+    }
+}
+
+/// A client's configuration, which must exist if any record refers to it.
+fn config(catalog: &mut Catalog, key: u32) -> Result<&mut ClientConfig, LoadError> {
+    let existing = catalog.destinations.get_mut(key).config.as_deref_mut();
+    existing.ok_or(LoadError::Inconsistent("a client has subscriptions or settings but no revision"))
+}

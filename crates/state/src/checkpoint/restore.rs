@@ -1,0 +1,188 @@
+//! Rewrites checkpoint records when a backup is restored into a new cluster.
+
+use bytes::Bytes;
+use restante_proto::records::Change;
+use restante_proto::{Id, IdBase, Time};
+
+use super::values::{InboxRecord, MetaRecord, OwnedProducerRecord, ProducerRecord};
+use crate::catalog::consumers::{Life, QueueConsumer};
+use crate::catalog::cursors::Cursor;
+use crate::catalog::sessions::{Link, Session};
+use crate::index::records::{self, BadRecord, Kind};
+
+/// The log index and time of a stored state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AppliedState {
+    /// The last applied log index, not counting Raft's own entries.
+    pub applied: u64,
+    /// Elapsed time at that index.
+    pub time: Time,
+}
+
+/// The key of the record that holds the [`AppliedState`].
+pub fn applied_state_key() -> Vec<u8> {
+    records::key(Kind::Meta, &[])
+}
+
+/// Decodes the value stored at [`applied_state_key`].
+///
+/// # Errors
+/// [`BadRecord`] if the value is not a valid metadata record.
+pub fn decode_applied_state(value: &[u8]) -> Result<AppliedState, BadRecord> {
+    let record = records::decode_all::<MetaRecord>(value)?;
+    Ok(AppliedState { applied: record.applied, time: record.time.elapsed })
+}
+
+/// Rewrites a record for a new cluster whose log continues after `applied`. Returns `None` if the record is dropped.
+///
+/// Server, disk and batch records are dropped, consumers are detached and lose their leases, and all pending messages are marked as
+/// redelivered. Ids stay as they are until the new cluster is bootstrapped; see [`IdRenewal`].
+///
+/// # Errors
+/// [`BadRecord`] if the key or value cannot be decoded.
+pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option<Change>, BadRecord> {
+    let (kind, _) = records::split_key(key)?;
+    let head = match kind {
+        Kind::Progress | Kind::Disk | Kind::Server | Kind::Retired => return Ok(None),
+        Kind::Meta => {
+            let record = records::decode_all::<MetaRecord>(value)?;
+            records::encode(&MetaRecord { applied, ..record })
+        }
+        Kind::Inbox => {
+            let record = records::decode_all::<InboxRecord<'_>>(value)?;
+            records::encode(&InboxRecord {
+                consumer: None,
+                redelivered_up_to: record.log.end(),
+                possibly_seen_up_to: 0,
+                ..record
+            })
+        }
+        Kind::Consumer => {
+            let mut consumer = records::decode_all::<QueueConsumer>(value)?;
+            if !consumer.has_ended() {
+                // The first entry returns its messages, without counting an attempt.
+                (consumer.attachment.server, consumer.life, consumer.started) =
+                    (None, Life::Lost { until: Time(0) }, 0);
+            }
+            records::encode(&consumer)
+        }
+        Kind::Cursor => records::encode(&Cursor { consumer: None, ..records::decode_all(value)? }),
+        Kind::Session => {
+            let mut session = records::decode_all::<Session>(value)?;
+            if let Link::Connected(_) = session.link {
+                session.link = Link::Restored;
+            }
+            // The client has used these packet ids again since the backup.
+            session.received.clear();
+            session.releasing.clear();
+            records::encode(&session)
+        }
+        Kind::LastValue
+        | Kind::Annotation
+        | Kind::Chain
+        | Kind::Ready
+        | Kind::Schedule
+        | Kind::IdempotencyKey
+        | Kind::Request
+        | Kind::Access
+        | Kind::Namespace
+        | Kind::Role
+        | Kind::User
+        | Kind::Token
+        | Kind::Registration
+        | Kind::Producer
+        | Kind::Topic
+        | Kind::Subscriber
+        | Kind::Subscription
+        | Kind::Settings
+        | Kind::Messages
+        | Kind::Run
+        | Kind::Span
+        | Kind::Retained
+        | Kind::Timer
+        | Kind::Contents => {
+            return Ok(Some(Change::Put { key: key.to_vec(), head: Vec::new(), content: value.clone() }));
+        }
+    };
+    Ok(Some(Change::Put { key: key.to_vec(), head, content: Bytes::new() }))
+}
+
+/// Moves the registrations and producers of a restored checkpoint to the new cluster's [`IdBase`].
+///
+/// The new cluster reuses the offsets, epochs, sequences and receipt indexes that the old one issued after the backup.
+/// Clients send each of them with a registration or producer id, so replacing those ids invalidates them all.
+///
+/// Only the catalog changes. The message state refers to inboxes by log ids, which have no base. Stored messages, and
+/// receipts for closed producers, keep the old producer id, because that is the one clients know.
+#[derive(Debug)]
+pub struct IdRenewal {
+    from: IdBase,
+    to: IdBase,
+    removals: Vec<Change>,
+    puts: Vec<Change>,
+}
+
+impl IdRenewal {
+    /// Starts a renewal to the base `to`.
+    pub fn new(to: IdBase) -> Self {
+        Self { from: to, to, removals: Vec::new(), puts: Vec::new() }
+    }
+
+    /// Reads the checkpoint's next record. Records must arrive in key order. Those after [`crate::last_catalog_key`]
+    /// may be left out.
+    ///
+    /// # Errors
+    /// [`BadRecord`] if the key or value cannot be decoded.
+    pub fn record(&mut self, key: &[u8], value: &[u8]) -> Result<(), BadRecord> {
+        let (kind, ids) = records::split_key(key)?;
+        // The position in the key of the id to renew, if there is one, and the new value.
+        let (position, head) = match kind {
+            Kind::Meta => {
+                let record = records::decode_all::<MetaRecord>(value)?;
+                self.from = record.id_base;
+                (None, records::encode(&MetaRecord { id_base: self.to, ..record }))
+            }
+            Kind::Registration | Kind::Inbox | Kind::Subscription | Kind::Settings => (Some(0), value.to_vec()),
+            Kind::Subscriber => (Some(1), value.to_vec()),
+            Kind::Producer => {
+                let record = records::decode_all::<OwnedProducerRecord>(value)?;
+                let renewed = ProducerRecord {
+                    registration: self.renew(record.registration),
+                    principal: record.principal,
+                    request_id: record.request_id,
+                    confirmed: record.confirmed,
+                    last_used: record.last_used,
+                    last_checked: record.last_checked,
+                    outcomes: &record.outcomes,
+                    collected: record.collected,
+                    receipts: &record.receipts,
+                };
+                (Some(0), records::encode(&renewed))
+            }
+            Kind::Topic | Kind::Progress | Kind::Disk | Kind::Server | Kind::Retired => return Ok(()),
+            Kind::Messages | Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => return Ok(()),
+            Kind::Consumer | Kind::Cursor | Kind::Annotation | Kind::Chain | Kind::Ready => return Ok(()),
+            Kind::Schedule | Kind::IdempotencyKey | Kind::Request | Kind::Session | Kind::LastValue => return Ok(()),
+            Kind::Access | Kind::Namespace | Kind::Role | Kind::User | Kind::Token => return Ok(()),
+        };
+        let mut new_key = key.to_vec();
+        if let Some(position) = position {
+            let renewed = self.renew(Id(records::id_at(ids, position)));
+            let at = key.len() - ids.len() + position * 8;
+            new_key[at..at + 8].copy_from_slice(&renewed.0.to_be_bytes());
+            self.removals.push(Change::Remove { key: key.to_vec() });
+        }
+        self.puts.push(Change::Put { key: new_key, head, content: Bytes::new() });
+        Ok(())
+    }
+
+    /// Returns the changes, which must be applied atomically and in order: a new key may equal an old one.
+    pub fn finish(mut self) -> Vec<Change> {
+        self.removals.append(&mut self.puts);
+        self.removals
+    }
+
+    fn renew(&self, id: Id) -> Id {
+        self.to.apply(self.from.strip(id))
+    }
+}

@@ -1,0 +1,242 @@
+//! Checks a whole checkpoint in one pass, with no more memory than its catalog needs.
+//!
+//! References between records are compared as multisets: each side adds or subtracts a hash of what it refers to, and
+//! the sums must cancel out.
+
+use bytes::Bytes;
+use restante_proto::Id;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::load::{LoadError, Loader};
+use crate::catalog::Catalog;
+use crate::catalog::destination::Role;
+use crate::index::Index;
+use crate::index::annotations::{Annotation, ChainEnd};
+use crate::index::log::{LogId, Span};
+use crate::index::ready::ReadyRange;
+use crate::index::records::{self, BadRecord, Kind};
+use crate::index::remembered::{KeyedSend, RequestResult};
+use crate::index::runs::Run;
+use crate::index::schedule::Due;
+use crate::index::store::SharedStore;
+use crate::index::table::{Row, Summary};
+use crate::index::tables::{IndexRecord, RetainedMessage};
+use crate::index::timers::{Timer, TimerKind};
+
+/// A relation between records.
+#[derive(Clone, Copy)]
+enum Relation {
+    /// A run counts its pending copies, which are spans, delay timers and wills.
+    PendingCopies,
+    /// A run counts its retained copies.
+    RetainedCopies,
+    /// A run has contents of its total size.
+    Contents,
+    /// A log counts the messages in its spans.
+    LogLength,
+    /// An inbox counts its retained messages.
+    RetainedMessages,
+    /// A log counts its annotations.
+    Annotations,
+    /// A queue's messages that are in no other state are in its ready ranges.
+    Ready,
+    /// The last message of each key's chain is in the table of chains.
+    Chains,
+    /// Each delayed message, remembered result and waiting retry has a timer.
+    Timers,
+}
+
+const MISMATCHES: [&str; 9] = [
+    "the runs do not match the spans and timers that refer to them",
+    "the runs do not match the retained messages",
+    "the runs do not match the stored contents",
+    "the inboxes do not match their spans",
+    "the inboxes do not match their retained messages",
+    "the logs do not match their annotations",
+    "the queues do not match their ready ranges",
+    "the chains of keys do not match the annotations",
+    "the timers do not match the rows that they act on",
+];
+
+#[derive(Default)]
+struct Verifier {
+    loader: Loader,
+    /// What the records of the message state add up to.
+    found: IndexRecord,
+    balances: [u64; MISMATCHES.len()],
+    /// The log and last offset of the previous span.
+    last_span: [u64; 2],
+}
+
+/// Checks all records of a checkpoint. Returns its catalog, and an index that has its totals but cannot be read.
+pub(crate) fn verify(records: impl Iterator<Item = (Vec<u8>, Bytes)>) -> Result<(Catalog, Index), LoadError> {
+    let mut verifier = Verifier::default();
+    for (key, value) in records {
+        verifier.record(&key, &value)?;
+    }
+    verifier.finish()
+}
+
+impl Verifier {
+    fn record(&mut self, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
+        let kind = self.loader.record(key, value)?;
+        if kind <= Kind::Messages {
+            return Ok(());
+        }
+        let [first, second, third, fourth] = records::ids_of(key).map_err(unreadable)?;
+        match kind {
+            Kind::Run => {
+                let run: Run = decode(&mut self.found.runs, key, value)?;
+                if !run.is_valid() || Id(first).index() > self.loader.catalog.applied {
+                    return Err(LoadError::Inconsistent("a run has an invalid size or id"));
+                }
+                self.add(Relation::PendingCopies, first, run.pending.into());
+                self.add(Relation::RetainedCopies, first, run.retained.into());
+                self.add(Relation::Contents, first, run.sizes.total());
+                self.found.counts.messages += run.live_messages();
+                self.found.counts.content_bytes += run.sizes.total();
+                self.found.counts.tracked += u64::from(run.wants_receipt());
+            }
+            Kind::Span => {
+                let span = decode(&mut self.found.spans, key, value)?;
+                self.span(LogId(first), second, span)?;
+            }
+            Kind::Retained => {
+                let retained: RetainedMessage = decode(&mut self.found.retained, key, value)?;
+                self.subtract(Relation::RetainedCopies, retained.span.run.0, retained.span.count.into());
+                self.subtract(Relation::RetainedMessages, first, 1);
+            }
+            Kind::Timer => {
+                let timer: Timer = decode(&mut self.found.timers, key, value)?;
+                if timer.kind() as u64 != first {
+                    return Err(LoadError::Inconsistent("a timer is filed under another kind"));
+                }
+                self.found.timer_counts[timer.kind() as usize] += 1;
+                match &timer {
+                    Timer::Delay(delayed) => {
+                        self.subtract(Relation::PendingCopies, delayed.span.run.0, 1);
+                        self.subtract(Relation::Timers, timed(TimerKind::Delay, fourth, third), 1);
+                    }
+                    Timer::Retry { .. } | Timer::IdempotencyKey { .. } | Timer::Request => {
+                        self.subtract(Relation::Timers, timed(timer.kind(), third, fourth), 1);
+                    }
+                    _ => {}
+                }
+            }
+            Kind::Annotation => {
+                let annotation: Annotation = decode(&mut self.found.annotations, key, value)?;
+                self.subtract(Relation::Annotations, first, self.is_live(first).into());
+                self.add(
+                    Relation::Timers,
+                    timed(TimerKind::Retry, first, second),
+                    annotation.retry_at.is_some().into(),
+                );
+                if let Some(link) = annotation.link.filter(|link| link.next == 0) {
+                    self.add(Relation::Chains, first ^ link.hash as u64, second);
+                }
+            }
+            Kind::Chain => {
+                let ChainEnd(last) = decode(&mut self.found.chains, key, value)?;
+                self.subtract(Relation::Chains, first ^ third, last);
+            }
+            Kind::Ready => {
+                let ReadyRange(from) = decode(&mut self.found.ready, key, value)?;
+                let count = third.wrapping_sub(from).wrapping_add(1);
+                self.subtract(Relation::Ready, first, if self.is_live(first) { count } else { 0 });
+            }
+            Kind::Schedule => {
+                decode::<Due>(&mut self.found.schedule, key, value)?;
+                self.add(Relation::Timers, timed(TimerKind::Delay, first, second), 1);
+            }
+            Kind::IdempotencyKey => {
+                decode::<KeyedSend>(&mut self.found.idempotency_keys, key, value)?;
+                self.add(Relation::Timers, timed(TimerKind::IdempotencyKey, first, second), 1);
+            }
+            Kind::Request => {
+                decode::<RequestResult>(&mut self.found.requests, key, value)?;
+                self.add(Relation::Timers, timed(TimerKind::Request, first, second), 1);
+            }
+            _ if value.is_empty() => return Err(LoadError::Inconsistent("a record of contents is empty")),
+            _ => self.subtract(Relation::Contents, first, value.len() as u64),
+        }
+        Ok(())
+    }
+
+    fn span(&mut self, log: LogId, last: u64, span: Span) -> Result<(), LoadError> {
+        let count = u64::from(span.count);
+        let before = last.checked_sub(count).filter(|before| count > 0 && [log.0, *before] >= self.last_span);
+        let before = before.ok_or(LoadError::Inconsistent("a span is empty or overlaps another"))?;
+        self.last_span = [log.0, last];
+        self.subtract(Relation::PendingCopies, span.run.0, count);
+        // The spans of a deregistered client remain until a trim has removed them.
+        let catalog = &self.loader.catalog;
+        if let Some(owner) = catalog.owner_of(log) {
+            let counters = &catalog.destinations.get(owner).inbox.log;
+            if before < counters.floor() || last > counters.end() {
+                return Err(LoadError::Inconsistent("a span lies outside its log"));
+            }
+            self.subtract(Relation::LogLength, log.0, count);
+        }
+        Ok(())
+    }
+
+    /// Whether a log has a destination. The rows of a deleted one remain until a trim has removed them.
+    fn is_live(&self, log: u64) -> bool {
+        self.loader.catalog.owner_of(LogId(log)).is_some()
+    }
+
+    fn add(&mut self, relation: Relation, id: u64, count: u64) {
+        let balance = &mut self.balances[relation as usize];
+        *balance = balance.wrapping_add(count.wrapping_mul(xxh3_64_with_seed(&[], id) | 1));
+    }
+
+    fn subtract(&mut self, relation: Relation, id: u64, count: u64) {
+        self.add(relation, id, count.wrapping_neg());
+    }
+
+    fn finish(mut self) -> Result<(Catalog, Index), LoadError> {
+        let (catalog, stored) = std::mem::take(&mut self.loader).finish()?;
+        for client in catalog.destinations.iter() {
+            let (inbox, log) = (&client.inbox, client.inbox.log.id().0);
+            self.add(Relation::LogLength, log, inbox.backlog());
+            self.add(Relation::RetainedMessages, log, inbox.retained.messages);
+            self.add(Relation::Annotations, log, client.details().annotated.count);
+            let tails = client.queue().into_iter().flat_map(|queue| &queue.ready);
+            self.add(Relation::Ready, log, tails.fold(client.ready(), |rest, tail| rest.wrapping_sub(tail.len())));
+            if client.role == Role::Topic {
+                continue;
+            }
+            let counts = &mut self.found.counts;
+            counts.backlog = counts.backlog.saturating_add(inbox.backlog());
+            counts.backlog_bytes = counts.backlog_bytes.saturating_add(inbox.backlog_bytes());
+        }
+        for will in catalog.sessions.by_log.values().filter_map(|session| session.held_will()) {
+            self.subtract(Relation::PendingCopies, will.0, 1);
+        }
+        if let Some(relation) = self.balances.iter().position(|balance| *balance != 0) {
+            return Err(LoadError::Inconsistent(MISMATCHES[relation]));
+        }
+        self.found.counts.counters = stored.counts.counters;
+        if self.found != stored {
+            return Err(LoadError::Inconsistent("the message state does not match its totals and checksums"));
+        }
+        let index = Index::described(&SharedStore::default(), &stored, catalog.applied);
+        Ok((catalog, index))
+    }
+}
+
+/// Identifies the row that a timer acts on.
+fn timed(kind: TimerKind, first: u64, second: u64) -> u64 {
+    xxh3_64_with_seed(&second.to_le_bytes(), first) ^ kind as u64
+}
+
+/// Decodes a row and adds it to the summary of its table.
+fn decode<V: Row>(summary: &mut Summary, key: &[u8], value: &[u8]) -> Result<V, LoadError> {
+    summary.rows += 1;
+    summary.checksum = summary.checksum.wrapping_add(records::hash(key, value));
+    records::decode_all(value).map_err(unreadable)
+}
+
+fn unreadable(source: BadRecord) -> LoadError {
+    LoadError::Record { kind: "message", source }
+}

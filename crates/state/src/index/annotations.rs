@@ -1,0 +1,86 @@
+//! The rows that annotate messages and chain those with the same key.
+
+use restante_proto::Time;
+use restante_proto::command::message_key;
+use restante_proto::queue::History;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::log::LogId;
+use super::records::Kind;
+use super::table::Row;
+
+/// The hash of a message's key.
+pub(crate) type KeyHash = u128;
+
+/// What a log records about a message. Its row key is the log and the message's offset.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Annotation {
+    pub link: Option<KeyLink>,
+    pub history: Option<Box<History>>,
+    /// In a queue, the time before which the message is not leased again.
+    pub retry_at: Option<Time>,
+    /// When the message was dead-lettered or redriven into this log.
+    pub moved_at: Option<Time>,
+}
+
+impl Row for Annotation {
+    const KIND: Kind = Kind::Annotation;
+    const ORDERED: bool = false;
+}
+
+impl Annotation {
+    /// Whether an earlier message with the same key is still in the log.
+    pub fn is_blocked(&self) -> bool {
+        self.link.is_some_and(|link| link.previous != 0)
+    }
+}
+
+/// A message's place in the chain of its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeyLink {
+    #[serde(with = "postcard::fixint::le")]
+    pub hash: KeyHash,
+    /// The offsets of its neighbours, or 0.
+    pub previous: u64,
+    pub next: u64,
+    /// The message's priority, which it needs when it becomes the first of its chain.
+    pub priority: u8,
+}
+
+/// The offset of the last message with a key. Its row key is the log and the key's hash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ChainEnd(pub u64);
+
+impl Row for ChainEnd {
+    const KIND: Kind = Kind::Chain;
+    const ORDERED: bool = false;
+}
+
+/// A summary of one log's annotations, by which most lookups are skipped.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Annotated {
+    pub count: u64,
+    /// No higher offset is annotated.
+    pub last: u64,
+    /// No higher offset has a history.
+    pub last_history: u64,
+}
+
+pub(crate) fn chain_key(log: LogId, hash: KeyHash) -> [u64; 3] {
+    [log.0, (hash >> 64) as u64, hash as u64]
+}
+
+/// The key of each message in a run. Empty if none has one.
+pub(crate) fn key_hashes(sizes: &[u32], mut contents: &[u8]) -> Vec<Option<KeyHash>> {
+    let mut hashes = Vec::new();
+    for (index, size) in sizes.iter().enumerate() {
+        let content;
+        (content, contents) = contents.split_at(*size as usize);
+        if let Some(key) = message_key(content) {
+            hashes.resize(sizes.len(), None);
+            hashes[index] = Some(xxh3_128(key));
+        }
+    }
+    hashes
+}

@@ -1,0 +1,166 @@
+//! Counts the copies of stored messages, and maintains the timers and annotations that refer to them.
+
+use std::io;
+
+use restante_proto::MessageId;
+
+use super::annotations::{Annotation, ChainEnd, KeyLink, chain_key};
+use super::deadline::Deadline;
+use super::log::{CopyKind, LogId, Span};
+use super::reason::ReleaseReason;
+use super::runs::DueReceipt;
+use super::schedule::{Delayed, Due};
+use super::store::inconsistent;
+use super::tables::Index;
+use super::timers::{Timer, TimerKey, delay_key, expiry_key};
+
+impl Index {
+    pub fn link_mut(&mut self, log: LogId, offset: u64) -> io::Result<&mut KeyLink> {
+        let annotation = self.annotations.get_mut([log.0, offset])?;
+        annotation.and_then(|annotation| annotation.link.as_mut()).ok_or_else(|| inconsistent("a key chain is broken"))
+    }
+
+    /// Removes a message's annotation and its retry timer, and joins its neighbours in the chain of its key.
+    pub fn remove_annotation(&mut self, log: LogId, offset: u64) -> io::Result<Option<Annotation>> {
+        let Some(annotation) = self.annotations.remove([log.0, offset])? else { return Ok(None) };
+        if let Some(at) = annotation.retry_at {
+            self.timers.remove(TimerKey::retry(at, log, offset))?;
+        }
+        let Some(KeyLink { hash, previous, next, .. }) = annotation.link else { return Ok(Some(annotation)) };
+        if previous != 0 {
+            self.link_mut(log, previous)?.next = next;
+        }
+        if next != 0 {
+            self.link_mut(log, next)?.previous = previous;
+        } else if self.chains.remove(chain_key(log, hash))?.is_some() && previous != 0 {
+            self.chains.insert(chain_key(log, hash), ChainEnd(previous));
+        }
+        Ok(Some(annotation))
+    }
+
+    pub(crate) fn insert_delayed(&mut self, due: Deadline, delayed: Delayed) -> io::Result<()> {
+        let row = [delayed.to.schedule(), delayed.span.first_message().0];
+        self.schedule.insert(row, Due(due));
+        self.timers.insert(delay_key(row, Due(due)), Timer::Delay(delayed));
+        Ok(())
+    }
+
+    /// Schedules the expiry of a message at these logs and offsets. Adds them to its expiry timer if it has one.
+    pub(crate) fn expire_later(
+        &mut self,
+        message: MessageId,
+        deadline: Deadline,
+        slots: Vec<(LogId, u64)>,
+    ) -> io::Result<()> {
+        let key = expiry_key(deadline, message);
+        match self.timers.get_mut(key)? {
+            Some(Timer::Expiry { slots: earlier }) => {
+                earlier.retain(|(log, _)| slots.iter().all(|(other, _)| log != other));
+                earlier.extend(slots);
+            }
+            _ => self.timers.insert(key, Timer::Expiry { slots }),
+        }
+        Ok(())
+    }
+
+    /// Schedules the expiry of one more copy of a message, which may be in the same log as an earlier one.
+    pub(crate) fn expire_copy_later(
+        &mut self,
+        message: MessageId,
+        deadline: Deadline,
+        slot: (LogId, u64),
+    ) -> io::Result<()> {
+        let key = expiry_key(deadline, message);
+        match self.timers.get_mut(key)? {
+            Some(Timer::Expiry { slots }) => slots.push(slot),
+            _ => self.timers.insert(key, Timer::Expiry { slots: vec![slot] }),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn subtract_backlog(&mut self, messages: u64, bytes: u64) {
+        let counts = &mut self.counts;
+        counts.backlog = counts.backlog.saturating_sub(messages);
+        counts.backlog_bytes = counts.backlog_bytes.saturating_sub(bytes);
+    }
+
+    /// The size of the contents of some messages.
+    pub(crate) fn content_bytes(&self, span: Span) -> io::Result<u64> {
+        let run = self.runs.get(span.run)?;
+        Ok(run.sizes.sum(run.indexes(span)?))
+    }
+
+    /// Counts `copies` more copies of one message that is stored.
+    pub(crate) fn add_copies(&mut self, span: Span, copies: u32) -> io::Result<()> {
+        self.update(span.run, |run| {
+            run.pending = run.pending.saturating_add(copies);
+            if let Some(Some(tracked)) = run.tracked_mut()
+                && span.copy == CopyKind::Sent
+            {
+                tracked.copies = tracked.copies.saturating_add(copies);
+            }
+            Ok(())
+        })
+    }
+
+    /// Releases copies of messages, and returns the size of their contents. `reason` is `None` for a copy that others
+    /// have replaced. Call `Logs::issue_due_receipts` afterwards.
+    pub(crate) fn release(&mut self, span: Span, reason: Option<ReleaseReason>) -> io::Result<u64> {
+        let (bytes, expires_at, receipt) = self.update(span.run, |run| {
+            let bytes = run.sizes.sum(run.indexes(span)?);
+            let pending = run.pending.checked_sub(span.count.into());
+            run.pending = pending.ok_or_else(|| inconsistent("a run has more copies than it counts"))?;
+            let expires_at = run.extra.as_ref().and_then(|extra| extra.expires_at).filter(|_| run.pending == 0);
+            let (message, sent_by, sequence) = (span.run, run.producer, run.sequence);
+            let Some(progress) = run.tracked_mut() else { return Ok((bytes, expires_at, None)) };
+            if let Some(tracked) = progress.as_mut().filter(|_| span.copy == CopyKind::Sent) {
+                reason.into_iter().for_each(|reason| reason.count_in(&mut tracked.outcome));
+                tracked.copies = tracked.copies.saturating_sub(1);
+            }
+            let tracked = progress.take_if(|tracked| tracked.copies == 0);
+            let receipt = tracked.map(|tracked| DueReceipt { message, sent_by, sequence, tracked });
+            Ok((bytes, expires_at, receipt))
+        })?;
+        if let Some(expires_at) = expires_at {
+            self.timers.remove(expiry_key(expires_at, span.run))?;
+        }
+        if let Some(receipt) = receipt {
+            self.counts.tracked = self.counts.tracked.saturating_sub(1);
+            self.due_receipts.push(receipt);
+        }
+        Ok(bytes)
+    }
+
+    /// Removes the rows of a deleted log's messages within `from..=to`.
+    pub(crate) fn drop_range(&mut self, log: LogId, mut from: u64, to: u64, work_left: &mut u64) -> io::Result<()> {
+        while from <= to {
+            if *work_left == 0 {
+                return self.trim_later(log, from, to);
+            }
+            *work_left -= 1;
+            if let Some((row, _)) = self.ready.first_in([log.0, 0, 0], [log.0, u64::MAX, u64::MAX])? {
+                self.ready.remove(row)?;
+                continue;
+            }
+            let Some(removed) = self.spans.remove_first(log, from, to)? else { break };
+            if self.annotations.len() > 0 {
+                removed.offsets().try_for_each(|offset| self.remove_annotation(log, offset).map(drop))?;
+                *work_left = work_left.saturating_sub(removed.count() - 1);
+            }
+            self.release(removed.span, Some(ReleaseReason::Deregistered))?;
+            from = removed.last() + 1;
+        }
+        Ok(())
+    }
+
+    /// Leaves the removal of the offsets `from..=to` to later entries.
+    pub(crate) fn trim_later(&mut self, log: LogId, from: u64, to: u64) -> io::Result<()> {
+        let key = TimerKey::trim(log, to);
+        let from = match self.timers.remove(key)? {
+            Some(Timer::Trim { from: earlier }) => from.min(earlier),
+            _ => from,
+        };
+        self.timers.insert(key, Timer::Trim { from });
+        Ok(())
+    }
+}

@@ -1,0 +1,21 @@
+//! The [`Index`]: the message state, which grows with the backlog and so stays in the checkpoint.
+//!
+//! It knows logs only by their ids, and nothing of clients, queues or topics.
+
+pub(crate) mod annotations;
+mod copies;
+pub(crate) mod deadline;
+pub(crate) mod log;
+pub(crate) mod ready;
+pub(crate) mod reason;
+pub(crate) mod records;
+pub(crate) mod remembered;
+mod run_store;
+pub(crate) mod runs;
+pub(crate) mod schedule;
+pub(crate) mod store;
+pub(crate) mod table;
+pub(crate) mod tables;
+pub(crate) mod timers;
+
+pub(crate) use self::tables::Index;

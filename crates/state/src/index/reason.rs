@@ -1,0 +1,52 @@
+//! The ways in which a copy of a message ends, and how each is counted.
+
+use restante_proto::query::Counters;
+use restante_proto::sharing::DeliveryOutcome;
+
+/// How a copy of a message ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReleaseReason {
+    Acked,
+    /// Its inbox, queue or topic was deleted.
+    Deregistered,
+    Expired,
+    Dropped,
+    DeadLettered,
+    Redriven,
+    Purged,
+    Skipped,
+    Cancelled,
+    Replaced,
+}
+
+impl ReleaseReason {
+    /// Adds one copy to the matching count of `outcome`.
+    pub fn count_in(self, outcome: &mut DeliveryOutcome) {
+        let count = match self {
+            Self::Acked => &mut outcome.acked,
+            Self::Deregistered => &mut outcome.ended,
+            Self::Expired => &mut outcome.expired,
+            Self::DeadLettered => &mut outcome.dead_lettered,
+            Self::Dropped | Self::Redriven | Self::Purged | Self::Skipped | Self::Cancelled | Self::Replaced => {
+                &mut outcome.dropped
+            }
+        };
+        *count = count.saturating_add(1);
+    }
+
+    /// Adds `messages` to the matching counter.
+    pub fn add_to(self, counters: &mut Counters, messages: u64) {
+        let count = match self {
+            Self::Acked => &mut counters.acked,
+            Self::Deregistered | Self::Purged => &mut counters.purged,
+            Self::Expired => &mut counters.expired,
+            Self::Dropped => &mut counters.dropped,
+            Self::DeadLettered => &mut counters.dead_lettered,
+            Self::Redriven => &mut counters.redriven,
+            Self::Skipped => &mut counters.skipped,
+            Self::Cancelled => &mut counters.cancelled,
+            Self::Replaced => &mut counters.replaced,
+        };
+        *count = count.wrapping_add(messages);
+    }
+}

@@ -1,0 +1,248 @@
+//! The keys and values of checkpoint records.
+//!
+//! A key is `shard (u16) | kind (u8) | ids`, big-endian, so that a record sorts after those it refers to. A value is
+//! `version (u8) | postcard`, except that the contents of a run are stored as they are.
+
+use restante_proto::records::CONTENT_KIND;
+use restante_proto::{MessageId, Scope, ShardId};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The version of the record format.
+pub const RECORDS_VERSION: u8 = 6;
+
+/// The only shard.
+const SHARD: ShardId = Scope::DEFAULT.shard;
+
+/// The type of a record: the third byte of its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub(crate) enum Kind {
+    Meta = 1,
+    Progress = 2,
+    Disk = 4,
+    Registration = 5,
+    Inbox = 6,
+    Producer = 7,
+    Server = 10,
+    Retired = 11,
+    Topic = 12,
+    Subscriber = 13,
+    Subscription = 14,
+    Settings = 17,
+    Consumer = 18,
+    Cursor = 19,
+    Access = 20,
+    Namespace = 21,
+    Role = 22,
+    User = 23,
+    Token = 24,
+    Session = 25,
+    LastValue = 26,
+    /// Describes the message state. It is the last kind that a start loads.
+    Messages = 31,
+    Run = 32,
+    Span = 33,
+    Retained = 34,
+    Timer = 35,
+    Annotation = 36,
+    Chain = 37,
+    Ready = 38,
+    Schedule = 39,
+    IdempotencyKey = 40,
+    Request = 41,
+    Contents = CONTENT_KIND,
+}
+
+impl Kind {
+    const ALL: [Self; 33] = [
+        Self::Meta,
+        Self::Progress,
+        Self::Disk,
+        Self::Registration,
+        Self::Inbox,
+        Self::Producer,
+        Self::Server,
+        Self::Retired,
+        Self::Topic,
+        Self::Subscriber,
+        Self::Subscription,
+        Self::Settings,
+        Self::Consumer,
+        Self::Cursor,
+        Self::Access,
+        Self::Namespace,
+        Self::Role,
+        Self::User,
+        Self::Token,
+        Self::Session,
+        Self::LastValue,
+        Self::Messages,
+        Self::Run,
+        Self::Span,
+        Self::Retained,
+        Self::Timer,
+        Self::Annotation,
+        Self::Chain,
+        Self::Ready,
+        Self::Schedule,
+        Self::IdempotencyKey,
+        Self::Request,
+        Self::Contents,
+    ];
+}
+
+/// A record that cannot be read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BadRecord {
+    /// The key has an unknown kind, shard or length.
+    #[error("unknown record key {key}")]
+    Key {
+        /// The key in hexadecimal.
+        key: String,
+    },
+    /// The record has an unsupported version.
+    #[error("the record has version {found}, but this build supports only {known}; use the build that wrote it")]
+    Version {
+        /// The record's version.
+        found: u8,
+        /// The supported version.
+        known: u8,
+    },
+    /// The value cannot be decoded.
+    #[error("cannot decode the value: {0}")]
+    Value(#[from] postcard::Error),
+    /// The value is longer than its record.
+    #[error("{0} unexpected bytes follow the value")]
+    TrailingBytes(usize),
+}
+
+/// Builds a key from a kind and numeric ids.
+pub(crate) fn key(kind: Kind, ids: &[u64]) -> Vec<u8> {
+    let mut key = Vec::new();
+    put_key(&mut key, kind, ids);
+    key
+}
+
+/// Appends a [`key`].
+pub(crate) fn put_key(buffer: &mut Vec<u8>, kind: Kind, ids: &[u64]) {
+    put_key_prefix(buffer, kind, ids.len() * 8);
+    ids.iter().for_each(|id| buffer.extend_from_slice(&id.to_be_bytes()));
+}
+
+/// Appends a key whose id is a byte string.
+pub(crate) fn put_key_of_bytes(buffer: &mut Vec<u8>, kind: Kind, bytes: &[u8]) {
+    put_key_prefix(buffer, kind, bytes.len());
+    buffer.extend_from_slice(bytes);
+}
+
+fn put_key_prefix(buffer: &mut Vec<u8>, kind: Kind, more: usize) {
+    buffer.reserve(3 + more);
+    buffer.extend_from_slice(&SHARD.to_be_bytes());
+    buffer.push(kind as u8);
+}
+
+/// Splits a key into its kind and ids, and validates its length.
+pub(crate) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
+    let bad = || BadRecord::Key { key: key.iter().map(|b| format!("{b:02x}")).collect() };
+    let ([a, b, kind], ids) = key.split_first_chunk::<3>().ok_or_else(bad)?;
+    let kind = Kind::ALL.into_iter().find(|existing| *existing as u8 == *kind).ok_or_else(bad)?;
+    let expected = match kind {
+        Kind::Meta | Kind::Access | Kind::Messages => 0,
+        Kind::Namespace | Kind::Token | Kind::Session => 8,
+        Kind::Server => ids.len(),
+        Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Producer | Kind::Retired => 8,
+        Kind::Topic | Kind::Settings | Kind::Consumer | Kind::Run | Kind::Contents => 8,
+        Kind::Annotation | Kind::Schedule | Kind::IdempotencyKey | Kind::Request => 16,
+        Kind::Chain | Kind::Ready => 24,
+        Kind::Disk | Kind::Subscriber | Kind::Span | Kind::Retained => 16,
+        Kind::Timer => 32,
+        Kind::Subscription | Kind::Cursor | Kind::Role | Kind::User | Kind::LastValue => ids.len().max(9),
+    };
+    if ShardId::from_be_bytes([*a, *b]) == SHARD && ids.len() == expected { Ok((kind, ids)) } else { Err(bad()) }
+}
+
+/// The `index`-th id of a key that [`split_key`] has validated.
+pub(crate) fn id_at(ids: &[u8], index: usize) -> u64 {
+    ids.get(index * 8..).and_then(<[u8]>::first_chunk::<8>).map_or(0, |bytes| u64::from_be_bytes(*bytes))
+}
+
+/// The highest key in the catalog. Later records belong to the message state.
+pub fn last_catalog_key() -> Vec<u8> {
+    key(Kind::Messages, &[])
+}
+
+/// The numeric ids in a key.
+pub(crate) fn ids_of<const N: usize>(key: &[u8]) -> Result<[u64; N], BadRecord> {
+    let (_, ids) = split_key(key)?;
+    Ok(std::array::from_fn(|index| id_at(ids, index)))
+}
+
+/// The key of the record whose value is the concatenated contents of the run that starts with the message `run`.
+pub fn content_key(run: MessageId) -> Vec<u8> {
+    key(Kind::Contents, &[run.0])
+}
+
+/// Hashes a record for the checksum of its table.
+pub(crate) fn hash(key: &[u8], value: &[u8]) -> u64 {
+    xxh3_64(value).wrapping_mul(xxh3_64(key) | 1)
+}
+
+/// Encodes a record's value.
+pub(crate) fn encode<T: Serialize>(record: &T) -> Vec<u8> {
+    // Most values fit without growing the vector.
+    let mut value = Vec::with_capacity(64);
+    put(&mut value, record);
+    value
+}
+
+/// Appends a record's value.
+pub(crate) fn put<T: Serialize>(buffer: &mut Vec<u8>, record: &T) {
+    buffer.push(RECORDS_VERSION);
+    // Encoding cannot fail: all records have known lengths and the vector grows as needed.
+    *buffer = postcard::to_extend(record, std::mem::take(buffer)).expect("a record encodes");
+}
+
+/// Decodes a record and returns it with the trailing bytes.
+fn decode<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<(T, &'a [u8]), BadRecord> {
+    match value.split_first() {
+        Some((&RECORDS_VERSION, rest)) => Ok(postcard::take_from_bytes(rest)?),
+        Some((&found, _)) => Err(BadRecord::Version { found, known: RECORDS_VERSION }),
+        None => Err(BadRecord::Value(postcard::Error::DeserializeUnexpectedEnd)),
+    }
+}
+
+/// Decodes a record that must have no trailing bytes.
+pub(crate) fn decode_all<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<T, BadRecord> {
+    match decode(value)? {
+        (record, []) => Ok(record),
+        (_, rest) => Err(BadRecord::TrailingBytes(rest.len())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use restante_proto::Id;
+
+    #[test]
+    fn keys_sort_by_kind_then_id() {
+        let keys = [
+            key(Kind::Meta, &[]),
+            key(Kind::Producer, &[255]),
+            key(Kind::Producer, &[256]),
+            key(Kind::Span, &[1, 2]),
+            key(Kind::Span, &[1, 300]),
+            key(Kind::Span, &[2, 0]),
+            content_key(Id(1)),
+        ];
+        assert!(keys.is_sorted());
+        for key in keys {
+            assert!(split_key(&key).is_ok());
+            assert!(matches!(split_key(&[key, vec![0]].concat()), Err(BadRecord::Key { .. })));
+        }
+        assert!(split_key(&[0, 1, Kind::Meta as u8]).is_err(), "another shard");
+        assert!(split_key(&[0, 0, 99]).is_err());
+        assert!(split_key(&[]).is_err());
+    }
+}

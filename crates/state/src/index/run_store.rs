@@ -1,0 +1,244 @@
+//! Stores runs and their contents.
+//!
+//! Most runs are removed before the next checkpoint, so a new run is kept with the log entry that carried it, where it
+//! is cheap to add and to find. A flush moves it to the table of runs.
+//!
+//! Contents are not copied: they stay in their entry until a checkpoint has stored them or all of the entry's runs are
+//! removed. Memory is therefore accounted per entry.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+
+use bytes::Bytes;
+use restante_proto::MessageId;
+use restante_proto::records::Change;
+
+use super::records::content_key;
+use super::runs::Run;
+use super::store::inconsistent;
+use super::table::{CHANGED_ROW_BYTES, Summary, Table, hash_row};
+
+#[derive(Debug)]
+struct HeldRun {
+    id: MessageId,
+    /// The position of the contents in the entry. Empty once the run is removed.
+    contents: Range<u32>,
+    /// `None` once the run is removed or has moved to the table.
+    run: Option<Run>,
+}
+
+#[derive(Debug)]
+struct HeldEntry {
+    bytes: Bytes,
+    /// In id order.
+    runs: Vec<HeldRun>,
+    /// For each ordinal up to the last run's, the position in `runs` of the first run that has no lower ordinal.
+    positions: Vec<u16>,
+    /// Number of runs that are not removed.
+    live: usize,
+}
+
+impl HeldEntry {
+    fn memory(&self) -> u64 {
+        (self.bytes.len() + size_of_val(&self.positions[..])) as u64 + self.runs.len() as u64 * CHANGED_ROW_BYTES
+    }
+
+    fn find(&self, id: MessageId) -> Option<&HeldRun> {
+        let position = *self.positions.get(usize::from(id.ordinal()))?;
+        self.runs.get(usize::from(position)).filter(|held| held.id == id && !held.contents.is_empty())
+    }
+
+    fn find_mut(&mut self, id: MessageId) -> Option<&mut HeldRun> {
+        let position = *self.positions.get(usize::from(id.ordinal()))?;
+        self.runs.get_mut(usize::from(position)).filter(|held| held.id == id && !held.contents.is_empty())
+    }
+}
+
+/// All runs.
+#[derive(Debug, Default)]
+pub(crate) struct RunStore {
+    table: Table<1, Run>,
+    /// The entries with contents that are not durable in the checkpoint, by log index.
+    entries: BTreeMap<u64, HeldEntry>,
+    held_bytes: u64,
+    /// Number of runs that are in `entries` and not in the table.
+    new_runs: u64,
+    /// Removed runs whose contents may be in the checkpoint.
+    removed: Vec<MessageId>,
+    /// How many of `removed` the last flush has.
+    removals_taken: usize,
+    /// The last log index that a flush has taken.
+    taken_up_to: u64,
+}
+
+impl RunStore {
+    /// Opens the runs of a checkpoint at log index `applied`.
+    pub fn open(table: Table<1, Run>, applied: u64) -> Self {
+        Self { table, taken_up_to: applied, ..Self::default() }
+    }
+
+    pub fn len(&self) -> u64 {
+        self.table.len() + self.new_runs
+    }
+
+    /// Approximate memory that a flush would free, in bytes.
+    pub fn unflushed_bytes(&self) -> u64 {
+        self.held_bytes + self.table.changed_bytes() + (self.removed.len() * size_of::<Change>()) as u64
+    }
+
+    /// Adds a run. Unless its `contents` are empty, they must be part of `entry`, and `id` must exceed earlier ones.
+    pub fn insert(&mut self, id: MessageId, run: Run, entry: &Bytes, contents: &[u8]) {
+        if contents.is_empty() {
+            return self.table.insert([id.0], run);
+        }
+        let held = self.entries.entry(id.index()).or_insert_with(|| {
+            self.held_bytes += entry.len() as u64;
+            HeldEntry { bytes: entry.clone(), runs: Vec::new(), positions: Vec::new(), live: 0 }
+        });
+        let start = (contents.as_ptr() as usize - entry.as_ptr() as usize) as u32;
+        self.held_bytes -= held.memory();
+        held.positions.resize(usize::from(id.ordinal()) + 1, held.runs.len() as u16);
+        held.runs.push(HeldRun { id, contents: start..start + contents.len() as u32, run: Some(run) });
+        self.held_bytes += held.memory();
+        held.live += 1;
+        self.new_runs += 1;
+    }
+
+    /// The run that a span or timer refers to.
+    pub fn get(&self, id: MessageId) -> io::Result<Cow<'_, Run>> {
+        match self.entries.get(&id.index()).and_then(|entry| entry.find(id)?.run.as_ref()) {
+            Some(run) => Ok(Cow::Borrowed(run)),
+            None => self.table.get([id.0])?.ok_or_else(missing_run),
+        }
+    }
+
+    /// The mutable form of [`Self::get`].
+    pub fn get_mut(&mut self, id: MessageId) -> io::Result<&mut Run> {
+        match self.entries.get_mut(&id.index()).and_then(|entry| entry.find_mut(id)?.run.as_mut()) {
+            Some(run) => Ok(run),
+            None => self.table.get_mut([id.0])?.ok_or_else(missing_run),
+        }
+    }
+
+    /// The bytes in `range` of a run's contents, unless they are only in the checkpoint.
+    pub fn contents(&self, id: MessageId, range: Range<usize>) -> Option<Bytes> {
+        let entry = self.entries.get(&id.index())?;
+        let start = entry.find(id)?.contents.start as usize;
+        Some(entry.bytes.slice(start + range.start..start + range.end))
+    }
+
+    pub fn remove(&mut self, id: MessageId) -> io::Result<()> {
+        if self.release_held(id).is_some() {
+            self.new_runs -= 1;
+        } else if self.table.remove([id.0])?.is_some_and(|run| run.sizes.total() > 0) {
+            self.removed.push(id);
+        }
+        Ok(())
+    }
+
+    /// Removes a run from its entry, and the entry with its last run. Returns the run unless it is in the table.
+    fn release_held(&mut self, id: MessageId) -> Option<Run> {
+        let entry = self.entries.get_mut(&id.index())?;
+        let held = entry.find_mut(id)?;
+        held.contents = 0..0;
+        let run = held.run.take();
+        entry.live -= 1;
+        if entry.live == 0 {
+            self.held_bytes -= entry.memory();
+            self.entries.remove(&id.index());
+        }
+        run
+    }
+
+    /// The summary that a flush would return now.
+    pub fn summary(&self) -> Summary {
+        let mut summary = self.table.summary();
+        let held = self.entries.values().flat_map(|entry| &entry.runs);
+        for (id, run) in held.filter_map(|held| Some((held.id, held.run.as_ref()?))) {
+            summary.rows += 1;
+            summary.checksum = summary.checksum.wrapping_add(hash_row(&[id.0], run));
+        }
+        summary
+    }
+
+    /// Appends the changes since the last durable flush, and returns the summary of the runs. `applied` is the last
+    /// applied log index.
+    pub fn take_changes(&mut self, applied: u64, out: &mut Vec<Change>) -> Summary {
+        out.extend(self.removed.iter().map(|id| Change::Remove { key: content_key(*id) }));
+        for entry in self.entries.values_mut() {
+            for held in entry.runs.iter_mut().filter(|held| !held.contents.is_empty()) {
+                let content = entry.bytes.slice(held.contents.start as usize..held.contents.end as usize);
+                out.push(Change::Put { key: content_key(held.id), head: Vec::new(), content });
+                if let Some(run) = held.run.take() {
+                    self.table.insert([held.id.0], run);
+                }
+            }
+        }
+        (self.new_runs, self.removals_taken, self.taken_up_to) = (0, self.removed.len(), applied);
+        self.table.take_changes(out)
+    }
+
+    /// Drops what was last taken from memory.
+    pub fn changes_durable(&mut self) {
+        self.table.changes_durable();
+        self.removed = self.removed.split_off(std::mem::take(&mut self.removals_taken));
+        self.entries = self.entries.split_off(&(self.taken_up_to + 1));
+        self.held_bytes = self.entries.values().map(HeldEntry::memory).sum();
+    }
+}
+
+fn missing_run() -> io::Error {
+    inconsistent("a run is missing")
+}
+
+#[cfg(test)]
+mod tests {
+    use restante_proto::{Id, Name, Sequence, Timestamp};
+
+    use super::*;
+    use crate::index::runs::Sizes;
+
+    fn insert(runs: &mut RunStore, id: MessageId, entry: &Bytes, range: Range<usize>) {
+        let run = Run {
+            producer: Id(1),
+            sequence: Sequence(1),
+            timestamp: Timestamp(0),
+            visible_at: Default::default(),
+            from: Name::new("a").unwrap(),
+            digest: 0,
+            sizes: Sizes::new(&[range.len() as u32]),
+            pending: 1,
+            retained: 0,
+            extra: None,
+        };
+        runs.insert(id, run, entry, &entry[range]);
+    }
+
+    #[test]
+    fn entry_is_held_until_its_last_run_is_removed() {
+        let (mut runs, entry) = (RunStore::default(), Bytes::from_static(b"0123456789"));
+        insert(&mut runs, Id::at(1, 0), &entry, 2..5);
+        insert(&mut runs, Id::at(1, 3), &entry, 6..10);
+        runs.remove(Id::at(1, 0)).unwrap();
+        assert_eq!(runs.contents(Id::at(1, 3), 1..3).as_deref(), Some(&b"78"[..]));
+        assert!(runs.get(Id::at(1, 0)).is_err() && runs.get(Id::at(1, 2)).is_err());
+        runs.remove(Id::at(1, 3)).unwrap();
+        let mut changes = Vec::new();
+        runs.take_changes(1, &mut changes);
+        assert_eq!((runs.unflushed_bytes(), changes.len()), (0, 0), "nothing is written for runs that came and went");
+    }
+
+    #[test]
+    fn run_removed_during_a_flush_is_removed_by_the_next() {
+        let (mut runs, entry) = (RunStore::default(), Bytes::from_static(b"x"));
+        insert(&mut runs, Id::at(1, 0), &entry, 0..1);
+        runs.take_changes(1, &mut Vec::new());
+        runs.remove(Id::at(1, 0)).unwrap();
+        runs.changes_durable();
+        let mut changes = Vec::new();
+        runs.take_changes(2, &mut changes);
+        assert!(matches!(changes[..], [Change::Remove { .. }, Change::Remove { .. }]), "the contents and the run");
+    }
+}

@@ -1,0 +1,76 @@
+//! The rows that describe delayed messages.
+
+use restante_proto::NamespaceId;
+use restante_proto::queue::History;
+use restante_proto::sharing::LastValue;
+use serde::{Deserialize, Serialize};
+
+use super::annotations::KeyHash;
+use super::deadline::Deadline;
+use super::log::{LogId, Span};
+use super::records::Kind;
+use super::table::Row;
+use crate::entry::actor::secure_hash;
+
+/// One delayed copy of a message.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Delayed {
+    pub to: DelayedTo,
+    pub span: Span,
+    pub key: Option<KeyHash>,
+    /// Set if an inbox's consumer has nacked the message.
+    pub history: Option<Box<History>>,
+}
+
+/// The destination of a delayed message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum DelayedTo {
+    /// An inbox or a queue, in which capacity is reserved.
+    Log(LogId),
+    /// The subscribers of the message's topic at the due time, or all clients if it has no topic.
+    Subscribers { namespace: NamespaceId, sender: LogId, schedule: u64 },
+    /// Like `Subscribers`, for a publish that also changes the last value of its topic.
+    LastValue { namespace: NamespaceId, sender: LogId, schedule: u64, change: LastValue },
+}
+
+impl DelayedTo {
+    /// The destination of a publish, or of a broadcast if there is no topic.
+    pub fn publish(namespace: NamespaceId, sender: LogId, topic: Option<&str>, last_value: Option<LastValue>) -> Self {
+        let schedule = topic_schedule(namespace, topic);
+        match last_value {
+            None => Self::Subscribers { namespace, sender, schedule },
+            Some(change) => Self::LastValue { namespace, sender, schedule, change },
+        }
+    }
+
+    /// The namespace of a publish or broadcast.
+    pub fn namespace(self) -> Option<NamespaceId> {
+        match self {
+            Self::Log(_) => None,
+            Self::Subscribers { namespace, .. } | Self::LastValue { namespace, .. } => Some(namespace),
+        }
+    }
+
+    /// The number under which the schedule lists the message.
+    pub(super) fn schedule(self) -> u64 {
+        match self {
+            Self::Log(LogId(schedule)) | Self::Subscribers { schedule, .. } | Self::LastValue { schedule, .. } => {
+                schedule
+            }
+        }
+    }
+}
+
+/// The number under which the schedule lists a topic's messages, or broadcasts for `None`. No log has such an id. A topic
+/// need not exist to have delayed messages, so this is a hash of its name.
+pub(crate) fn topic_schedule(namespace: NamespaceId, topic: Option<&str>) -> u64 {
+    secure_hash(&[&namespace.0.to_le_bytes(), topic.unwrap_or_default().as_bytes()]) as u64 | 1 << 63
+}
+
+/// When a delayed copy is due. Its row key is the [`DelayedTo::schedule`] and the message's id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Due(pub Deadline);
+
+impl Row for Due {
+    const KIND: Kind = Kind::Schedule;
+}

@@ -1,0 +1,255 @@
+//! The message state: everything whose size grows with the backlog.
+//!
+//! It is kept in tables, so its memory use depends only on what changed since the last checkpoint.
+
+use std::io;
+
+use bytes::Bytes;
+use restante_proto::MessageId;
+use restante_proto::query::Counters;
+use restante_proto::records::Change;
+use serde::{Deserialize, Serialize};
+
+use super::annotations::{Annotation, ChainEnd};
+use super::log::{Located, Log, Span, Spans};
+use super::ready::ReadyRange;
+use super::records::Kind;
+use super::remembered::{KeyedSend, RequestResult};
+use super::run_store::RunStore;
+use super::runs::{DueReceipt, Run, TopicExtras};
+use super::schedule::Due;
+use super::store::SharedStore;
+use super::table::{CHANGED_ROW_BYTES, Row, Summary, Table};
+use super::timers::{TimerCounts, Timers};
+
+/// An acked message that an inbox retains. Its key is the inbox's log and the message's offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RetainedMessage {
+    pub span: Span,
+    /// When the message is evicted; `None` if there is no time limit.
+    pub until: Option<restante_proto::Time>,
+}
+
+impl Row for RetainedMessage {
+    const KIND: Kind = Kind::Retained;
+}
+
+/// Totals that would otherwise need a scan of the tables.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Counts {
+    /// Pending messages, counted once per inbox or queue.
+    pub backlog: u64,
+    pub backlog_bytes: u64,
+    /// Distinct pending, retained and delayed messages.
+    pub messages: u64,
+    /// Size of the contents of all runs.
+    pub content_bytes: u64,
+    /// Messages with an outstanding delivery receipt.
+    pub tracked: u64,
+    /// The sums over all inboxes and queues, including deleted ones.
+    pub counters: Counters,
+}
+
+/// The checkpoint record that describes the tables.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct IndexRecord {
+    pub counts: Counts,
+    pub timer_counts: TimerCounts,
+    pub runs: Summary,
+    pub spans: Summary,
+    pub retained: Summary,
+    pub timers: Summary,
+    pub annotations: Summary,
+    pub chains: Summary,
+    pub ready: Summary,
+    pub schedule: Summary,
+    pub idempotency_keys: Summary,
+    pub requests: Summary,
+}
+
+impl IndexRecord {
+    pub fn summaries(&self) -> [Summary; 10] {
+        [
+            self.runs,
+            self.spans,
+            self.retained,
+            self.timers,
+            self.annotations,
+            self.chains,
+            self.ready,
+            self.schedule,
+            self.idempotency_keys,
+            self.requests,
+        ]
+    }
+}
+
+/// The tables of the message state.
+#[derive(Debug, Default)]
+pub(crate) struct Index {
+    pub runs: RunStore,
+    pub extras: TopicExtras,
+    pub spans: Spans,
+    pub retained: Table<2, RetainedMessage>,
+    pub timers: Timers,
+    pub annotations: Table<2, Annotation>,
+    pub chains: Table<3, ChainEnd>,
+    pub ready: Table<3, ReadyRange>,
+    pub schedule: Table<2, Due>,
+    pub idempotency_keys: Table<2, KeyedSend>,
+    pub requests: Table<2, RequestResult>,
+    pub counts: Counts,
+    /// Number of spans in the tails of logs.
+    pub tail_spans: u64,
+    /// Receipts that the current command has yet to issue.
+    pub due_receipts: Vec<DueReceipt>,
+}
+
+impl Index {
+    /// Opens the tables of a checkpoint at log index `applied`.
+    pub fn open(store: &SharedStore, record: &IndexRecord, applied: u64) -> io::Result<Self> {
+        let mut messages = Self::described(store, record, applied);
+        messages.timers.load_first()?;
+        Ok(messages)
+    }
+
+    /// Creates tables with the totals and checksums in `record`, without reading from `store`.
+    pub fn described(store: &SharedStore, record: &IndexRecord, applied: u64) -> Self {
+        Self {
+            runs: RunStore::open(Table::open(store.clone(), record.runs), applied),
+            extras: TopicExtras::default(),
+            spans: Table::open(store.clone(), record.spans),
+            retained: Table::open(store.clone(), record.retained),
+            timers: Timers::new(Table::open(store.clone(), record.timers), record.timer_counts),
+            annotations: Table::open(store.clone(), record.annotations),
+            chains: Table::open(store.clone(), record.chains),
+            ready: Table::open(store.clone(), record.ready),
+            schedule: Table::open(store.clone(), record.schedule),
+            idempotency_keys: Table::open(store.clone(), record.idempotency_keys),
+            requests: Table::open(store.clone(), record.requests),
+            counts: record.counts,
+            tail_spans: 0,
+            due_receipts: Vec::new(),
+        }
+    }
+
+    /// Stores a run. Its `contents` must be part of `entry`, unless they are empty.
+    pub fn insert(&mut self, id: MessageId, run: Run, entry: &Bytes, contents: &[u8]) {
+        self.counts.messages += run.live_messages();
+        self.counts.content_bytes += contents.len() as u64;
+        self.counts.tracked += u64::from(run.wants_receipt());
+        self.runs.insert(id, run, entry, contents);
+    }
+
+    /// Calls `change` to change the references to a run, and removes the run if none is left.
+    pub fn update<T>(&mut self, id: MessageId, change: impl FnOnce(&mut Run) -> io::Result<T>) -> io::Result<T> {
+        let run = self.runs.get_mut(id)?;
+        let before = run.live_messages();
+        let changed = change(run)?;
+        self.counts.messages = (self.counts.messages + run.live_messages()).saturating_sub(before);
+        if run.live_messages() == 0 {
+            let bytes = run.sizes.total();
+            self.runs.remove(id)?;
+            self.counts.content_bytes = self.counts.content_bytes.saturating_sub(bytes);
+        }
+        Ok(changed)
+    }
+
+    /// Calls [`Log::remove_first`] and keeps count of the spans in tails.
+    pub fn remove_first(&mut self, log: &mut Log, from: u64, to: u64) -> io::Result<Option<Located>> {
+        let before = log.tail_len();
+        let removed = log.remove_first(&mut self.spans, from, to);
+        self.tail_spans -= before - log.tail_len();
+        removed
+    }
+
+    /// Calls [`Log::store_tail`] and keeps count of the spans in tails.
+    pub fn store_tail(&mut self, log: &mut Log) {
+        self.tail_spans -= log.tail_len();
+        log.store_tail(&mut self.spans);
+    }
+
+    /// Number of rows in all tables.
+    pub fn rows(&self) -> u64 {
+        [
+            self.runs.len(),
+            self.spans.len(),
+            self.tail_spans,
+            self.retained.len(),
+            self.timers.table.len(),
+            self.annotations.len(),
+            self.chains.len(),
+            self.ready.len(),
+            self.schedule.len(),
+            self.idempotency_keys.len(),
+            self.requests.len(),
+        ]
+        .into_iter()
+        .sum()
+    }
+
+    /// Approximate memory that a flush would free, in bytes.
+    pub fn unflushed_bytes(&self) -> u64 {
+        self.runs.unflushed_bytes()
+            + self.spans.changed_bytes()
+            + self.tail_spans * CHANGED_ROW_BYTES
+            + self.retained.changed_bytes()
+            + self.timers.table.changed_bytes()
+            + self.annotations.changed_bytes()
+            + self.chains.changed_bytes()
+            + self.ready.changed_bytes()
+            + self.schedule.changed_bytes()
+            + self.idempotency_keys.changed_bytes()
+            + self.requests.changed_bytes()
+    }
+
+    /// The record that a flush would write now, except for the tails of logs.
+    pub fn record(&self) -> IndexRecord {
+        IndexRecord {
+            counts: self.counts,
+            timer_counts: self.timers.counts(),
+            runs: self.runs.summary(),
+            spans: self.spans.summary(),
+            retained: self.retained.summary(),
+            timers: self.timers.table.summary(),
+            annotations: self.annotations.summary(),
+            chains: self.chains.summary(),
+            ready: self.ready.summary(),
+            schedule: self.schedule.summary(),
+            idempotency_keys: self.idempotency_keys.summary(),
+            requests: self.requests.summary(),
+        }
+    }
+
+    /// Appends the changes since the last durable flush, and returns the record to write with them.
+    pub fn take_changes(&mut self, applied: u64, out: &mut Vec<Change>) -> IndexRecord {
+        IndexRecord {
+            counts: self.counts,
+            timer_counts: self.timers.counts(),
+            runs: self.runs.take_changes(applied, out),
+            spans: self.spans.take_changes(out),
+            retained: self.retained.take_changes(out),
+            timers: self.timers.table.take_changes(out),
+            annotations: self.annotations.take_changes(out),
+            chains: self.chains.take_changes(out),
+            ready: self.ready.take_changes(out),
+            schedule: self.schedule.take_changes(out),
+            idempotency_keys: self.idempotency_keys.take_changes(out),
+            requests: self.requests.take_changes(out),
+        }
+    }
+
+    /// Drops what was last taken from memory.
+    pub fn changes_durable(&mut self) {
+        self.runs.changes_durable();
+        self.spans.changes_durable();
+        self.retained.changes_durable();
+        self.timers.table.changes_durable();
+        self.annotations.changes_durable();
+        self.chains.changes_durable();
+        self.ready.changes_durable();
+        self.schedule.changes_durable();
+        self.idempotency_keys.changes_durable();
+        self.requests.changes_durable();
+    }
+}

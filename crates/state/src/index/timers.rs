@@ -1,0 +1,230 @@
+//! The timer index: all work that waits for a deadline or for a later entry.
+//!
+//! Timers are rows of a table, ordered by kind and deadline. Only the first key of each kind and clock is kept in
+//! memory, so an entry reads nothing unless a timer is due.
+
+use std::borrow::Cow;
+use std::io;
+
+use restante_proto::{MessageId, Stamp, Time};
+use serde::{Deserialize, Serialize};
+
+use super::deadline::Deadline;
+use super::log::LogId;
+use super::records::Kind;
+use super::schedule::{Delayed, Due};
+use super::store::inconsistent;
+use super::table::{Row, Table};
+
+/// The kinds of timer. Each has its own order and its own limit of work per entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TimerKind {
+    Delay,
+    Expiry,
+    Retention,
+    /// Work that an earlier entry has left. It is always due.
+    Trim,
+    Retry,
+    Age,
+    /// Filed under the time at which the key was stored, so that a change of the window applies to all keys.
+    IdempotencyKey,
+    Request,
+}
+
+const KINDS: [TimerKind; 8] = {
+    use TimerKind::{Age, Delay, Expiry, IdempotencyKey, Request, Retention, Retry, Trim};
+    [Delay, Expiry, Retention, Trim, Retry, Age, IdempotencyKey, Request]
+};
+
+/// Identifies a timer. Timers of one kind with equal deadlines fire in the order of their ids.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct TimerKey {
+    pub kind: TimerKind,
+    pub deadline: Deadline,
+    /// What the timer refers to, such as a log and an offset.
+    pub ids: [u64; 2],
+}
+
+impl TimerKey {
+    pub fn retry(at: Time, log: LogId, offset: u64) -> Self {
+        Self { kind: TimerKind::Retry, deadline: Deadline::elapsed(at), ids: [log.0, offset] }
+    }
+
+    pub fn age(at: Time, log: LogId) -> Self {
+        Self { kind: TimerKind::Age, deadline: Deadline::elapsed(at), ids: [log.0, 0] }
+    }
+
+    /// The key of a [`Timer::Trim`] that ends at the offset `to`.
+    pub fn trim(log: LogId, to: u64) -> Self {
+        Self { kind: TimerKind::Trim, deadline: Deadline::elapsed(Time(0)), ids: [log.0, to] }
+    }
+
+    /// The key of a [`Timer::Review`]. No offset is that high.
+    pub fn review(log: LogId) -> Self {
+        Self::trim(log, u64::MAX)
+    }
+
+    /// The key of a [`Timer::Cancel`].
+    pub fn cancel(schedule: u64) -> Self {
+        Self::trim(LogId(schedule), u64::MAX - 1)
+    }
+
+    fn row(self) -> [u64; 4] {
+        [self.kind as u64, self.deadline.0, self.ids[0], self.ids[1]]
+    }
+}
+
+/// What a timer does.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Timer {
+    /// Delivers a delayed message.
+    Delay(Delayed),
+    /// Withdraws a message from these logs and offsets, where it is still pending.
+    Expiry { slots: Vec<(LogId, u64)> },
+    /// Evicts a retained message.
+    Retention,
+    /// Continues to remove a log's messages, from this offset up to the one in the key.
+    Trim { from: u64 },
+    /// Continues to purge a log, or to enforce its limits.
+    Review,
+    /// Continues to cancel the delayed messages of a deleted destination, with ids in `from..=to`.
+    Cancel { from: u64, to: u64 },
+    /// Ends the backoff of a message in a queue.
+    Retry { priority: u8 },
+    /// Checks the age of a log's oldest message.
+    Age,
+    /// Forgets an idempotency key.
+    IdempotencyKey { sender: LogId },
+    /// Forgets the result of an operation.
+    Request,
+}
+
+impl Timer {
+    pub fn kind(&self) -> TimerKind {
+        match self {
+            Self::Delay(_) => TimerKind::Delay,
+            Self::Expiry { .. } => TimerKind::Expiry,
+            Self::Retention => TimerKind::Retention,
+            Self::Trim { .. } | Self::Review | Self::Cancel { .. } => TimerKind::Trim,
+            Self::Retry { .. } => TimerKind::Retry,
+            Self::Age => TimerKind::Age,
+            Self::IdempotencyKey { .. } => TimerKind::IdempotencyKey,
+            Self::Request => TimerKind::Request,
+        }
+    }
+}
+
+impl Row for Timer {
+    const KIND: Kind = Kind::Timer;
+}
+
+/// Number of timers of each kind.
+pub(crate) type TimerCounts = [u64; KINDS.len()];
+
+#[derive(Debug, Default)]
+pub(crate) struct Timers {
+    pub table: Table<4, Timer>,
+    /// The first timer of each kind, in elapsed time and in UTC.
+    first: [[Option<TimerKey>; 2]; KINDS.len()],
+    counts: TimerCounts,
+}
+
+impl Timers {
+    /// Wraps a stored table. Call [`Self::load_first`] before using it.
+    pub fn new(table: Table<4, Timer>, counts: TimerCounts) -> Self {
+        Self { table, counts, ..Self::default() }
+    }
+
+    /// Reads the first timer of each kind and clock.
+    pub fn load_first(&mut self) -> io::Result<()> {
+        for kind in KINDS {
+            for deadline in Deadline::EARLIEST {
+                self.find_first(TimerKey { kind, deadline, ids: [0; 2] })?;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn counts(&self) -> TimerCounts {
+        self.counts
+    }
+
+    pub fn count(&self, kind: TimerKind) -> u64 {
+        self.counts[kind as usize]
+    }
+
+    pub fn get(&self, key: TimerKey) -> io::Result<Option<Cow<'_, Timer>>> {
+        self.table.get(key.row())
+    }
+
+    pub fn get_mut(&mut self, key: TimerKey) -> io::Result<Option<&mut Timer>> {
+        self.table.get_mut(key.row())
+    }
+
+    /// Adds a timer. Its key must be unused.
+    pub fn insert(&mut self, key: TimerKey, timer: Timer) {
+        self.table.insert(key.row(), timer);
+        self.counts[key.kind as usize] = self.count(key.kind).saturating_add(1);
+        let first = self.first_like(key);
+        if first.is_none_or(|first| key.row() < first.row()) {
+            *first = Some(key);
+        }
+    }
+
+    pub fn remove(&mut self, key: TimerKey) -> io::Result<Option<Timer>> {
+        if self.first_like(key).is_none_or(|first| key.row() < first.row()) {
+            return Ok(None);
+        }
+        let Some(timer) = self.table.remove(key.row())? else { return Ok(None) };
+        self.counts[key.kind as usize] = self.count(key.kind).saturating_sub(1);
+        if *self.first_like(key) == Some(key) {
+            self.find_first(key)?;
+        }
+        Ok(Some(timer))
+    }
+
+    /// Removes the first timer of a kind, if its deadline has passed.
+    pub fn pop_due(&mut self, kind: TimerKind, now: Stamp) -> io::Result<Option<(TimerKey, Timer)>> {
+        let first = self.first[kind as usize].into_iter().flatten();
+        let first = first.min_by_key(|key| (key.deadline.remaining_ms(now), key.ids));
+        let Some(key) = first.filter(|key| key.deadline.remaining_ms(now) <= 0) else { return Ok(None) };
+        Ok(Some((key, self.remove(key)?.ok_or_else(|| inconsistent("a timer is missing"))?)))
+    }
+
+    /// The earliest deadline in elapsed time. `now` converts the deadlines that are in UTC.
+    pub fn next_due(&self, now: Stamp, idempotency_window_ms: u64) -> Option<Time> {
+        let deadline = |key: &TimerKey| match key.kind {
+            TimerKind::IdempotencyKey => key.deadline.plus_ms(idempotency_window_ms),
+            _ => key.deadline,
+        };
+        self.first.iter().flatten().flatten().map(|key| deadline(key).to_elapsed(now)).min()
+    }
+
+    /// The first timer with the kind and clock of `key`.
+    fn first_like(&mut self, key: TimerKey) -> &mut Option<TimerKey> {
+        &mut self.first[key.kind as usize][usize::from(key.deadline.is_utc())]
+    }
+
+    /// Looks up the first timer with the kind and clock of `from`, given that none precedes `from`.
+    fn find_first(&mut self, from: TimerKey) -> io::Result<()> {
+        let to = TimerKey { deadline: from.deadline.plus_ms(u64::MAX), ids: [u64::MAX; 2], ..from };
+        let found = self.table.first(from.row(), to.row())?;
+        let found =
+            found.map(|([_, deadline, a, b], _)| TimerKey { deadline: Deadline(deadline), ids: [a, b], ..from });
+        *self.first_like(from) = found;
+        Ok(())
+    }
+}
+
+pub(crate) fn delay_key([schedule, message]: [u64; 2], Due(deadline): Due) -> TimerKey {
+    TimerKey { kind: TimerKind::Delay, deadline, ids: [message, schedule] }
+}
+
+/// The key of a message's expiry timer.
+pub(crate) fn expiry_key(deadline: Deadline, message: MessageId) -> TimerKey {
+    TimerKey { kind: TimerKind::Expiry, deadline, ids: [message.0, 0] }
+}
+
+pub(crate) fn retention_key(until: Time, log: LogId, offset: u64) -> TimerKey {
+    TimerKey { kind: TimerKind::Retention, deadline: Deadline::elapsed(until), ids: [log.0, offset] }
+}

@@ -1,0 +1,82 @@
+//! Annotations: what a log records about one of its messages, and the chains of messages with the same key.
+//!
+//! Only a message that has a key or a history is annotated, so other messages cost nothing here.
+//!
+//! The messages of one key form a doubly linked list in offset order. In a queue, only the first of them can be leased.
+//! Every change is a constant number of lookups, so a blocked key costs other keys nothing, however long its chain is.
+
+use std::io;
+
+use restante_proto::queue::History;
+
+use super::work::Logs;
+use crate::index::annotations::{Annotated, Annotation, ChainEnd, KeyHash, KeyLink, chain_key};
+use crate::index::log::Located;
+use crate::index::store::inconsistent;
+
+impl Logs<'_> {
+    /// Returns a message's annotation, which is added if it has none.
+    pub(super) fn annotate(&mut self, key: u32, offset: u64) -> io::Result<&mut Annotation> {
+        let log = self.catalog.destinations.get(key).log_id();
+        if self.catalog.destinations.get(key).annotation(self.index, offset)?.is_none() {
+            self.insert_annotation(key, offset, Annotation::default());
+        }
+        self.index.annotations.get_mut([log.0, offset])?.ok_or_else(|| inconsistent("an annotation is missing"))
+    }
+
+    /// Returns a message's history, which is added if it has none.
+    pub(super) fn history_mut(&mut self, key: u32, offset: u64) -> io::Result<&mut History> {
+        let annotated = &mut self.catalog.destination_mut(key).details_mut().annotated;
+        annotated.last_history = annotated.last_history.max(offset);
+        Ok(self.annotate(key, offset)?.history.get_or_insert_default())
+    }
+
+    fn insert_annotation(&mut self, key: u32, offset: u64, annotation: Annotation) {
+        let destination = self.catalog.destination_mut(key);
+        let log = destination.log_id();
+        let annotated = &mut destination.details_mut().annotated;
+        (annotated.count, annotated.last) = (annotated.count.saturating_add(1), annotated.last.max(offset));
+        self.index.annotations.insert([log.0, offset], annotation);
+    }
+
+    /// Adds a message that was just appended to the chain of its key. Returns the offset of its predecessor, or 0.
+    pub(super) fn link(&mut self, key: u32, offset: u64, hash: KeyHash, priority: u8) -> io::Result<u64> {
+        let log = self.catalog.destinations.get(key).log_id();
+        let previous = match self.index.chains.get_mut(chain_key(log, hash))? {
+            Some(ChainEnd(last)) => std::mem::replace(last, offset),
+            None => {
+                self.index.chains.insert(chain_key(log, hash), ChainEnd(offset));
+                0
+            }
+        };
+        if previous != 0 {
+            self.index.link_mut(log, previous)?.next = offset;
+        }
+        let link = Some(KeyLink { hash, previous, next: 0, priority });
+        self.insert_annotation(key, offset, Annotation { link, ..Annotation::default() });
+        Ok(previous)
+    }
+
+    /// Removes the annotations of messages that have left their log. In a queue, that releases their keys.
+    pub(super) fn remove_annotations(&mut self, key: u32, removed: Located) -> io::Result<()> {
+        let destination = self.catalog.destinations.get(key);
+        let (log, last) = (destination.log_id(), removed.last().min(destination.details().annotated.last));
+        for offset in removed.first..=last {
+            let Some(annotation) = self.index.remove_annotation(log, offset)? else { continue };
+            let details = self.catalog.destination_mut(key).details_mut();
+            details.retrying = details.retrying.saturating_sub(annotation.retry_at.is_some().into());
+            details.annotated.count = details.annotated.count.saturating_sub(1);
+            if details.annotated.count == 0 {
+                details.annotated = Annotated::default();
+            }
+            if let (Some(queue), Some(KeyLink { previous, next, .. })) = (&mut details.queue, annotation.link) {
+                queue.blocked = queue.blocked.saturating_sub((previous != 0 || next != 0).into());
+                if previous == 0 && next != 0 {
+                    let priority = self.index.link_mut(log, next)?.priority;
+                    self.make_ready(key, priority, next..next + 1)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}

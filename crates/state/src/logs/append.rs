@@ -1,0 +1,110 @@
+//! Appends stored messages to the logs of their recipients.
+
+use std::io;
+
+use restante_proto::Offset;
+
+use super::work::Logs;
+use crate::catalog::destination::Role;
+use crate::entry::context::EffectSink;
+use crate::index::annotations::KeyHash;
+use crate::index::deadline::Deadline;
+use crate::index::log::{CopyKind, Located, Span};
+use crate::index::reason::ReleaseReason;
+
+/// The keys of the destinations that a send affects.
+#[derive(Default)]
+pub(crate) struct Route {
+    /// The inboxes and queues that get a copy, in the order of their ids.
+    pub recipients: Vec<u32>,
+    /// Those that get none because they are full, or their subscriptions are suspended.
+    pub skipped: Vec<u32>,
+    /// The log of the topic, if it is retained.
+    pub log: Option<u32>,
+}
+
+/// Messages that are about to enter a log. Their run must be stored already.
+#[derive(Clone, Copy)]
+pub(crate) struct Arrival<'a> {
+    pub span: Span,
+    /// Size of their contents.
+    pub bytes: u64,
+    pub priority: u8,
+    /// Empty, or the key of each message.
+    pub keys: &'a [Option<KeyHash>],
+}
+
+impl Logs<'_> {
+    /// Appends a stored run along its route. Returns its offset in the topic's log, or else in the last recipient.
+    pub(crate) fn distribute(
+        &mut self,
+        arrival: Arrival<'_>,
+        route: &Route,
+        expires_at: Option<Deadline>,
+        emit: EffectSink<'_>,
+    ) -> io::Result<Option<Offset>> {
+        let count = u64::from(arrival.span.count);
+        for key in &route.skipped {
+            self.count_received(*key, count);
+            self.count_ended(*key, ReleaseReason::Skipped, count);
+        }
+        let retained = Arrival { span: Span { copy: CopyKind::Retained, ..arrival.span }, ..arrival };
+        let copies = route.recipients.iter().map(|key| (*key, arrival)).chain(route.log.map(|key| (key, retained)));
+        let (mut last, mut slots) = (None, Vec::new());
+        for (key, arrival) in copies {
+            self.count_received(key, count);
+            let offset = self.append(key, arrival, emit)?;
+            slots.extend(expires_at.map(|_| (self.catalog.destinations.get(key).log_id(), offset.0)));
+            last = Some(offset);
+        }
+        if let Some(expires_at) = expires_at.filter(|_| !slots.is_empty()) {
+            self.index.expire_later(arrival.span.run, expires_at, slots)?;
+        }
+        Ok(last)
+    }
+
+    /// Gives messages that were just appended to a queue their first state. `keys` is empty or has one item for each.
+    fn enqueue(&mut self, key: u32, new: Located, priority: u8, keys: &[Option<KeyHash>]) -> io::Result<()> {
+        if keys.is_empty() {
+            return self.make_ready(key, priority, new.offsets());
+        }
+        for (offset, hash) in new.offsets().zip(keys) {
+            if hash.map_or(Ok(0), |hash| self.link(key, offset, hash, priority))? == 0 {
+                self.make_ready(key, priority, offset..offset + 1)?;
+            } else {
+                let queue = self.catalog.queue_mut(key)?;
+                queue.blocked = queue.blocked.saturating_add(1);
+            }
+        }
+        // A blocked message can also exceed the queue's limits.
+        self.review_later(key);
+        Ok(())
+    }
+
+    /// Appends messages to the log of an inbox, a queue or a topic, and returns the offset of the first.
+    pub(crate) fn append(&mut self, key: u32, arrival: Arrival<'_>, emit: EffectSink<'_>) -> io::Result<Offset> {
+        let new = self.append_to_log(key, arrival.span, arrival.bytes, emit);
+        let role = self.catalog.destinations.get(key).role;
+        match role {
+            Role::Queue => self.enqueue(key, new, arrival.priority, arrival.keys)?,
+            Role::Topic => self.retain_published(key, new, arrival.keys)?,
+            _ => return Ok(Offset(new.first)),
+        }
+        self.work.appended += new.count();
+        Ok(Offset(new.first))
+    }
+
+    /// Links messages that were just appended to a topic's log to their keys. They are linked even if the topic keeps
+    /// every message, so that it can change to keeping the last of each key.
+    fn retain_published(&mut self, key: u32, new: Located, keys: &[Option<KeyHash>]) -> io::Result<()> {
+        let replaces = self.catalog.destinations.get(key).topic().is_some_and(|topic| topic.retention.last_per_key);
+        for (offset, hash) in new.offsets().zip(keys) {
+            let previous = hash.map_or(Ok(0), |hash| self.link(key, offset, hash, 0))?;
+            if replaces && previous != 0 {
+                self.remove_first(key, previous, previous, Some(ReleaseReason::Replaced))?;
+            }
+        }
+        self.review_later(key);
+        Ok(())
+    }
+}

@@ -1,0 +1,246 @@
+//! Delayed messages: those sent with a delay, those scheduled for an instant, and those that an inbox will retry.
+//!
+//! A delayed message is deduplicated and made durable like any other. Named recipients get capacity reserved at once,
+//! so an accepted message always arrives. The recipients of a publish or broadcast are resolved when it is due, and
+//! truncated to the oldest registrations if they exceed the fan-out limit by then.
+//!
+//! Each copy has a timer, and a row in the **schedule**, which lists the copies by destination. Due messages are
+//! delivered before an entry's commands, ordered by due time and then by acceptance.
+
+use std::io;
+
+use restante_proto::limits::FANOUT_MAX;
+use restante_proto::operation::Outcome;
+use restante_proto::queue::History;
+use restante_proto::sharing::{Address, WhenFull};
+use restante_proto::{ErrorCode, Id, NamespaceId, Offset};
+
+use super::append::{Arrival, Route};
+use super::work::Logs;
+use crate::catalog::access::AccessKey;
+use crate::catalog::changes::DirtyKey;
+use crate::catalog::destination::counted_bytes;
+use crate::entry::context::{EffectSink, RequestError};
+use crate::index::log::{CopyKind, Span};
+use crate::index::reason::ReleaseReason;
+use crate::index::schedule::{Delayed, DelayedTo};
+use crate::index::store::inconsistent;
+use crate::index::timers::{Timer, TimerKey, TimerKind, delay_key};
+
+/// Approximate limit on the slots that one entry fills with due messages. The next entry continues with the rest.
+const DELIVERED_PER_ENTRY_MAX: usize = 16_384;
+
+/// Maximum number of delayed messages that one command cancels.
+const CANCELLED_PER_COMMAND_MAX: u64 = 8192;
+
+impl Logs<'_> {
+    /// Counts a delayed copy against its destination, or against its sender if it has no single destination.
+    pub(crate) fn reserve_for(&mut self, delayed: &Delayed) -> io::Result<()> {
+        self.change_reservation(delayed, 1)
+    }
+
+    fn change_reservation(&mut self, delayed: &Delayed, by: i32) -> io::Result<()> {
+        let (DelayedTo::Log(log)
+        | DelayedTo::Subscribers { sender: log, .. }
+        | DelayedTo::LastValue { sender: log, .. }) = delayed.to;
+        let bytes = self.index.content_bytes(delayed.span)? as u32;
+        let counted = counted_bytes(1, bytes.into());
+        if let Some(id) = delayed.to.namespace()
+            && let Some(namespace) = self.catalog.access.namespaces.get_mut(&id)
+        {
+            let total = &mut namespace.record.delayed_bytes;
+            *total = total.saturating_add_signed(counted as i64 * i64::from(by));
+            self.catalog.changes.touch(DirtyKey::Access(AccessKey::Namespace(id)));
+        }
+        let Some(key) = self.catalog.owner_of(log) else { return Ok(()) };
+        let destination = self.catalog.destination_mut(key);
+        if delayed.to.namespace().is_some() {
+            destination.scheduled = destination.scheduled.saturating_add_signed(by);
+            return Ok(());
+        }
+        if by > 0 {
+            destination.inbox.reserve(1, bytes)
+        } else {
+            destination.inbox.unreserve(1, bytes)
+        }
+        let details = destination.details_mut();
+        let count = if delayed.history.is_some() { &mut details.retrying } else { &mut details.delayed };
+        *count = count.saturating_add_signed(by.into());
+        if by > 0 {
+            self.catalog.destinations.add_usage(key, counted);
+        }
+        Ok(())
+    }
+
+    /// Moves the delayed messages that are due into their destinations.
+    pub(crate) fn deliver_due(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
+        let mut work = 0;
+        while work < DELIVERED_PER_ENTRY_MAX
+            && let Some((TimerKey { ids: [message, schedule], .. }, Timer::Delay(delayed))) =
+                self.index.timers.pop_due(TimerKind::Delay, self.catalog.stamp())?
+        {
+            self.index.schedule.remove([schedule, message])?;
+            work += 1 + self.deliver_delayed(delayed, emit)?;
+        }
+        Ok(())
+    }
+
+    /// Delivers a delayed copy that is not in the schedule. Returns the work done to find its recipients.
+    pub(super) fn deliver_delayed(&mut self, delayed: Delayed, emit: EffectSink<'_>) -> io::Result<usize> {
+        self.change_reservation(&delayed, -1)?;
+        let Delayed { to, span, key, .. } = delayed;
+        let run = self.index.runs.get_mut(span.run)?;
+        if delayed.history.is_none() {
+            run.visible_at = self.catalog.time;
+        }
+        let (topic, expires_at) = (run.topic().cloned(), run.expiry_of(span));
+        let arrival =
+            Arrival { span, bytes: run.sizes.sum(run.indexes(span)?), priority: run.priority(), keys: &[key] };
+        let log = match to {
+            DelayedTo::Log(log) => log,
+            DelayedTo::Subscribers { namespace, .. } | DelayedTo::LastValue { namespace, .. } => {
+                let (route, lookups) = self.late_route(namespace, topic.as_deref(), arrival.bytes, emit)?;
+                self.index.add_copies(span, route.recipients.len() as u32)?;
+                self.index.add_copies(Span { copy: CopyKind::Retained, ..span }, route.log.is_some().into())?;
+                self.distribute(arrival, &route, expires_at, emit)?;
+                if let DelayedTo::LastValue { change, .. } = to {
+                    self.change_last_value(namespace, span, change)?;
+                }
+                // The schedule's own copy has ended, without an outcome.
+                self.index.release(span, None)?;
+                self.issue_due_receipts(emit);
+                return Ok(lookups);
+            }
+        };
+        match (self.catalog.owner_of(log), &delayed.history) {
+            (None, _) => self.end_delayed(&delayed, ReleaseReason::Deregistered, emit)?,
+            (Some(key), None) => {
+                self.distribute(arrival, &Route { recipients: vec![key], ..Route::default() }, expires_at, emit)?;
+            }
+            (Some(key), Some(history)) => {
+                let Offset(offset) = self.append(key, arrival, emit)?;
+                *self.history_mut(key, offset)? = History::clone(history);
+                if let Some(expires_at) = expires_at {
+                    self.index.expire_later(span.run, expires_at, vec![(log, offset)])?;
+                }
+            }
+        }
+        Ok(0)
+    }
+
+    /// The route of a publish or broadcast that is due, and the lookups that it took. The message is already accepted,
+    /// so nothing rejects it.
+    fn late_route(
+        &mut self,
+        namespace: NamespaceId,
+        topic: Option<&str>,
+        bytes: u64,
+        emit: EffectSink<'_>,
+    ) -> io::Result<(Route, usize)> {
+        let (subscribers, lookups) = self.catalog.subscribers(namespace, topic);
+        let mut route = Route {
+            log: topic.and_then(|name| self.catalog.destinations.topic_key(namespace, name)),
+            ..Route::default()
+        };
+        for (key, when_full) in subscribers.into_iter().take(FANOUT_MAX) {
+            let skips =
+                when_full.is_none_or(|when_full| when_full == WhenFull::Skip && self.catalog.is_full(key, bytes, 0));
+            if skips { &mut route.skipped } else { &mut route.recipients }.push(key);
+        }
+        for key in &route.recipients {
+            self.free_capacity(*key, bytes, 0, emit)?;
+        }
+        Ok((route, lookups))
+    }
+
+    /// Counts and releases a delayed copy that will not be delivered.
+    fn end_delayed(&mut self, delayed: &Delayed, reason: ReleaseReason, emit: EffectSink<'_>) -> io::Result<()> {
+        let received = u64::from(delayed.history.is_none());
+        match Some(delayed.to)
+            .and_then(|to| if let DelayedTo::Log(log) = to { self.catalog.owner_of(log) } else { None })
+        {
+            Some(key) => {
+                self.count_received(key, received);
+                self.count_ended(key, reason, 1);
+            }
+            None => {
+                let totals = &mut self.index.counts.counters;
+                totals.received = totals.received.wrapping_add(received);
+                reason.add_to(totals, 1);
+            }
+        }
+        self.index.release(delayed.span, Some(reason))?;
+        self.issue_due_receipts(emit);
+        Ok(())
+    }
+
+    pub(crate) fn cancel_scheduled(
+        &mut self,
+        namespace: NamespaceId,
+        to: &Address,
+        id: Option<Id>,
+        emit: EffectSink<'_>,
+    ) -> Result<Outcome, RequestError> {
+        let schedule = self.catalog.schedule_of(namespace, to)?;
+        let ids = id.map(|id| self.catalog.id_base.strip(id).0).map_or((0, u64::MAX), |id| (id, id));
+        let mut work_left = CANCELLED_PER_COMMAND_MAX;
+        let rest = self.cancel(schedule, ids, ReleaseReason::Cancelled, &mut work_left, emit)?;
+        match CANCELLED_PER_COMMAND_MAX - work_left {
+            0 if id.is_some() => Err(ErrorCode::NoSuchMessage.into()),
+            messages => Ok(Outcome::Removed { messages, more: rest.is_some() }),
+        }
+    }
+
+    /// Cancels all delayed messages of a destination that was deleted by the command `by`, and returns whether it had
+    /// any. What exceeds the limit of work is left to later entries.
+    pub(crate) fn drop_scheduled(&mut self, schedule: u64, by: Id, emit: EffectSink<'_>) -> io::Result<bool> {
+        let mut work_left = CANCELLED_PER_COMMAND_MAX;
+        self.continue_dropping(schedule, (0, by.0), &mut work_left, emit)?;
+        Ok(work_left < CANCELLED_PER_COMMAND_MAX)
+    }
+
+    pub(super) fn continue_dropping(
+        &mut self,
+        schedule: u64,
+        (from, to): (u64, u64),
+        work_left: &mut u64,
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
+        if let Some(from) = self.cancel(schedule, (from, to), ReleaseReason::Deregistered, work_left, emit)? {
+            let timer = TimerKey::cancel(schedule);
+            self.index.timers.remove(timer)?;
+            self.index.timers.insert(timer, Timer::Cancel { from, to });
+        }
+        Ok(())
+    }
+
+    /// Cancels the delayed messages with ids in `from..=to`. Returns the next id if the work runs out.
+    pub(crate) fn cancel(
+        &mut self,
+        schedule: u64,
+        (mut from, to): (u64, u64),
+        reason: ReleaseReason,
+        work_left: &mut u64,
+        emit: EffectSink<'_>,
+    ) -> io::Result<Option<u64>> {
+        while let Some((row @ [_, id], _)) = self.index.schedule.first([schedule, from], [schedule, to])? {
+            if *work_left == 0 {
+                return Ok(Some(id));
+            }
+            let delayed = self.unschedule(row)?.ok_or_else(|| inconsistent("a scheduled message is missing"))?;
+            self.end_delayed(&delayed, reason, emit)?;
+            (from, *work_left) = (id, *work_left - 1);
+        }
+        Ok(None)
+    }
+
+    /// Takes a delayed copy out of the schedule, if it is there. The caller must release it or schedule it again.
+    pub(crate) fn unschedule(&mut self, row: [u64; 2]) -> io::Result<Option<Delayed>> {
+        let Some(due) = self.index.schedule.remove(row)? else { return Ok(None) };
+        let Some(Timer::Delay(delayed)) = self.index.timers.remove(delay_key(row, due))? else {
+            return Err(inconsistent("a scheduled message has no timer"));
+        };
+        self.change_reservation(&delayed, -1)?;
+        Ok(Some(delayed))
+    }
+}

@@ -1,0 +1,119 @@
+//! The last values of topics, which MQTT calls retained messages.
+//!
+//! A last value is stored like an acked message that an inbox retains, under the anonymous sender of its namespace. So it
+//! counts against the storage quota, and a retention timer ends its TTL. Only the index by topic is in the catalog.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Bound;
+
+use restante_proto::session::matches_subscription;
+use restante_proto::sharing::LastValue;
+use restante_proto::{Name, NamespaceId, Offset};
+
+use super::append::Arrival;
+use super::work::Logs;
+use crate::catalog::changes::DirtyKey;
+use crate::entry::context::EffectSink;
+use crate::index::log::Span;
+use crate::index::reason::ReleaseReason;
+use crate::index::tables::RetainedMessage;
+use crate::index::timers::{Timer, retention_key};
+
+/// Maximum number of topics that one step of a replay examines.
+const EXAMINED_PER_STEP_MAX: usize = 4096;
+
+/// Maximum number of last values that one step of a replay copies.
+const COPIED_PER_STEP_MAX: usize = 512;
+
+impl Logs<'_> {
+    /// Changes the last value of the topic that the message in `span` is published to. The caller must hold a copy of it.
+    pub(crate) fn change_last_value(
+        &mut self,
+        namespace: NamespaceId,
+        span: Span,
+        change: LastValue,
+    ) -> io::Result<()> {
+        let run = self.index.runs.get(span.run)?;
+        let until = run.expiry_of(span).map(|deadline| deadline.to_elapsed(self.catalog.stamp()));
+        // A delayed message can outlive its namespace.
+        let Some(topic) = run.topic().cloned().filter(|_| self.catalog.access.check_namespace(namespace).is_ok())
+        else {
+            return Ok(());
+        };
+        let holder = self.ensure_anonymous(namespace);
+        if let Some(previous) = self.catalog.last_values.get(namespace, &topic) {
+            self.evict_retained(holder, previous.0)?;
+        }
+        if change == LastValue::Clear || !self.catalog.last_values.has_capacity_for(namespace, &topic) {
+            return Ok(());
+        }
+        let bytes = self.index.update(span.run, |run| {
+            run.retained = run.retained.saturating_add(1);
+            Ok(run.sizes.total())
+        })?;
+        let inbox = &mut self.catalog.destination_mut(holder).inbox;
+        (inbox.retained.messages, inbox.retained.bytes) = (inbox.retained.messages + 1, inbox.retained.bytes + bytes);
+        let log = inbox.log.id();
+        self.index.retained.insert([log.0, span.run.0], RetainedMessage { span, until });
+        if let Some(until) = until {
+            self.index.timers.insert(retention_key(until, log, span.run.0), Timer::Retention);
+        }
+        self.catalog.last_values.insert(namespace, topic.clone(), span.run);
+        self.catalog.changes.touch(DirtyKey::LastValue(namespace, topic));
+        Ok(())
+    }
+
+    /// Removes the last values of a namespace that is being deleted. `holder` is its anonymous sender.
+    pub(crate) fn drop_last_values(&mut self, holder: u32) -> io::Result<()> {
+        let namespace = self.catalog.destinations.get(holder).namespace;
+        let messages = self.catalog.last_values.by_namespace.get(&namespace).into_iter().flat_map(BTreeMap::values);
+        messages.copied().collect::<Vec<_>>().into_iter().try_for_each(|message| self.evict_retained(holder, message.0))
+    }
+
+    /// Copies a bounded number of the last values that match a filter into the inbox at `key`, in the order of their
+    /// topics and starting at `from`. Returns the topic to continue from, if there is one.
+    pub(crate) fn replay_last_values(
+        &mut self,
+        key: u32,
+        (filter, includes_parent): (&str, bool),
+        from: Option<&str>,
+        emit: EffectSink<'_>,
+    ) -> io::Result<Option<Name>> {
+        let Some(topics) = self.catalog.last_values.by_namespace.get(&self.catalog.destinations.get(key).namespace)
+        else {
+            return Ok(None);
+        };
+        let literal = filter.find(['*', '>']).map(|wildcard| filter[..wildcard].trim_end_matches('.'));
+        let is_candidate = |topic: &str| literal.map_or(topic == filter, |prefix| topic.starts_with(prefix));
+        let start = from.unwrap_or(literal.unwrap_or(filter));
+        let candidates = topics.range::<str, _>((Bound::Included(start), Bound::Unbounded));
+        let (mut matching, mut next) = (Vec::new(), None);
+        for (examined, (topic, message)) in candidates.take_while(|(topic, _)| is_candidate(topic)).enumerate() {
+            if examined == EXAMINED_PER_STEP_MAX || matching.len() == COPIED_PER_STEP_MAX {
+                next = Some(topic.clone());
+                break;
+            }
+            self.work.lookups += 1;
+            matching.extend(matches_subscription(topic, filter, includes_parent).then_some(Span::single(*message)));
+        }
+        for span in matching {
+            self.copy_last_value(key, span, emit)?;
+        }
+        Ok(next)
+    }
+
+    fn copy_last_value(&mut self, key: u32, span: Span, emit: EffectSink<'_>) -> io::Result<()> {
+        let run = self.index.runs.get(span.run)?;
+        let (bytes, expires_at) = (run.sizes.total(), run.expiry_of(span));
+        self.count_received(key, 1);
+        if self.catalog.lacks_capacity(key, bytes, 0) {
+            self.count_ended(key, ReleaseReason::Skipped, 1);
+            return Ok(());
+        }
+        self.index.add_copies(span, 1)?;
+        let Offset(offset) = self.append(key, Arrival { span, bytes, priority: 0, keys: &[] }, emit)?;
+        let slot = (self.catalog.destinations.get(key).log_id(), offset);
+        expires_at.map_or(Ok(()), |deadline| self.index.expire_copy_later(span.run, deadline, slot))
+    }
+}

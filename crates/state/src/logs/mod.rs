@@ -1,0 +1,19 @@
+//! [`Logs`]: moves messages into, between and out of logs while one entry is applied.
+//!
+//! A log's counters are in the catalog and its messages are in the index. This layer keeps the two consistent, and
+//! bounds the work that one entry does.
+
+mod annotations;
+pub(crate) mod append;
+mod delayed;
+mod last_values;
+pub(crate) mod leases;
+mod ready;
+mod receipts;
+pub(crate) mod release;
+mod retention;
+mod retries;
+mod review;
+pub(crate) mod work;
+
+pub(crate) use self::work::Logs;

@@ -1,0 +1,178 @@
+//! Removes messages from logs: by ack, expiry, overflow or the deletion of their destination.
+//!
+//! An ack or a deletion can cover more messages than one entry may work on. A trim timer then continues in the
+//! following entries, and the ack floor rises step by step.
+//!
+//! Message TTLs.
+//!
+//! Expiry uses stamped time and runs before an entry's commands, so every server expires a message at the same point in
+//! the log. A consumer may already have received an expired message; its ack then has no effect, and the delivery
+//! receipt reports the expiry. A leased message is the exception: it expires when its lease ends without an ack.
+
+use std::io;
+
+use restante_proto::Offset;
+use restante_proto::limits::PREFETCH_MAX;
+
+use super::work::Logs;
+use crate::catalog::destination::{Destination, Role, counted_bytes};
+use crate::entry::context::EffectSink;
+use crate::entry::effect::Effect;
+use crate::index::log::Located;
+use crate::index::reason::ReleaseReason;
+use crate::index::timers::{Timer, TimerKind};
+
+/// Work that one command may do. It covers a full prefetch window, so a consumer's ack is never continued later.
+pub(crate) const COMMAND_WORK_MAX: u64 = PREFETCH_MAX as u64;
+/// After an entry has dropped this many messages, each further send drops only enough to keep its inbox from growing.
+/// An inbox whose limit was lowered thus shrinks over several entries.
+const DROPPED_PER_ENTRY_MAX: usize = 16_384;
+/// Approximate limit on the inbox slots that one entry expires. The next entry continues with the rest.
+const EXPIRED_PER_ENTRY_MAX: usize = 16_384;
+
+impl Logs<'_> {
+    /// Acks all offsets up to `up_to` and those in `ranges`, ignoring offsets that do not exist. The caller must have
+    /// checked the epoch.
+    pub(crate) fn apply_ack(
+        &mut self,
+        key: u32,
+        up_to: Offset,
+        ranges: &[(Offset, Offset)],
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
+        self.catalog.destination_mut(key).last_seen = self.catalog.time;
+        let mut work_left = COMMAND_WORK_MAX;
+        for (from, to) in [(Offset(0), up_to)].iter().chain(ranges) {
+            self.ack_range(key, from.0, to.0, &mut work_left)?;
+        }
+        self.finish_ack(key, emit)
+    }
+
+    pub(super) fn ack_range(&mut self, key: u32, mut from: u64, to: u64, work_left: &mut u64) -> io::Result<()> {
+        let retains = self.catalog.inbox_settings(key).retain_messages > 0;
+        let log = *self.catalog.destinations.get(key).inbox.log;
+        // Messages that are appended while a trim is waiting are not acked.
+        let to = to.min(log.end());
+        while from <= to {
+            if *work_left == 0 {
+                return self.index.trim_later(log.id(), from, to);
+            }
+            let inbox = &mut self.catalog.destinations.get_mut(key).inbox;
+            let Some(removed) = self.index.remove_first(&mut inbox.log, from, to)? else { break };
+            *work_left =
+                work_left.saturating_sub(if retains { removed.count() } else { self.removal_work(key, removed) });
+            if retains {
+                self.retain(key, removed)?;
+            }
+            self.finish_removal(key, removed, Some(ReleaseReason::Acked))?;
+            from = removed.last() + 1;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn finish_ack(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+        self.trim_retained(key)?;
+        let client = self.catalog.destinations.get(key);
+        emit(Effect::Acked { registration: client.id, epoch: client.inbox.epoch(), up_to: client.inbox.ack_floor() });
+        self.issue_due_receipts(emit);
+        Ok(())
+    }
+
+    /// Removes the message at `offset` unless it is leased. Returns whether it did.
+    pub(crate) fn withdraw(
+        &mut self,
+        key: u32,
+        offset: u64,
+        reason: ReleaseReason,
+        emit: EffectSink<'_>,
+    ) -> io::Result<bool> {
+        let Some(found) = self.first_unleased(key, offset, offset)? else { return Ok(false) };
+        let Located { first, .. } = self.unready(key, found)?;
+        self.remove_first(key, first, first, Some(reason))?;
+        let Destination { id: registration, role, .. } = *self.catalog.destinations.get(key);
+        if role.is_inbox() {
+            emit(Effect::Withdrawn { registration, offset: Offset(first), dropped: reason != ReleaseReason::Expired });
+        }
+        Ok(true)
+    }
+
+    /// Removes the first consecutive messages of one run within `from..=to`. In a queue, they must be neither ready nor
+    /// leased. `reason` is `None` if they will return.
+    pub(super) fn remove_first(
+        &mut self,
+        key: u32,
+        from: u64,
+        to: u64,
+        reason: Option<ReleaseReason>,
+    ) -> io::Result<Option<Located>> {
+        let log = &mut self.catalog.destinations.get_mut(key).inbox.log;
+        let Some(removed) = self.index.remove_first(log, from, to)? else { return Ok(None) };
+        self.finish_removal(key, removed, reason)?;
+        Ok(Some(removed))
+    }
+
+    /// The work that it takes to remove messages: a span costs the same as one message, unless they may be annotated.
+    pub(super) fn removal_work(&self, key: u32, found: Located) -> u64 {
+        if found.first <= self.catalog.destinations.get(key).details().annotated.last { found.count() } else { 1 }
+    }
+
+    /// Releases messages that were taken out of a log, and updates its counters.
+    fn finish_removal(&mut self, key: u32, removed: Located, reason: Option<ReleaseReason>) -> io::Result<()> {
+        self.remove_annotations(key, removed)?;
+        let bytes = self.index.release(removed.span, reason)?;
+        let destination = self.catalog.destination_mut(key);
+        destination.inbox.usage.backlog_bytes = destination.inbox.usage.backlog_bytes.saturating_sub(bytes);
+        if destination.role != Role::Topic {
+            self.index.subtract_backlog(removed.count(), bytes);
+        }
+        reason.into_iter().for_each(|reason| self.count_ended(key, reason, removed.count()));
+        Ok(())
+    }
+
+    /// Drops a log's oldest messages until the new one fits, if that is its policy and possible.
+    pub(crate) fn free_capacity(
+        &mut self,
+        key: u32,
+        bytes: u64,
+        extra_slots: u64,
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
+        // Dropping a message can append its receipt to the same inbox, so measure the inbox instead of counting.
+        let used = |logs: &Self, slots: u64, bytes: u64| {
+            let inbox = &logs.catalog.destinations.get(key).inbox;
+            let slots = inbox.used_slots() + slots;
+            (slots, counted_bytes(slots, inbox.used_bytes().saturating_add(bytes)))
+        };
+        let mut before = None;
+        while self.catalog.lacks_capacity(key, bytes, extra_slots)
+            && self.catalog.can_free_capacity(key, bytes, extra_slots)
+        {
+            let (before, after) = (*before.get_or_insert(used(self, 0, 0)), used(self, 1 + extra_slots, bytes));
+            let has_dropped_enough =
+                self.work.dropped >= DROPPED_PER_ENTRY_MAX && after.0 <= before.0 && after.1 <= before.1;
+            let Some(oldest) = self.oldest_unleased(key)?.filter(|_| !has_dropped_enough) else { break };
+            self.withdraw(key, oldest.first, ReleaseReason::Dropped, emit)?;
+            self.work.dropped += 1;
+            self.issue_due_receipts(emit);
+        }
+        Ok(())
+    }
+
+    /// Withdraws the messages whose TTL has elapsed.
+    pub(crate) fn expire(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
+        let mut work = 0;
+        while work < EXPIRED_PER_ENTRY_MAX
+            && let Some((_, Timer::Expiry { slots })) =
+                self.index.timers.pop_due(TimerKind::Expiry, self.catalog.stamp())?
+        {
+            work += 1 + slots.len();
+            for (log, offset) in slots {
+                if let Some(key) = self.catalog.owner_of(log) {
+                    self.withdraw(key, offset, ReleaseReason::Expired, emit)?;
+                }
+            }
+            self.issue_due_receipts(emit);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,108 @@
+//! Retention of acked messages.
+//!
+//! A retained message does not count against the inbox's quotas, is not delivered again and ignores its TTL. It is
+//! evicted when the inbox exceeds its retention count or byte quota, when its retention time ends, or on
+//! deregistration. Delivery receipts are not retained.
+
+use std::io;
+
+use restante_proto::{NamespaceId, Time};
+
+use super::work::Logs;
+use crate::catalog::changes::DirtyKey;
+use crate::catalog::destination::{Role, counted_bytes};
+use crate::index::log::{Located, LogId, Span};
+use crate::index::store::inconsistent;
+use crate::index::tables::RetainedMessage;
+use crate::index::timers::{Timer, TimerKey, TimerKind, retention_key};
+
+/// Maximum number of retained messages that one entry evicts by age. The next entry continues with the rest.
+const EVICTED_PER_ENTRY_MAX: usize = 16_384;
+
+impl Logs<'_> {
+    /// Adds just-acked messages to an inbox's retained ones. Their pending copies must not be released yet.
+    pub(super) fn retain(&mut self, key: u32, acked: Located) -> io::Result<()> {
+        let retain_ms = self.catalog.inbox_settings(key).retain_ms;
+        let until = (retain_ms > 0).then(|| Time(self.catalog.time.0.saturating_add(retain_ms)));
+        let bytes = self.index.update(acked.span.run, |run| {
+            if run.receipt().is_some() {
+                return Ok(None);
+            }
+            run.retained = run.retained.saturating_add(acked.span.count.into());
+            Ok(Some(run.sizes.sum(run.indexes(acked.span)?)))
+        })?;
+        let Some(bytes) = bytes else { return Ok(()) };
+        let inbox = &mut self.catalog.destination_mut(key).inbox;
+        let (log, retained) = (inbox.log.id(), &mut inbox.retained);
+        retained.from = if retained.messages == 0 { acked.first } else { retained.from.min(acked.first) };
+        retained.messages += acked.count();
+        retained.bytes += bytes;
+        for offset in acked.first..=acked.last() {
+            let span = acked.span.slice(offset - acked.first, 1);
+            self.index.retained.insert([log.0, offset], RetainedMessage { span, until });
+            if let Some(until) = until {
+                self.index.timers.insert(retention_key(until, log, offset), Timer::Retention);
+            }
+        }
+        Ok(())
+    }
+
+    /// Evicts an inbox's oldest retained messages until it is within its limits.
+    pub(crate) fn trim_retained(&mut self, key: u32) -> io::Result<()> {
+        let max_messages = u64::from(self.catalog.inbox_settings(key).retain_messages);
+        loop {
+            let inbox = &self.catalog.destinations.get(key).inbox;
+            let (log, retained) = (inbox.log.id(), inbox.retained);
+            if retained.messages <= max_messages
+                && counted_bytes(retained.messages, retained.bytes) <= self.catalog.limits(key).max_bytes
+            {
+                return Ok(());
+            }
+            let oldest = self.index.retained.first([log.0, retained.from], [log.0, u64::MAX])?;
+            let ([_, offset], _) = oldest.ok_or_else(|| inconsistent("a retained message is missing"))?;
+            self.evict_retained(key, offset)?;
+            self.catalog.destination_mut(key).inbox.retained.from = offset.saturating_add(1);
+        }
+    }
+
+    /// Evicts the retained messages whose retention time has ended.
+    pub(crate) fn evict_expired_retained(&mut self) -> io::Result<()> {
+        for _ in 0..EVICTED_PER_ENTRY_MAX {
+            let due = self.index.timers.pop_due(TimerKind::Retention, self.catalog.stamp())?;
+            let Some((TimerKey { ids: [log, offset], .. }, _)) = due else { break };
+            if let Some(key) = self.catalog.owner_of(LogId(log)) {
+                self.evict_retained(key, offset)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn evict_retained(&mut self, key: u32, offset: u64) -> io::Result<()> {
+        let log = self.catalog.destinations.get(key).inbox.log.id();
+        let removed = self.index.retained.remove([log.0, offset])?;
+        let RetainedMessage { span, until } = removed.ok_or_else(|| inconsistent("a retained message is missing"))?;
+        if let Some(until) = until {
+            self.index.timers.remove(retention_key(until, log, offset))?;
+        }
+        if self.catalog.destinations.get(key).role == Role::Anonymous {
+            self.forget_last_value(self.catalog.destinations.get(key).namespace, span)?;
+        }
+        let bytes = self.index.update(span.run, |run| {
+            run.retained = run.retained.saturating_sub(1);
+            Ok(run.sizes.sum(run.indexes(span)?))
+        })?;
+        let retained = &mut self.catalog.destination_mut(key).inbox.retained;
+        retained.messages = retained.messages.saturating_sub(1);
+        retained.bytes = retained.bytes.saturating_sub(bytes);
+        Ok(())
+    }
+
+    /// Removes a last value that is being evicted from the index.
+    fn forget_last_value(&mut self, namespace: NamespaceId, span: Span) -> io::Result<()> {
+        if let Some(topic) = self.index.runs.get(span.run)?.topic().cloned() {
+            self.catalog.last_values.remove(namespace, &topic);
+            self.catalog.changes.touch(DirtyKey::LastValue(namespace, topic));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,172 @@
+//! Failed attempts in queues and inboxes: their count, the backoff, and dead-lettering.
+//!
+//! In a queue, a message keeps its offset while it waits for a retry, and so keeps blocking its key. An inbox delivers
+//! in offset order, so a nacked message leaves its offset and is scheduled like a delayed one.
+
+use std::io;
+
+use restante_proto::limits::ERROR_BYTES_MAX;
+use restante_proto::queue::{DeadLetter, History, LeaseStatus, Nack, QueueSettings, RetryPolicy};
+use restante_proto::{Offset, Time};
+
+use super::append::Arrival;
+use super::work::Logs;
+use crate::catalog::destination::Role;
+use crate::entry::context::EffectSink;
+use crate::index::deadline::Deadline;
+use crate::index::log::{CopyKind, Located, LogId, Span};
+use crate::index::reason::ReleaseReason;
+use crate::index::schedule::{Delayed, DelayedTo};
+use crate::index::timers::{Timer, TimerKey, TimerKind};
+
+/// Maximum number of messages whose backoff one entry ends. The next entry continues with the rest.
+const RETRIED_PER_ENTRY_MAX: usize = 16_384;
+
+impl Logs<'_> {
+    /// Applies a nack to a message in an inbox, or to one whose lease has just been removed.
+    pub(crate) fn nack(&mut self, key: u32, offset: u64, nack: &Nack, emit: EffectSink<'_>) -> io::Result<LeaseStatus> {
+        let found = self.message_at(key, offset)?;
+        let (delay_ms, status) = match nack {
+            Nack::Release => {
+                let history = self.history_mut(key, offset)?;
+                history.deliveries = history.deliveries.saturating_add(1);
+                (0, LeaseStatus::Released)
+            }
+            Nack::Retry { delay_ms, error } => {
+                let attempts = self.count_failure(key, offset, error.as_deref())?;
+                let policy = self.catalog.destinations.get(key).retry_policy();
+                if policy.is_exhausted(attempts) {
+                    return self.dead_letter(key, found, emit);
+                }
+                (delay_ms.unwrap_or(policy.backoff_after(attempts)), LeaseStatus::Retrying)
+            }
+            Nack::DeadLetter { reason } => {
+                self.count_failure(key, offset, Some(reason))?;
+                return self.dead_letter(key, found, emit);
+            }
+        };
+        match self.catalog.destinations.get(key).role {
+            Role::Queue => self.return_to_queue(key, found, delay_ms)?,
+            _ => self.return_to_inbox(key, found, delay_ms, emit)?,
+        }
+        Ok(status)
+    }
+
+    /// Records a failed attempt, and returns how many have failed.
+    fn count_failure(&mut self, key: u32, offset: u64, error: Option<&str>) -> io::Result<u32> {
+        let history = self.history_mut(key, offset)?;
+        history.deliveries = history.deliveries.saturating_add(1);
+        history.attempts = history.attempts.saturating_add(1);
+        history.last_error = error.map(|error| error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned());
+        Ok(history.attempts)
+    }
+
+    /// Makes messages that were leased available again. `delay_ms` must be 0 unless there is only one.
+    pub(super) fn return_to_queue(&mut self, key: u32, found: Located, delay_ms: u64) -> io::Result<()> {
+        let run = self.index.runs.get(found.span.run)?;
+        let (priority, expires_at) = (run.priority(), run.expiry_of(found.span));
+        // The expiry timer passes over a message while it is leased.
+        if expires_at.is_some_and(|deadline| deadline.remaining_ms(self.catalog.stamp()) <= 0) {
+            return self.remove_first(key, found.first, found.last(), Some(ReleaseReason::Expired)).map(drop);
+        }
+        if delay_ms == 0 {
+            return self.make_ready(key, priority, found.offsets());
+        }
+        let at = Time(self.catalog.time.0.saturating_add(delay_ms));
+        self.annotate(key, found.first)?.retry_at = Some(at);
+        let destination = self.catalog.destination_mut(key);
+        let (log, details) = (destination.log_id(), destination.details_mut());
+        details.retrying = details.retrying.saturating_add(1);
+        self.index.timers.insert(TimerKey::retry(at, log, found.first), Timer::Retry { priority });
+        Ok(())
+    }
+
+    /// Removes a message from an inbox, and appends it again after `delay_ms`.
+    fn return_to_inbox(&mut self, key: u32, found: Located, delay_ms: u64, emit: EffectSink<'_>) -> io::Result<()> {
+        let destination = self.catalog.destinations.get(key);
+        let (to, history) = (DelayedTo::Log(destination.log_id()), destination.history(self.index, found.first)?);
+        self.index.add_copies(found.span, 1)?;
+        self.remove_first(key, found.first, found.first, None)?;
+        let delayed = Delayed { to, span: found.span, key: None, history };
+        self.reserve_for(&delayed)?;
+        match delay_ms {
+            0 => self.deliver_delayed(delayed, emit).map(drop),
+            _ => self.index.insert_delayed(Deadline::elapsed(self.catalog.time).plus_ms(delay_ms), delayed),
+        }
+    }
+
+    /// Moves a message to the dead-letter queue. That queue takes it even if it is full, so the move cannot fail.
+    fn dead_letter(&mut self, key: u32, found: Located, emit: EffectSink<'_>) -> io::Result<LeaseStatus> {
+        let destination = self.catalog.destinations.get(key);
+        let (namespace, origin, name) = (destination.namespace, destination.address(), destination.dead_letter_queue());
+        let History { deliveries, attempts, last_error: error, .. } =
+            *destination.history(self.index, found.first)?.unwrap_or_default();
+        let target = self.catalog.destinations.queue_key(namespace, &name).unwrap_or_else(|| {
+            let id = self.spare_id();
+            self.catalog.add_queue(
+                id,
+                namespace,
+                name,
+                QueueSettings { retry: RetryPolicy::UNLIMITED, ..QueueSettings::default() },
+            )
+        });
+        let dead_letter = Some(DeadLetter { origin, attempts, error, at: self.catalog.utc });
+        let history = History { deliveries, dead_letter, ..History::default() };
+        self.move_message(key, found, target, ReleaseReason::DeadLettered, history, emit)?;
+        Ok(LeaseStatus::DeadLettered)
+    }
+
+    /// Moves one message that is neither ready nor leased to the end of another log. Its content stays where it is.
+    pub(crate) fn move_message(
+        &mut self,
+        from: u32,
+        found: Located,
+        to: u32,
+        reason: ReleaseReason,
+        history: History,
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
+        let annotation = self.catalog.destinations.get(from).annotation(self.index, found.first)?;
+        let keys = [annotation.and_then(|annotation| Some(annotation.link?.hash))];
+        let span = Span { copy: CopyKind::Moved, ..found.span };
+        let (bytes, priority) = (self.index.content_bytes(span)?, self.index.runs.get(span.run)?.priority());
+        self.index.add_copies(span, 1)?;
+        self.remove_first(from, found.first, found.first, Some(reason))?;
+        self.free_capacity(to, bytes, 0, emit)?;
+        self.count_received(to, 1);
+        let Offset(offset) = self.append(to, Arrival { span, bytes, priority, keys: &keys }, emit)?;
+        self.annotate(to, offset)?.moved_at = Some(self.catalog.time);
+        if history != History::default() {
+            *self.history_mut(to, offset)? = history;
+        }
+        self.issue_due_receipts(emit);
+        Ok(())
+    }
+
+    /// Counts an attempt for an inbox's first message, if a consumer that has ended may have received the offsets up to
+    /// `seen`. A consumer works in order, so that is the message that it failed on, if any.
+    pub(crate) fn count_abandoned(&mut self, key: u32, seen: u64, emit: EffectSink<'_>) -> io::Result<()> {
+        let destination = self.catalog.destinations.get(key);
+        let first = destination.inbox.log.first(&self.index.spans, 0, seen)?;
+        let Some(first) = first.filter(|_| destination.role == Role::Client) else { return Ok(()) };
+        let attempts = self.count_failure(key, first.first, Some("the consumer ended without an ack"))?;
+        if self.catalog.destinations.get(key).retry_policy().is_exhausted(attempts) {
+            self.dead_letter(key, first.head(), emit)?;
+        }
+        Ok(())
+    }
+
+    /// Makes the messages whose backoff has ended ready.
+    pub(crate) fn retry_due(&mut self) -> io::Result<()> {
+        for _ in 0..RETRIED_PER_ENTRY_MAX {
+            let due = self.index.timers.pop_due(TimerKind::Retry, self.catalog.stamp())?;
+            let Some((TimerKey { ids: [log, offset], .. }, Timer::Retry { priority })) = due else { break };
+            let Some(key) = self.catalog.owner_of(LogId(log)) else { continue };
+            self.annotate(key, offset)?.retry_at = None;
+            let details = self.catalog.destination_mut(key).details_mut();
+            details.retrying = details.retrying.saturating_sub(1);
+            self.make_ready(key, priority, offset..offset.saturating_add(1))?;
+        }
+        Ok(())
+    }
+}

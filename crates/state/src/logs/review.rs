@@ -1,0 +1,242 @@
+//! Reviews the logs that an entry has changed: continues purges, enforces age and size limits, and leases messages.
+//!
+//! The limits are read from the settings each time, so a change applies to the messages that are already stored. Work
+//! that exceeds the entry's budget leaves a timer, by which the next entry continues.
+
+use std::io;
+
+use restante_proto::operation::Outcome;
+use restante_proto::sharing::Address;
+use restante_proto::{ErrorCode, NamespaceId, Offset, Time};
+
+use super::work::Logs;
+use crate::catalog::destination::{Destination, Role, counted_bytes};
+use crate::entry::context::{EffectSink, RequestError};
+use crate::entry::effect::Effect;
+use crate::index::log::{Located, LogId};
+use crate::index::reason::ReleaseReason;
+use crate::index::timers::{Timer, TimerKey, TimerKind};
+
+/// Spans or annotated messages that one entry removes here, in addition to one per message that it appended.
+const REMOVED_PER_ENTRY_MAX: u64 = 4096;
+/// Work that one entry spends on earlier commands. It is lower, so that other traffic keeps its latency.
+const TRIM_WORK_MAX: u64 = 4096;
+
+impl Logs<'_> {
+    pub(crate) fn review_logs(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
+        if self.to_review.is_empty() {
+            return Ok(());
+        }
+        // A message can arrive after its deadline, and must not be leased then.
+        self.expire(emit)?;
+        for log in std::mem::take(&mut self.to_review) {
+            let Some(key) = self.catalog.owner_of(log) else { continue };
+            self.enforce_limits(key, emit)?;
+            if self.catalog.destinations.get(key).role == Role::Queue {
+                self.dispatch(key, emit)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Enforces the limits of the logs whose oldest message may have reached its age limit.
+    pub(crate) fn check_ages(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
+        while self.has_budget()
+            && let Some((TimerKey { ids: [log, _], .. }, _)) =
+                self.index.timers.pop_due(TimerKind::Age, self.catalog.stamp())?
+        {
+            self.work.removed += 1;
+            if let Some(key) = self.catalog.owner_of(LogId(log)) {
+                self.catalog.destination_mut(key).details_mut().age_check = None;
+                self.enforce_limits(key, emit)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn purge(
+        &mut self,
+        namespace: NamespaceId,
+        address: &Address,
+        emit: EffectSink<'_>,
+    ) -> Result<Outcome, RequestError> {
+        let key = self.catalog.destinations.resolve(namespace, address).ok_or_else(|| match address {
+            Address::Inbox(_) => ErrorCode::NotRegistered,
+            Address::Queue(_) => ErrorCode::NoSuchQueue,
+            Address::Topic(_) => ErrorCode::NotRetained,
+            Address::Broadcast => ErrorCode::InvalidSetting("name the inbox, queue or topic to purge".into()),
+        })?;
+        let destination = self.catalog.destination_mut(key);
+        let in_flight = destination.queue().map_or(0, |queue| queue.in_flight);
+        let messages = destination.inbox.backlog().saturating_sub(in_flight);
+        destination.details_mut().purge = Some((0, destination.inbox.end()));
+        self.enforce_limits(key, emit)?;
+        self.review_later(key);
+        Ok(Outcome::Removed { messages, more: false })
+    }
+
+    fn has_budget(&self) -> bool {
+        self.work.removed < REMOVED_PER_ENTRY_MAX + self.work.appended
+    }
+
+    fn enforce_limits(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+        let is_complete = self.continue_purge(key, emit)? && self.remove_replaced(key)? && self.remove_oldest(key)?;
+        self.issue_due_receipts(emit);
+        if !is_complete {
+            let timer = TimerKey::review(self.catalog.destinations.get(key).log_id());
+            self.index.timers.remove(timer)?;
+            self.index.timers.insert(timer, Timer::Review);
+        }
+        Ok(())
+    }
+
+    /// Removes the first messages of `found`, which are the oldest that are not leased, and returns them.
+    fn trim(&mut self, key: u32, found: Located, reason: ReleaseReason) -> io::Result<Located> {
+        let found = self.unready(key, found)?;
+        self.work.removed += self.removal_work(key, found);
+        self.remove_first(key, found.first, found.last(), Some(reason))?;
+        if let Some(topic) = &mut self.catalog.destination_mut(key).details_mut().topic {
+            topic.trimmed = topic.trimmed.max(found.last());
+        }
+        Ok(found)
+    }
+
+    /// Returns whether no purge is left.
+    fn continue_purge(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<bool> {
+        let Destination { id: registration, role, inbox, .. } = self.catalog.destinations.get(key);
+        let Some((mut from, to)) = self.catalog.destinations.get(key).details().purge else { return Ok(true) };
+        let (registration, is_inbox) = (*registration, *role == Role::Client);
+        // An inbox's consumer may have received its prefetch window.
+        let window_end = inbox
+            .consumer
+            .as_ref()
+            .map_or(Ok(0), |consumer| inbox.log.nth_offset(&self.index.spans, consumer.prefetch.into()))?;
+        let rest = loop {
+            let Some(found) = self.first_unleased(key, from, to)? else { break None };
+            if !self.has_budget() {
+                break Some((from, to));
+            }
+            let removed = self.trim(key, found, ReleaseReason::Purged)?;
+            for offset in removed.first..=removed.last().min(window_end) {
+                emit(Effect::Withdrawn { registration, offset: Offset(offset), dropped: true });
+            }
+            from = removed.last() + 1;
+        };
+        self.catalog.destination_mut(key).details_mut().purge = rest;
+        if is_inbox {
+            self.finish_ack(key, emit)?;
+        }
+        Ok(rest.is_none())
+    }
+
+    /// Continues to remove the replaced messages of a topic that has started to keep only the last of each key. Returns
+    /// whether none is left.
+    fn remove_replaced(&mut self, key: u32) -> io::Result<bool> {
+        let Some(mut from) = self.catalog.destinations.get(key).topic().and_then(|topic| topic.compact_from) else {
+            return Ok(true);
+        };
+        let rest = loop {
+            let destination = self.catalog.destinations.get(key);
+            let Some(found) = self.first_unleased(key, from, destination.details().annotated.last)? else { break None };
+            if !self.has_budget() {
+                break Some(from);
+            }
+            let link = destination.annotation(self.index, found.first)?.and_then(|annotation| annotation.link);
+            if link.is_some_and(|link| link.next != 0) {
+                self.remove_first(key, found.first, found.first, Some(ReleaseReason::Replaced))?;
+            }
+            self.work.removed += 1;
+            from = found.first + 1;
+        };
+        if let Some(topic) = &mut self.catalog.destination_mut(key).details_mut().topic {
+            topic.compact_from = rest;
+        }
+        Ok(rest.is_none())
+    }
+
+    /// Removes the messages of a queue or topic that exceed its age limit or, if it drops the oldest, its size limits.
+    /// Returns whether none is left.
+    fn remove_oldest(&mut self, key: u32) -> io::Result<bool> {
+        let destination = self.catalog.destinations.get(key);
+        let max_age_ms = match (destination.queue(), destination.topic()) {
+            (Some(queue), _) => queue.settings.ttl_ms,
+            (_, Some(topic)) => topic.retention.max_age_ms,
+            _ => return Ok(true),
+        };
+        if max_age_ms.is_none() {
+            self.set_age_check(key, None)?;
+        }
+        while (max_age_ms.is_some() || self.catalog.excess(key) != (0, 0))
+            && let Some(found) = self.oldest_unleased(key)?
+        {
+            let entered_at = self.catalog.destinations.get(key).entered_at(self.index, found)?;
+            let expires_at = max_age_ms.map(|age_ms| Time(entered_at.0.saturating_add(age_ms)));
+            let (found, reason) = if expires_at.is_some_and(|at| at <= self.catalog.time) {
+                (found, ReleaseReason::Expired)
+            } else if let Some(part) = self.excess_part(key, found)? {
+                (part, ReleaseReason::Dropped)
+            } else {
+                // An earlier check finds nothing to remove, and then sets the next one.
+                let earliest =
+                    self.catalog.destinations.get(key).details().age_check.into_iter().chain(expires_at).min();
+                return self.set_age_check(key, earliest).map(|()| true);
+            };
+            if !self.has_budget() {
+                return Ok(false);
+            }
+            self.trim(key, found, reason)?;
+        }
+        Ok(true)
+    }
+
+    /// The first messages of `found` that are in excess, if any.
+    fn excess_part(&self, key: u32, found: Located) -> io::Result<Option<Located>> {
+        let (messages, bytes) = self.catalog.excess(key);
+        let run = self.index.runs.get(found.span.run)?;
+        let (mut count, mut freed) = (0, 0);
+        for index in run.indexes(found.span)? {
+            if count >= messages && freed >= bytes {
+                break;
+            }
+            (count, freed) = (count + 1, freed + counted_bytes(1, run.sizes.get(index).into()));
+        }
+        Ok(found.clamp(0, found.first + count - 1))
+    }
+
+    pub(crate) fn set_age_check(&mut self, key: u32, at: Option<Time>) -> io::Result<()> {
+        let (log, before) =
+            (self.catalog.destinations.get(key).log_id(), self.catalog.destinations.get(key).details().age_check);
+        if before != at {
+            self.catalog.destination_mut(key).details_mut().age_check = at;
+            if let Some(before) = before {
+                self.index.timers.remove(TimerKey::age(before, log))?;
+            }
+            at.into_iter().for_each(|at| self.index.timers.insert(TimerKey::age(at, log), Timer::Age));
+        }
+        Ok(())
+    }
+
+    /// Continues the removals that earlier entries did not finish.
+    pub(crate) fn continue_trims(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
+        let mut work_left = TRIM_WORK_MAX;
+        while work_left > 0
+            && let Some((TimerKey { ids: [log, to], .. }, timer)) =
+                self.index.timers.pop_due(TimerKind::Trim, self.catalog.stamp())?
+        {
+            match (timer, self.catalog.owner_of(LogId(log))) {
+                (Timer::Trim { from }, Some(key)) => {
+                    self.ack_range(key, from, to, &mut work_left)?;
+                    self.finish_ack(key, emit)?;
+                }
+                (Timer::Trim { from }, None) => {
+                    self.index.drop_range(LogId(log), from, to, &mut work_left)?;
+                    self.issue_due_receipts(emit);
+                }
+                (Timer::Cancel { from, to }, _) => self.continue_dropping(log, (from, to), &mut work_left, emit)?,
+                _ => drop(self.to_review.insert(LogId(log))),
+            }
+            work_left = work_left.saturating_sub(1);
+        }
+        Ok(())
+    }
+}

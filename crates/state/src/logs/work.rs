@@ -1,0 +1,116 @@
+//! The [`Logs`] type, the work budget of an entry, and the counters that follow every message.
+
+use std::collections::BTreeSet;
+
+use restante_proto::internal::ANONYMOUS;
+use restante_proto::{Id, Name, NamespaceId, Offset};
+
+use crate::catalog::Catalog;
+use crate::catalog::activity::Event;
+use crate::catalog::destination::{Role, counted_bytes};
+use crate::entry::context::EffectSink;
+use crate::entry::effect::Effect;
+use crate::index::Index;
+use crate::index::log::{Located, LogId, Span};
+use crate::index::reason::ReleaseReason;
+
+/// Number of ids that the commands of one entry may take. The other half of the ordinals is for delivery receipts.
+pub(crate) const ENTRY_IDS_MAX: u32 = 1 << 15;
+
+/// The work that the current entry has done, by kind. Each kind has a limit.
+#[derive(Debug, Default)]
+pub(crate) struct EntryWork {
+    /// Copies made by sends, excluding plain sends.
+    pub fanout: usize,
+    /// Subscribers and filter prefixes examined to resolve recipients.
+    pub lookups: usize,
+    pub receipts_resent: usize,
+    /// Messages dropped to make room for new ones.
+    pub dropped: usize,
+    /// Messages appended to queues and retained topics.
+    pub appended: u64,
+    /// Removals by purges and by limits on age and size.
+    pub removed: u64,
+    /// Ranges of leases that settlements have covered.
+    pub settled: u64,
+    /// Messages that redrives have moved or skipped.
+    pub redriven: usize,
+    /// Calls of `Logs::spare_id`.
+    spare_ids: u16,
+}
+
+/// The logs of all destinations, for the duration of one entry.
+pub(crate) struct Logs<'a> {
+    pub catalog: &'a mut Catalog,
+    pub index: &'a mut Index,
+    pub work: EntryWork,
+    /// The logs to review at the end of the entry.
+    pub(super) to_review: BTreeSet<LogId>,
+}
+
+impl<'a> Logs<'a> {
+    /// Starts an entry with its full budget.
+    pub(crate) fn new(catalog: &'a mut Catalog, index: &'a mut Index) -> Self {
+        Self { catalog, index, work: EntryWork::default(), to_review: BTreeSet::new() }
+    }
+
+    /// An id for a destination that is created on demand, by a timer or in the course of another command. No command has
+    /// such an ordinal. An entry's limits keep it from creating enough destinations to run out.
+    pub(super) fn spare_id(&mut self) -> Id {
+        self.work.spare_ids += 1;
+        Id::at(self.catalog.applied, (ENTRY_IDS_MAX as u16 - 1) + self.work.spare_ids)
+    }
+
+    pub(crate) fn count_received(&mut self, key: u32, count: u64) {
+        self.catalog.touch_destination(key);
+        let destination = self.catalog.destinations.get_mut(key);
+        self.catalog.activity.count(destination, Event::Received, count);
+        destination.meter.receive(self.catalog.time, count);
+        if destination.role.is_counted() {
+            let totals = &mut self.index.counts.counters;
+            totals.received = totals.received.wrapping_add(count);
+        }
+    }
+
+    pub(super) fn count_ended(&mut self, key: u32, reason: ReleaseReason, count: u64) {
+        self.catalog.touch_destination(key);
+        let destination = self.catalog.destinations.get_mut(key);
+        self.catalog.activity.count(destination, Event::Ended(reason), count);
+        destination.meter.end(self.catalog.time, reason, count);
+        if destination.role.is_counted() {
+            reason.add_to(&mut self.index.counts.counters, count);
+        }
+    }
+
+    /// The key of a namespace's anonymous sender, which is added if it is missing.
+    pub(crate) fn ensure_anonymous(&mut self, namespace: NamespaceId) -> u32 {
+        self.catalog.destinations.anonymous_key(namespace).unwrap_or_else(|| {
+            let (id, name) = (self.spare_id(), Name::new(ANONYMOUS).expect("the constant is a valid name"));
+            self.catalog.add_destination(id, Role::Anonymous, namespace, name)
+        })
+    }
+
+    /// Has a log reviewed at the end of the entry.
+    pub(crate) fn review_later(&mut self, key: u32) {
+        self.to_review.insert(self.catalog.destinations.get(key).log_id());
+    }
+
+    /// The part of [`Self::append`] that all logs have in common, which is all that an inbox needs.
+    pub(super) fn append_to_log(&mut self, key: u32, span: Span, bytes: u64, emit: EffectSink<'_>) -> Located {
+        self.catalog.touch_destination(key);
+        self.catalog.destinations.add_usage(key, counted_bytes(span.count.into(), bytes));
+        let destination = self.catalog.destinations.get_mut(key);
+        destination.inbox.usage.backlog_bytes += bytes;
+        self.index.tail_spans += 1;
+        if destination.role != Role::Topic {
+            self.index.counts.backlog += u64::from(span.count);
+            self.index.counts.backlog_bytes += bytes;
+        }
+        if destination.inbox.backlog() == 0 {
+            destination.observed.oldest = (destination.inbox.end() + 1, self.catalog.time);
+        }
+        let first = destination.inbox.log.append(span);
+        emit(Effect::Appended { registration: destination.id, offset: Offset(first), count: span.count.into() });
+        Located { first, span }
+    }
+}

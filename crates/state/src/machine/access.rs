@@ -1,0 +1,90 @@
+//! Logins, permissions and namespaces.
+
+use restante_proto::access::{NamespaceInfo, NamespaceQuotas};
+use restante_proto::auth::{AuthFailure, Login, TokenHash, TokenId};
+use restante_proto::permission::Grants;
+use restante_proto::{Name, NamespaceId, Timestamp};
+
+use super::state::StateMachine;
+use crate::catalog::access::TokenUse;
+
+impl StateMachine {
+    /// A namespace's quotas and usage.
+    pub fn namespace_info(&self, id: NamespaceId) -> Option<NamespaceInfo> {
+        self.catalog.namespace_info(id)
+    }
+
+    /// The ids of all namespaces.
+    pub fn namespaces(&self) -> impl Iterator<Item = NamespaceId> {
+        self.catalog.access.namespaces.keys().copied()
+    }
+
+    /// A number that changes whenever a login may have ended, or permissions or quotas have changed. See also
+    /// [`crate::Effect::AccessChanged`].
+    pub fn access_revision(&self) -> u64 {
+        self.catalog.access.summary.revision
+    }
+
+    /// The id of the namespace called `name`.
+    pub fn namespace_id(&self, name: &str) -> Option<NamespaceId> {
+        self.catalog.access.namespace_id(name)
+    }
+
+    /// The name and the quotas of a namespace.
+    pub fn namespace(&self, id: NamespaceId) -> Option<(&Name, NamespaceQuotas)> {
+        self.catalog.access.namespaces.get(&id).map(|namespace| (&namespace.record.name, namespace.record.quotas))
+    }
+
+    /// Whether a namespace has a built-in or stored role called `name`.
+    pub fn has_role(&self, namespace: NamespaceId, name: &str) -> bool {
+        self.catalog.access.namespaces.get(&namespace).is_some_and(|namespace| namespace.role(name).is_some())
+    }
+
+    /// Whether `InstallAdminToken` has been applied for this hash.
+    pub fn is_admin_token_installed(&self, hash: TokenHash) -> bool {
+        self.catalog.access.summary.installed.contains(&hash.id())
+    }
+
+    /// The namespace and the name of the user that a token belongs to.
+    pub fn token_user(&self, id: TokenId) -> Option<(NamespaceId, &Name)> {
+        self.catalog.access.tokens.get(&id).map(|token| (token.namespace, token.user()))
+    }
+
+    /// The login that a token gives at the instant `now`, and where the token is accepted.
+    ///
+    /// # Errors
+    /// [`AuthFailure`] if the token is unknown or has expired, or what it stands for was revoked.
+    pub fn login_with_token(&self, hash: TokenHash, now: Timestamp) -> Result<(Login, TokenUse), AuthFailure> {
+        self.catalog.access.login_with_token(hash, now)
+    }
+
+    /// The password hash of the user `login_name`, as a PHC string, and the login that the right password gives.
+    /// `None` if there is no such user or it has no password.
+    pub fn login_with_password(&self, login_name: &str) -> Option<(String, Login)> {
+        self.catalog.access.login_with_password(login_name)
+    }
+
+    /// The login that a verified client certificate with this common name gives.
+    ///
+    /// # Errors
+    /// [`AuthFailure::UnknownCertificateUser`] if there is no such user.
+    pub fn login_with_certificate(&self, common_name: &str, expires_at: Timestamp) -> Result<Login, AuthFailure> {
+        self.catalog.access.login_with_certificate(common_name, expires_at)
+    }
+
+    /// Checks that a login is valid at the instant `now`.
+    ///
+    /// # Errors
+    /// [`AuthFailure`] if it has expired or was revoked, or its user is disabled.
+    pub fn check_login(&self, login: &Login, now: Timestamp) -> Result<(), AuthFailure> {
+        self.catalog.access.check_login(login, now)
+    }
+
+    /// What a login may do in `namespace` at the instant `now`.
+    ///
+    /// # Errors
+    /// [`AuthFailure`] if the login has ended, or cannot act in that namespace.
+    pub fn grants(&self, login: &Login, namespace: NamespaceId, now: Timestamp) -> Result<Grants, AuthFailure> {
+        self.catalog.access.grants(login, namespace, now)
+    }
+}

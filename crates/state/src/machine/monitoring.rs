@@ -1,0 +1,170 @@
+//! Totals, samples and overviews.
+
+use std::io;
+use std::ops::Bound;
+
+use restante_proto::history::{Interval, Sample, Subject};
+use restante_proto::overview::{Item, Listing};
+use restante_proto::permission::Grants;
+use restante_proto::{ErrorCode, Name, NamespaceId, Origin, Time};
+
+use super::state::StateMachine;
+use crate::catalog::access::Token;
+use crate::catalog::activity::{ClosedIntervals, OpenInterval, SampleKey};
+use crate::catalog::consumers::QueueConsumer;
+use crate::catalog::cursors::Cursor;
+use crate::catalog::destination::{Destination, Role};
+use crate::catalog::producers::Producer;
+use crate::catalog::topics::Topic;
+use crate::index::timers::TimerKind;
+use crate::read::overview::Summary;
+use crate::read::views::Totals;
+
+impl StateMachine {
+    /// The interval of the last applied entry, or `None` before the first.
+    pub fn open_interval(&self) -> Option<OpenInterval> {
+        self.catalog.activity.open
+    }
+
+    /// The samples of the [open interval](Self::open_interval) so far. Takes time proportional to the number of
+    /// destinations that were active in it.
+    pub fn open_samples(&self) -> Interval {
+        self.catalog.activity.interval()
+    }
+
+    /// The intervals that ended between the last applied entry and the one before it, if any.
+    pub fn closed_intervals(&self) -> Option<&ClosedIntervals> {
+        self.catalog.activity.closed.as_ref()
+    }
+
+    /// The key of a subject in `namespace`, and its sample of the [open interval](Self::open_interval) so far.
+    ///
+    /// # Errors
+    /// The queue, topic or client does not exist.
+    pub fn open_sample(&self, namespace: NamespaceId, subject: &Subject) -> Result<(SampleKey, Sample), ErrorCode> {
+        self.catalog.open_sample(namespace, subject)
+    }
+
+    /// Calls `visit` for the items that `grants` may monitor, in name order from `from`. It stops once it has examined
+    /// `budget` items, consumers and cursors, but examines at least one item. Returns the name after which to continue.
+    pub fn scan(
+        &self,
+        grants: &Grants,
+        listing: Listing,
+        from: Bound<&Name>,
+        budget: usize,
+        now: Time,
+        visit: &mut dyn FnMut(Summary<'_>),
+    ) -> Option<Name> {
+        self.reader().scan(grants, listing, from, budget, now, visit)
+    }
+
+    /// Reads when the oldest message of an item entered it, and remembers that for [`Self::scan`]. Returns `None` if the
+    /// item is empty or missing.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint cannot be read.
+    pub fn read_oldest(&mut self, namespace: NamespaceId, listing: Listing, name: &str) -> io::Result<Option<Time>> {
+        self.check_usable()?;
+        let Some(key) = self.reader().log_of(namespace, listing, name) else { return Ok(None) };
+        let destination = self.catalog.destinations.get(key);
+        let Some(first) = destination.inbox.log.first(&self.index.spans, 0, u64::MAX)? else { return Ok(None) };
+        let entered_at = destination.entered_at(&self.index, first)?;
+        self.catalog.destinations.get_mut(key).observed.oldest = (first.first, entered_at);
+        Ok(Some(entered_at))
+    }
+
+    /// Describes an item that [`Self::scan`] has visited, or returns `None` if it was deleted since.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint cannot be read.
+    pub fn overview_item(&self, grants: &Grants, listing: Listing, name: &Name, now: Time) -> io::Result<Option<Item>> {
+        self.check_usable()?;
+        self.reader().overview_item(grants, listing, name, now)
+    }
+
+    /// Number of duplicate sends since this instance was created or loaded.
+    pub fn duplicates(&self) -> u64 {
+        self.catalog.producers.duplicates
+    }
+
+    /// Number of messages that the batches of `origin` have acked since this instance was created or loaded. The rest
+    /// of an ack that takes several entries counts for the first batch of each.
+    pub fn acked_through(&self, origin: Origin) -> u64 {
+        self.catalog.servers.acked_through.get(&origin).copied().unwrap_or(0)
+    }
+
+    /// The counts to show to users: [`Self::totals`] without reply inboxes, their backlog and internal producers. Takes
+    /// time proportional to the number of reply inboxes.
+    pub fn visible_totals(&self) -> Totals {
+        let mut totals = self.totals();
+        totals.clients = self.catalog.destinations.count(Role::Client);
+        totals.producers -= self.catalog.producers.internal();
+        for Destination { inbox, .. } in self.catalog.destinations.reply_inboxes_after(None) {
+            totals.backlog = totals.backlog.saturating_sub(inbox.backlog());
+            totals.backlog_bytes = totals.backlog_bytes.saturating_sub(inbox.backlog_bytes());
+        }
+        totals
+    }
+
+    /// Counts the pending messages of all queues. It takes time in proportion to the number of queues.
+    pub fn queue_backlog(&self) -> u64 {
+        let queues = self.namespaces().flat_map(|namespace| self.catalog.destinations.queues_after(namespace, None));
+        queues.map(|queue| queue.inbox.backlog()).sum()
+    }
+
+    /// Counts over the whole state, including internal objects.
+    pub fn totals(&self) -> Totals {
+        let (counts, timers) = (&self.index.counts, &self.index.timers);
+        Totals {
+            clients: self.catalog.destinations.count(Role::Client) + self.catalog.destinations.count(Role::ReplyInbox),
+            producers: self.catalog.producers.len(),
+            queues: self.catalog.destinations.count(Role::Queue),
+            queue_consumers: self.catalog.consumers.live_count(),
+            cursors: self.catalog.cursors.count,
+            backlog: counts.backlog,
+            backlog_bytes: counts.backlog_bytes,
+            unflushed_bytes: self.unflushed_bytes(),
+            content_bytes: counts.content_bytes,
+            malformed: self.catalog.malformed,
+            topics: self.catalog.topics.len(),
+            tracked: counts.tracked,
+            scheduled: timers.count(TimerKind::Delay),
+            messages: counts.messages,
+            expiring: timers.count(TimerKind::Expiry),
+            retained_with_ttl: timers.count(TimerKind::Retention),
+        }
+    }
+
+    /// Estimated memory of the catalog, in bytes. It does not count subscriptions or unconfirmed publish acks.
+    pub fn catalog_bytes(&self) -> u64 {
+        // An object also has a name and entries in several maps.
+        const INDEX_BYTES: usize = 160;
+        let of = |count: u64, bytes: usize| count.saturating_mul((bytes + INDEX_BYTES) as u64);
+        of(self.catalog.destinations.total(), size_of::<Destination>())
+            + of(self.catalog.consumers.len(), size_of::<QueueConsumer>())
+            + of(self.catalog.cursors.count, size_of::<Cursor>())
+            + of(self.catalog.producers.len(), size_of::<Producer>())
+            + of(self.catalog.topics.len(), size_of::<Topic>())
+            + of(self.catalog.access.len(), size_of::<Token>())
+    }
+
+    /// Estimated size of the state on disk, in bytes.
+    pub fn stored_bytes(&self) -> u64 {
+        self.index.counts.content_bytes.saturating_add(self.index_bytes())
+    }
+
+    /// Estimated size of the state on disk without the message contents, in bytes.
+    pub fn index_bytes(&self) -> u64 {
+        // Estimated size of a record including its B-tree overhead.
+        const RECORD_BYTES: u64 = 128;
+        // A client has two records, and each run has one more for the location of its contents.
+        let catalog = 2 * self.catalog.destinations.total()
+            + self.catalog.consumers.len()
+            + self.catalog.cursors.count
+            + self.catalog.producers.len()
+            + self.catalog.topics.len()
+            + self.catalog.access.len();
+        (catalog + self.index.rows() + self.index.runs.len()).saturating_mul(RECORD_BYTES)
+    }
+}

@@ -1,0 +1,423 @@
+//! Read-only queries of the state.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use restante_proto::client::{ClientInfo, Subscriber, TopicInfo};
+use restante_proto::consumer::Link;
+use restante_proto::permission::Grants;
+use restante_proto::query::{Answer, Query};
+use restante_proto::queue::LeaseStatus;
+use restante_proto::sharing::{Address, DeliveryOutcome, InboxSettings};
+use restante_proto::{
+    ConsumerId, FeatureLevel, Id, Name, NamespaceId, Offset, Origin, ProducerId, Quotas, RegistrationId, ReplicaId,
+    RequestId, SendOutcome, Sequence, Stamp, Tag, Time,
+};
+
+use super::state::StateMachine;
+use crate::catalog::servers::ServerEntry;
+use crate::entry::actor::Principal;
+use crate::entry::context::RequestError;
+use crate::index::timers::TimerKind;
+use crate::read::views::{
+    ConsumerKind, ConsumerView, PendingRun, ProducerView, QueueConsumerView, RegistrationView, Sweep,
+};
+
+impl StateMachine {
+    /// Index of the last entry that was applied; 0 before the first.
+    pub fn applied(&self) -> u64 {
+        self.catalog.applied
+    }
+
+    /// Elapsed time as of the last applied entry.
+    pub fn time(&self) -> Time {
+        self.catalog.time
+    }
+
+    /// The stamp of the last applied entry.
+    pub fn stamp(&self) -> Stamp {
+        self.catalog.stamp()
+    }
+
+    /// The current quotas.
+    pub fn quotas(&self) -> &Quotas {
+        &self.catalog.quotas
+    }
+
+    /// The last applied batch sequence of `origin`, or 0.
+    pub fn last_sequence(&self, origin: Origin) -> u64 {
+        self.catalog.servers.last_sequence(origin)
+    }
+
+    /// Whether the state holds a batch from this replica that the running process has not sent, given that its next
+    /// sequence is `next`. That means its disk was rolled back or cloned.
+    pub fn is_ahead_of(&self, origin: Origin, next: u64) -> bool {
+        self.catalog.servers.is_ahead_of(origin, next)
+    }
+
+    /// When the next tick should be proposed: the earliest timer, lease deadline or producer idle timeout. The lease
+    /// may have been extended or the producer used since, in which case the tick only refiles it.
+    pub fn next_due(&self) -> Option<Time> {
+        self.next_due_at(self.catalog.stamp())
+    }
+
+    /// Whether an entry stamped `now` would fire a timer.
+    pub fn is_timer_due(&self, now: Stamp) -> bool {
+        self.next_due_at(now).is_some_and(|due| due <= now.elapsed)
+    }
+
+    /// Whether an ack, purge, deletion or trim is unfinished. Every further entry continues it.
+    pub fn is_trimming(&self) -> bool {
+        self.index.timers.count(TimerKind::Trim) > 0
+    }
+
+    /// The next timer in elapsed time. `now` converts the deadlines that are in UTC.
+    fn next_due_at(&self, now: Stamp) -> Option<Time> {
+        self.catalog
+            .producers
+            .next_due(self.catalog.quotas.producer_idle_ms)
+            .into_iter()
+            .chain(self.index.timers.next_due(now, self.catalog.quotas.idempotency_window_ms))
+            .chain(self.catalog.consumers.next_due().map(|(due, _)| due))
+            .chain(self.catalog.sessions.next_due().map(|(due, _)| due))
+            .min()
+    }
+
+    /// The registration of the client or reply inbox called `name`.
+    pub fn inbox_of(&self, namespace: NamespaceId, name: &str) -> Option<RegistrationId> {
+        self.catalog.destinations.key_of(namespace, name).map(|key| self.catalog.destinations.get(key).id)
+    }
+
+    /// The current registration of the client `name`.
+    pub fn registration(&self, namespace: NamespaceId, name: &str) -> Option<RegistrationView> {
+        let client = self.catalog.destinations.get(self.catalog.destinations.client_key_of(namespace, name)?);
+        Some(RegistrationView {
+            registration: client.id,
+            name: client.name.clone(),
+            server: client.current_server().clone(),
+            last_seen: client.last_seen,
+            epoch: client.inbox.epoch(),
+            attached: client.inbox.is_attached(),
+            backlog: client.inbox.backlog(),
+            backlog_bytes: client.inbox.backlog_bytes(),
+        })
+    }
+
+    /// An open producer's owner and progress.
+    pub fn producer(&self, producer: ProducerId) -> Option<ProducerView> {
+        let producer = self.catalog.producers.find(producer)?;
+        Some(ProducerView {
+            principal: producer.principal,
+            namespace: self.catalog.destinations.get(producer.owner).namespace,
+            registration: producer.registration,
+            name: self.catalog.destinations.get(producer.owner).name.clone(),
+            last: Sequence(producer.last()),
+            confirmed: Sequence(producer.confirmed),
+            last_used: producer.last_used,
+            is_internal: producer.is_internal(),
+        })
+    }
+
+    /// The outcome of a send, while its producer is open and its publish ack is unconfirmed.
+    pub fn outcome(&self, producer: ProducerId, sequence: Sequence) -> Option<SendOutcome> {
+        self.catalog.producers.find(producer)?.outcome(sequence)
+    }
+
+    /// The consumer side of an inbox, or `None` if the registration has ended.
+    pub fn consumer(&self, registration: RegistrationId) -> Option<ConsumerView> {
+        let client = self.catalog.destinations.find(registration)?;
+        let inbox = &client.inbox;
+        Some(ConsumerView {
+            namespace: client.namespace,
+            name: client.name.clone(),
+            owner: client.owner,
+            epoch: inbox.epoch(),
+            kind: match inbox.consumer.as_ref() {
+                None => ConsumerKind::None,
+                Some(consumer) if consumer.is_pushed => ConsumerKind::Session,
+                Some(_) => ConsumerKind::Sessionless,
+            },
+            attached: inbox.is_attached(),
+            online: inbox.connected_server().is_some(),
+            server: client.current_server().clone(),
+            acked: inbox.ack_floor(),
+            end: Offset(inbox.end()),
+            prefetch: inbox.consumer.as_ref().map_or(0, |consumer| consumer.prefetch),
+            redelivered_below: Offset(inbox.redelivered_up_to() + 1),
+            possibly_seen_up_to: Offset(inbox.possibly_seen_up_to()),
+        })
+    }
+
+    /// Pending messages from offset `from`, in order, limited to `max_messages` and to `max_bytes` of content. The
+    /// first message is returned regardless of the limits.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint cannot be read.
+    pub fn backlog(
+        &self,
+        registration: RegistrationId,
+        from: Offset,
+        max_messages: usize,
+        max_bytes: usize,
+    ) -> io::Result<Vec<PendingRun>> {
+        self.check_usable()?;
+        self.reader().backlog(registration, from, max_messages, max_bytes)
+    }
+
+    /// Retained messages from offset `from`, in order, with the registration and whether more follow. `max_bytes`
+    /// covers content and metadata. The first message is returned regardless of the limits. Returns `None` if `name` is
+    /// not registered.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint cannot be read.
+    pub fn retained(
+        &self,
+        namespace: NamespaceId,
+        name: &str,
+        from: Offset,
+        max_messages: usize,
+        max_bytes: usize,
+    ) -> io::Result<Option<(RegistrationId, Vec<PendingRun>, bool)>> {
+        self.check_usable()?;
+        self.reader().retained(namespace, name, from, max_messages, max_bytes)
+    }
+
+    /// An inbox's settings and its number of retained messages, or `None` if `name` is not registered.
+    pub fn inbox_settings_of(&self, namespace: NamespaceId, name: &str) -> Option<(InboxSettings, u64)> {
+        self.reader().inbox_settings_of(namespace, name)
+    }
+
+    /// Number of pending messages in `from..=to`. Takes constant time unless messages above `from` were acked out of
+    /// order or withdrawn. Far beyond any prefetch window, such gaps make the result an estimate.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint cannot be read.
+    pub fn unacked(&self, registration: RegistrationId, from: Offset, to: Offset) -> io::Result<u64> {
+        self.check_usable()?;
+        let Some(client) = self.catalog.destinations.find(registration) else { return Ok(0) };
+        let up_to = |offset| client.inbox.log.count_up_to(&self.index.spans, offset);
+        Ok(up_to(to.0)?.saturating_sub(up_to(from.0.saturating_sub(1))?))
+    }
+
+    /// Up to `limit` clients that `grants` may see after the name `after`, in name order, and whether more follow.
+    /// Clients of a failed server stay online until the leader reassigns them.
+    pub fn list_clients(&self, grants: &Grants, after: Option<&Name>, limit: usize) -> (Vec<ClientInfo>, bool) {
+        self.reader().list_clients(grants, after, limit)
+    }
+
+    /// The client `name`, as [`Self::list_clients`] shows it.
+    pub fn client(&self, namespace: NamespaceId, name: &str) -> Option<ClientInfo> {
+        self.catalog.destinations.client_key_of(namespace, name).map(|key| self.catalog.destinations.get(key).info())
+    }
+
+    /// Like [`Self::list_clients`], for the reply inboxes of all namespaces.
+    pub fn list_reply_inboxes(
+        &self,
+        after: Option<(NamespaceId, &Name)>,
+        limit: usize,
+    ) -> (Vec<(NamespaceId, ClientInfo)>, bool) {
+        let mut inboxes = self.catalog.destinations.reply_inboxes_after(after);
+        let infos = inboxes.by_ref().take(limit).map(|inbox| (inbox.namespace, inbox.info())).collect();
+        (infos, inboxes.next().is_some())
+    }
+
+    /// The links on `server`, among the next `limit` of its clients and of its queue consumers.
+    pub fn consumers_at(&self, server: &str, sweep: &mut Sweep, limit: usize) -> Vec<Link> {
+        let clients: Vec<_> = self.catalog.destinations.assigned_to_after(server, sweep.client).take(limit).collect();
+        let consumers: Vec<_> = self.catalog.consumers.connected_to(server, sweep.consumer).take(limit).collect();
+        let next = |page: &[Id]| page.last().copied().filter(|_| page.len() == limit).unwrap_or_default();
+        *sweep = Sweep { client: next(&clients), consumer: next(&consumers) };
+        let ids = clients.into_iter().chain(consumers.into_iter().map(|id| self.catalog.id_base.apply(id)));
+        ids.filter_map(|id| self.catalog.link_at(id, server)).collect()
+    }
+
+    /// Up to `limit` topics that `grants` may see after the name `after`, in name order, and whether more follow.
+    pub fn list_topics(&self, grants: &Grants, after: Option<&Name>, limit: usize) -> (Vec<TopicInfo>, bool) {
+        self.reader().list_topics(grants, after, limit)
+    }
+
+    /// Up to `limit` clients that subscribe to a topic by name, after `after`, in registration order, and whether more follow.
+    /// Returns `None` if the topic does not exist.
+    pub fn list_subscribers(
+        &self,
+        grants: &Grants,
+        topic: &str,
+        after: Option<RegistrationId>,
+        limit: usize,
+    ) -> Option<(Vec<Subscriber>, bool)> {
+        self.reader().list_subscribers(grants, topic, after, limit)
+    }
+
+    /// Whether a topic exists.
+    pub fn has_topic(&self, namespace: NamespaceId, name: &str) -> bool {
+        self.catalog.topics.id_of(namespace, name).is_some()
+    }
+
+    /// A client's topics in name order, and its filters. Returns `None` if `name` is not registered.
+    pub fn subscriptions(&self, namespace: NamespaceId, name: &str) -> Option<(Vec<Name>, Vec<String>)> {
+        let client = self.catalog.destinations.get(self.catalog.destinations.client_key_of(namespace, name)?);
+        let Some(config) = &client.config else { return Some((Vec::new(), Vec::new())) };
+        let topics = config.topics.keys().filter_map(|id| self.catalog.topics.get(*id));
+        let mut topics: Vec<Name> = topics.map(|topic| topic.name.clone()).collect();
+        topics.sort_unstable();
+        Some((topics, config.filters.keys().map(|filter| filter.to_string()).collect()))
+    }
+
+    /// Up to `limit` uncollected delivery receipts after receipt index `after`, as `(receipt index, sequence,
+    /// outcome)`. Returns `None` if the producer is closed.
+    pub fn delivery_receipts(
+        &self,
+        producer: ProducerId,
+        after: u64,
+        limit: usize,
+    ) -> Option<Vec<(u64, Sequence, DeliveryOutcome)>> {
+        let open = self.catalog.producers.find(producer)?;
+        let skip = after.saturating_sub(open.collected).min(open.receipts.len() as u64);
+        let receipts = (open.collected + skip + 1..).zip(open.receipts.range(skip as usize..)).take(limit);
+        Some(receipts.map(|(receipt_index, receipt)| (receipt_index, receipt.sequence, receipt.outcome)).collect())
+    }
+
+    /// Whether the producer is open, holds no delivery receipt, and has discarded those up to receipt index `up_to`.
+    pub fn are_receipts_collected(&self, producer: ProducerId, up_to: u64) -> bool {
+        self.catalog.producers.find(producer).is_some_and(|open| open.receipts.is_empty() && up_to <= open.collected)
+    }
+
+    /// The servers that have assigned clients or connected queue consumers, in name order.
+    pub fn assigned_servers(&self) -> impl Iterator<Item = &Name> {
+        self.catalog
+            .destinations
+            .assigned_servers()
+            .chain(self.catalog.consumers.servers())
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+    }
+
+    /// A counter that increases whenever the list of servers changes.
+    pub fn server_changes(&self) -> u64 {
+        self.catalog.servers.changes
+    }
+
+    /// The cluster's members, in name order.
+    pub fn servers(&self) -> impl Iterator<Item = (&Name, &ServerEntry)> {
+        self.catalog.servers.members()
+    }
+
+    /// The member called `name`.
+    pub fn server(&self, name: &str) -> Option<&ServerEntry> {
+        self.catalog.servers.names.get(name)?.entry.as_ref()
+    }
+
+    /// Whether `name` is a member and is drained.
+    pub fn is_drained(&self, name: &str) -> bool {
+        self.server(name).is_some_and(|server| server.drained)
+    }
+
+    /// Returns the replica id of a disk that joined earlier and has since been retired.
+    pub fn retired_replica(&self, disk: RequestId) -> Option<ReplicaId> {
+        self.catalog.servers.disks.get(&disk).copied().filter(|replica_id| self.is_retired(*replica_id))
+    }
+
+    /// Whether the replica's disk was replaced or its server removed.
+    pub fn is_retired(&self, replica_id: ReplicaId) -> bool {
+        self.catalog.servers.retired.contains(&replica_id)
+    }
+
+    /// Answers a query in the namespace of `grants`, with the messages that belong to the answer. Listings leave out
+    /// what `grants` may not see. The caller must have checked the permission for whatever the query names.
+    ///
+    /// `now` is the current elapsed time, for ages and rates. The messages and their metadata take at most `max_bytes`,
+    /// except that the first one is always returned.
+    ///
+    /// An overview and a backlog take several steps, and the broker keeps the history and the presence changes, so these
+    /// are rejected here. See [`Self::scan`], [`Self::backlog`] and [`Self::open_sample`].
+    ///
+    /// # Errors
+    /// [`RequestError`] if the query is rejected or the checkpoint cannot be read.
+    pub fn answer(
+        &self,
+        grants: &Grants,
+        query: &Query,
+        now: Time,
+        max_bytes: usize,
+    ) -> Result<(Answer, Vec<PendingRun>), RequestError> {
+        self.check_usable()?;
+        self.reader().answer(grants, query, now, max_bytes)
+    }
+
+    /// The id of an inbox, a queue or a retained topic's log, as [`crate::Effect`]s name it.
+    pub fn id_of(&self, namespace: NamespaceId, address: &Address) -> Option<Id> {
+        self.catalog.destinations.resolve(namespace, address).map(|key| self.catalog.destinations.get(key).id)
+    }
+
+    /// How many messages a `Receive` on the queue could lease now. `None` if the queue does not exist.
+    pub fn leasable_in(&self, namespace: NamespaceId, queue: &str) -> Option<u64> {
+        self.catalog.leasable(self.catalog.destinations.queue_key(namespace, queue)?).ok()
+    }
+
+    /// A queue consumer, unless it is unknown or forgotten.
+    pub fn queue_consumer(&self, consumer: ConsumerId) -> Option<QueueConsumerView> {
+        let consumer = self.catalog.consumers.get(self.catalog.id_base.strip(consumer))?;
+        Some(QueueConsumerView {
+            principal: consumer.principal,
+            queue_name: self
+                .catalog
+                .owner_of(consumer.queue)
+                .map(|key| self.catalog.destinations.get(key).name.clone()),
+            queue: self.catalog.owner_of(consumer.queue).map(|key| self.catalog.destinations.get(key).id),
+            connection: consumer.server().map(|server| (server.clone(), consumer.attachment.connection)),
+            has_ended: consumer.has_ended(),
+            last_tag: Tag(consumer.last_tag),
+            held: consumer.held,
+            lease_ms: self.catalog.lease_ms(consumer),
+        })
+    }
+
+    /// The messages that a consumer holds, from the tag `from` on and in tag order. They are limited to `max_messages`,
+    /// and with their metadata to `max_bytes`. The first message is returned regardless of the limits.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint cannot be read.
+    pub fn leased(
+        &self,
+        consumer: ConsumerId,
+        from: Tag,
+        max_messages: usize,
+        max_bytes: usize,
+    ) -> io::Result<Vec<PendingRun>> {
+        self.check_usable()?;
+        self.reader().leased(consumer, from, max_messages, max_bytes)
+    }
+
+    /// The cluster's feature level.
+    pub fn feature_level(&self) -> FeatureLevel {
+        self.catalog.feature_level
+    }
+
+    /// The highest level that a member's current disk has declared. `None` if `replica_id` is not such a disk.
+    pub fn declared_level(&self, replica_id: ReplicaId) -> Option<FeatureLevel> {
+        self.catalog
+            .servers
+            .names
+            .values()
+            .find(|server| server.has_replica(replica_id))
+            .map(|server| server.declared_level)
+    }
+
+    /// The highest level that every member supports. One that has declared nothing supports the initial level.
+    pub fn common_level(&self) -> FeatureLevel {
+        self.catalog.servers.common_level()
+    }
+
+    /// Whether a lease of `principal` is running, or how it ended.
+    pub fn lease_status(&self, principal: Principal, consumer: ConsumerId, tag: Tag) -> LeaseStatus {
+        self.catalog.lease_status(principal, consumer, tag)
+    }
+
+    /// The user who owns a cursor, if it exists and has an owner.
+    pub fn cursor_owner(&self, namespace: NamespaceId, topic: &str, name: &str) -> Option<Principal> {
+        self.catalog
+            .cursors
+            .get(self.catalog.destinations.get(self.catalog.destinations.topic_key(namespace, topic)?).log_id(), name)?
+            .owner
+    }
+}

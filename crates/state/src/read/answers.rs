@@ -1,0 +1,456 @@
+//! Answers [`Query`]s.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Bound;
+
+use restante_proto::client::{ClientInfo, Subscriber, TopicInfo};
+use restante_proto::limits::{HTTP_INBOX_MESSAGES_MAX, QUERY_NAMES_MAX, READ_MESSAGES_MAX};
+use restante_proto::permission::{Action, Grants, Kind, Permission};
+use restante_proto::query::{
+    Answer, ConsumerInfo, CursorInfo, InboxInfo, MessageState, Page, Query, QueueInfo, Scheduled, Stats, Subscription,
+    TopicDetails, TopicLog,
+};
+use restante_proto::retention::{Bookmark, Start};
+use restante_proto::sharing::{Address, InboxSettings};
+use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, Time};
+
+use super::pages::{MessagePage, Reader, capped, is_visible, page_of};
+use super::views::PendingRun;
+use crate::catalog::cursors::Cursor;
+use crate::catalog::destination::{Destination, Role};
+use crate::catalog::topics::{Subscribed, Topic};
+use crate::entry::actor::Acting;
+use crate::entry::context::RequestError;
+use crate::index::deadline::Deadline;
+use crate::index::log::Located;
+use crate::index::schedule::DelayedTo;
+use crate::index::store::inconsistent;
+use crate::index::timers::{Timer, delay_key};
+
+/// Maximum number of destinations that one page of scheduled messages passes over.
+const SKIPPED_PER_PAGE_MAX: usize = 4096;
+
+fn capped_names(limit: u32) -> usize {
+    (limit as usize).clamp(1, QUERY_NAMES_MAX)
+}
+
+/// Whether the holder of `grants` may see the contents of the delayed messages for `to`.
+fn may_read(grants: &Grants, to: &Address) -> bool {
+    match to {
+        Address::Inbox(name) => grants.allows(Action::Consume, Kind::Client, name),
+        Address::Queue(name) => grants.allows(Action::Consume, Kind::Queue, name),
+        Address::Topic(name) => grants.allows(Action::Subscribe, Kind::Topic, name),
+        Address::Broadcast => grants.includes(&Permission::on_all(Action::Consume, Kind::Client)),
+    }
+}
+
+impl Reader<'_> {
+    /// See [`crate::StateMachine::answer`].
+    pub(crate) fn answer(
+        &self,
+        grants: &Grants,
+        query: &Query,
+        now: Time,
+        max_bytes: usize,
+    ) -> Result<(Answer, Vec<PendingRun>), RequestError> {
+        let (now, namespace) = (now.max(self.catalog.time), grants.namespace());
+        let answer = match query {
+            Query::Access(query) => Answer::Access(self.answer_access(grants, query)?),
+            Query::Queues { after, limit } => {
+                let queues = self
+                    .catalog
+                    .destinations
+                    .queues_after(namespace, after.as_ref())
+                    .filter(|queue| is_visible(grants, queue));
+                Answer::Queues(page_of(queues.map(|queue| self.queue_info(queue, now)), *limit)?)
+            }
+            Query::Queue(name) => Answer::Queue(Box::new(
+                self.queue_info(self.catalog.destinations.get(self.catalog.queue_key(namespace, name)?), now)?,
+            )),
+            Query::Consumers { queue, after, limit } => {
+                let queue = self.catalog.destinations.get(self.catalog.queue_key(namespace, queue)?).log_id();
+                let ids =
+                    self.catalog.consumers.of_queue(queue, after.map_or(Id(0), |id| self.catalog.id_base.strip(id)));
+                Answer::Consumers(page_of(ids.filter_map(|id| self.consumer_info(id, now)).map(Ok), *limit)?)
+            }
+            Query::Peek { queue, after, limit } => {
+                return Ok(self.peek(
+                    self.catalog.queue_key(namespace, queue)?,
+                    *after,
+                    MessagePage::answer(capped(*limit), max_bytes),
+                )?);
+            }
+            Query::Inbox(name) => {
+                let client = self
+                    .catalog
+                    .destinations
+                    .get(self.catalog.destinations.client_key_of(namespace, name).ok_or(ErrorCode::NotRegistered)?);
+                let (retry, dead_letter_queue) = (client.retry_policy().clone(), client.dead_letter_queue());
+                let (settings, retained) = self.inbox_settings_of(namespace, name).ok_or(ErrorCode::NotRegistered)?;
+                let (registration, stats) = (client.id, self.stats(client, now)?);
+                Answer::Inbox(Box::new(InboxInfo { registration, settings, retained, retry, dead_letter_queue, stats }))
+            }
+            Query::Topic(name) => {
+                self.catalog.topics.id_of(namespace, name).ok_or(ErrorCode::NoSuchTopic)?;
+                let log = self
+                    .catalog
+                    .destinations
+                    .topic_key(namespace, name)
+                    .map(|key| self.topic_log_info(self.catalog.destinations.get(key), now));
+                Answer::Topic(Box::new(TopicDetails { name: name.clone(), log: log.transpose()? }))
+            }
+            Query::Subscriptions { of, after, limit } => {
+                Answer::Subscriptions(self.list_subscriptions(grants, of, after.as_ref(), *limit)?)
+            }
+            Query::Read { topic, start, cursor, limit } => {
+                let key = self.catalog.topic_log(namespace, topic)?;
+                cursor.iter().try_for_each(|cursor| {
+                    self.catalog.check_cursor(&Acting::new(grants.actor().clone()), cursor).map(drop)
+                })?;
+                return self.read(
+                    key,
+                    *start,
+                    MessagePage::answer((*limit as usize).min(READ_MESSAGES_MAX), max_bytes),
+                );
+            }
+            Query::Cursors { topic, after, limit } => {
+                let topic = self.catalog.destinations.get(self.catalog.topic_log(namespace, topic)?);
+                let range = (after.as_ref().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+                let cursors = self.catalog.cursors.by_log.get(&topic.log_id()).into_iter();
+                let cursors = cursors.flat_map(|cursors| cursors.range::<Name, _>(range));
+                Answer::Cursors(page_of(
+                    cursors.map(|(name, cursor)| self.cursor_info(topic, name, cursor, now)),
+                    *limit,
+                )?)
+            }
+            Query::Cursor { topic, name } => {
+                let topic = self.catalog.destinations.get(self.catalog.topic_log(namespace, topic)?);
+                let cursor = self.catalog.cursors.get(topic.log_id(), name).ok_or(ErrorCode::NoSuchCursor)?;
+                Answer::Cursor(self.cursor_info(topic, name, cursor, now)?)
+            }
+            Query::Scheduled { to, after, limit } => {
+                return self.list_scheduled(
+                    grants,
+                    to.as_ref(),
+                    *after,
+                    MessagePage::answer(capped(*limit), max_bytes),
+                );
+            }
+            Query::Clients { after, limit } => {
+                let (items, more) = self.list_clients(grants, after.as_ref(), capped_names(*limit));
+                Answer::Clients(Page { items, more })
+            }
+            Query::Topics { after, limit } => {
+                let (items, more) = self.list_topics(grants, after.as_ref(), capped_names(*limit));
+                Answer::Topics(Page { items, more })
+            }
+            Query::Subscribers { topic, after, limit } => {
+                let found = self.list_subscribers(grants, topic, *after, capped_names(*limit));
+                let (items, more) = found.ok_or(ErrorCode::NoSuchTopic)?;
+                // A restore renews all ids, so an unknown one says nothing about where the previous page ended.
+                if after.is_some_and(|id| {
+                    !self.catalog.destinations.find(id).is_some_and(|client| is_visible(grants, client))
+                }) {
+                    return Err(ErrorCode::RegistrationEnded.into());
+                }
+                Answer::Subscribers(Page { items, more })
+            }
+            Query::Retained { client, after, limit } => {
+                let (from, limit) = (Offset(after.0.saturating_add(1)), HTTP_INBOX_MESSAGES_MAX.min(*limit as usize));
+                let found = self.retained(namespace, client, from, limit, max_bytes)?;
+                let (registration, runs, more) = found.ok_or(ErrorCode::NotRegistered)?;
+                return Ok((Answer::Retained { registration, more }, runs));
+            }
+            Query::Overview(_) | Query::History { .. } | Query::Backlog { .. } | Query::Presence { .. } => {
+                return Err(ErrorCode::Malformed("the state alone cannot answer this query".to_owned()).into());
+            }
+            Query::Quotas => Answer::Quotas(self.catalog.quotas),
+            Query::Totals => Answer::Totals {
+                counters: self.index.counts.counters,
+                idempotency_keys: self.index.idempotency_keys.len(),
+                idempotency_window_ms: self.catalog.quotas.idempotency_window_ms,
+            },
+        };
+        Ok((answer, Vec::new()))
+    }
+
+    pub(super) fn stats(&self, destination: &Destination, now: Time) -> io::Result<Stats> {
+        let Destination { inbox, meter, .. } = destination;
+        let common = Stats {
+            retrying: destination.details().retrying,
+            delayed: destination.details().delayed,
+            bytes: inbox.backlog_bytes(),
+            oldest_age_ms: self.age_after(destination, 0, now)?,
+            counters: meter.counters(),
+            rates: meter.rates(now),
+            ..Stats::default()
+        };
+        if let Some(queue) = destination.queue() {
+            let consumers = self.catalog.consumers.of_queue(destination.log_id(), Id(0));
+            let consumers = consumers.filter_map(|id| self.catalog.consumers.get(id)?.server()).count() as u32;
+            let (ready, in_flight, blocked) = (destination.ready(), queue.in_flight, queue.blocked);
+            return Ok(Stats { ready, in_flight, blocked, consumers, ..common });
+        }
+        let consumer = inbox.consumer.as_ref().filter(|consumer| consumer.is_receiving());
+        let in_flight = inbox.backlog().min(consumer.map_or(0, |consumer| consumer.prefetch.into()));
+        Ok(Stats { ready: inbox.backlog() - in_flight, in_flight, consumers: consumer.is_some().into(), ..common })
+    }
+
+    /// The age in milliseconds of the first message after the offset `after`.
+    fn age_after(&self, destination: &Destination, after: u64, now: Time) -> io::Result<Option<u64>> {
+        let first = destination.inbox.log.first(&self.index.spans, after.saturating_add(1), u64::MAX)?;
+        first.map(|first| Ok(now.0.saturating_sub(destination.entered_at(self.index, first)?.0))).transpose()
+    }
+
+    fn queue_info(&self, queue: &Destination, now: Time) -> io::Result<QueueInfo> {
+        Ok(QueueInfo {
+            name: queue.name.clone(),
+            id: queue.id,
+            settings: queue.queue().map(|queue| queue.settings.clone()).unwrap_or_default(),
+            dead_letter_queue: queue.dead_letter_queue(),
+            stats: self.stats(queue, now)?,
+        })
+    }
+
+    pub(super) fn consumer_info(&self, id: Id, now: Time) -> Option<ConsumerInfo> {
+        let consumer = self.catalog.consumers.get(id)?;
+        Some(ConsumerInfo {
+            id: self.catalog.id_base.apply(id),
+            server: consumer.server().cloned(),
+            prefetch: consumer.attachment.prefetch,
+            in_flight: consumer.held,
+            delivered: consumer.last_tag,
+            stalled_ms: if consumer.held > 0 { now.0.saturating_sub(consumer.progress_at.0) } else { 0 },
+        })
+    }
+
+    fn topic_log_info(&self, topic: &Destination, now: Time) -> io::Result<TopicLog> {
+        Ok(TopicLog {
+            id: topic.id,
+            retention: topic.topic().map(|topic| topic.retention).unwrap_or_default(),
+            first: Offset(topic.inbox.log.floor() + 1),
+            end: Offset(topic.inbox.end()),
+            stats: self.stats(topic, now)?,
+        })
+    }
+
+    pub(super) fn cursor_info(
+        &self,
+        topic: &Destination,
+        name: &Name,
+        cursor: &Cursor,
+        now: Time,
+    ) -> io::Result<CursorInfo> {
+        let (mut counters, mut rates) = (cursor.meter.counters(), cursor.meter.rates(now));
+        let ready = cursor.lag(topic);
+        counters.received = counters.acked.saturating_add(ready);
+        rates.received_per_minute = topic.meter.rates(now).received_per_minute;
+        let (oldest_age_ms, consumers) =
+            (self.age_after(topic, cursor.position, now)?, cursor.consumer.is_some().into());
+        Ok(CursorInfo {
+            name: name.clone(),
+            bookmark: Bookmark { log: topic.id, after: Offset(cursor.position) },
+            missed: missed(topic, cursor.position),
+            idle_ms: now.0.saturating_sub(cursor.last_seen.0),
+            stats: Stats { ready, oldest_age_ms, consumers, counters, rates, ..Stats::default() },
+        })
+    }
+
+    fn read(&self, key: u32, start: Start, mut page: MessagePage) -> Result<(Answer, Vec<PendingRun>), RequestError> {
+        let (topic, after) =
+            (self.catalog.destinations.get(key), self.catalog.destinations.get(key).resolve_start(self.index, start)?);
+        let end = Offset(topic.inbox.end());
+        let is_whole = self.add_range(&mut page, topic, after + 1, end.0)?;
+        let last = page.runs.last().filter(|_| !is_whole).map_or(end, |run| run.deliveries.last_offset());
+        let next = Bookmark { log: topic.id, after: last };
+        Ok((Answer::Read { next, missed: missed(topic, after), end }, page.runs))
+    }
+
+    fn peek(
+        &self,
+        key: u32,
+        Offset(mut after): Offset,
+        mut page: MessagePage,
+    ) -> io::Result<(Answer, Vec<PendingRun>)> {
+        let (queue, mut states) = (self.catalog.destinations.get(key), Vec::new());
+        let more = loop {
+            let next = queue.inbox.log.first(&self.index.spans, after.saturating_add(1), u64::MAX)?;
+            let Some(Located { first, .. }) = next else { break false };
+            if !self.add_range(&mut page, queue, first, first)? {
+                break true;
+            }
+            states.push(match queue.annotation(self.index, first)?.as_deref() {
+                _ if queue.queue().is_some_and(|queue| queue.leased.contains(&first)) => MessageState::InFlight,
+                Some(annotation) if annotation.is_blocked() => MessageState::Blocked,
+                annotation => match annotation.and_then(|annotation| annotation.retry_at) {
+                    Some(at) => MessageState::Retrying { at: Deadline::elapsed(at).to_utc(self.catalog.stamp()) },
+                    None => MessageState::Ready,
+                },
+            });
+            after = first;
+        };
+        Ok((Answer::Peek { id: queue.id, states: Page { items: states, more } }, page.runs))
+    }
+
+    fn list_subscriptions(
+        &self,
+        grants: &Grants,
+        of: &Address,
+        after: Option<&(Id, Name)>,
+        limit: u32,
+    ) -> Result<Page<Subscription>, RequestError> {
+        let namespace = grants.namespace();
+        let mut found = match of {
+            Address::Topic(topic) => {
+                let from = after.map_or(Id(0), |after| after.0);
+                self.catalog.topics.subscriptions(namespace, topic, from, capped(limit) + 2, |key| {
+                    is_visible(grants, self.catalog.destinations.get(key))
+                })
+            }
+            Address::Broadcast => Vec::new(),
+            Address::Inbox(name) => self.subscriptions_of(
+                self.catalog.destinations.client_key_of(namespace, name).ok_or(ErrorCode::NotRegistered)?,
+            ),
+            Address::Queue(name) => self.subscriptions_of(self.catalog.queue_key(namespace, name)?),
+        };
+        let order =
+            |(key, filter, _): &(u32, &str, &Subscribed)| (self.catalog.destinations.get(*key).id, filter.to_string());
+        found.retain(|item| after.is_none_or(|(id, filter)| order(item) > (*id, filter.to_string())));
+        found.sort_by_cached_key(order);
+        let subscriptions = found.into_iter().filter_map(|(key, filter, Subscribed { when_full, by })| {
+            let (subscriber, filter) = (self.catalog.destinations.get(key), Name::new(filter).ok()?);
+            let suspended = by.as_ref().is_some_and(|by| self.catalog.access.is_suspended(by, subscriber, &filter));
+            Some(Ok(Subscription {
+                subscriber: subscriber.address(),
+                subscriber_id: subscriber.id,
+                filter,
+                when_full: *when_full,
+                suspended,
+            }))
+        });
+        Ok(page_of(subscriptions, limit)?)
+    }
+
+    fn subscriptions_of(&self, key: u32) -> Vec<(u32, &str, &Subscribed)> {
+        let Some(config) = &self.catalog.destinations.get(key).config else { return Vec::new() };
+        let topics = config
+            .topics
+            .iter()
+            .filter_map(|(id, subscribed)| Some((key, &*self.catalog.topics.get(*id)?.name, subscribed)));
+        topics.chain(config.filters.iter().map(|(filter, subscribed)| (key, &**filter, subscribed))).collect()
+    }
+
+    fn list_scheduled(
+        &self,
+        grants: &Grants,
+        to: Option<&Address>,
+        start: Option<(u64, u64)>,
+        mut page: MessagePage,
+    ) -> Result<(Answer, Vec<PendingRun>), RequestError> {
+        let namespace = grants.namespace();
+        let only = to.map(|to| self.catalog.schedule_of(namespace, to)).transpose()?;
+        let (mut from, last) = only.map_or(([0; 2], [u64::MAX; 2]), |only| ([only, 0], [only, u64::MAX]));
+        from = from.max(start.map_or(from, <[u64; 2]>::from));
+        let (mut items, mut skipped) = (Vec::new(), 0);
+        let next = loop {
+            let Some((row @ [schedule, id], due)) = self.index.schedule.first(from, last)? else { break None };
+            let timer = self.index.timers.get(delay_key(row, *due))?;
+            let Some(Timer::Delay(delayed)) = timer.as_deref() else {
+                return Err(inconsistent("a scheduled message has no timer").into());
+            };
+            let to = match delayed.to {
+                DelayedTo::Log(log) => {
+                    let owner = self.catalog.owner_of(log).map(|key| self.catalog.destinations.get(key));
+                    owner.filter(|owner| is_visible(grants, owner)).map(Destination::address)
+                }
+                to if to.namespace() != Some(namespace) => None,
+                DelayedTo::Subscribers { .. } | DelayedTo::LastValue { .. } => {
+                    let run = self.index.runs.get(delayed.span.run)?;
+                    Some(run.topic().cloned().map_or(Address::Broadcast, Address::Topic))
+                }
+            };
+            // A destination that was deleted may still be losing its messages.
+            let Some(to) = to.filter(|to| may_read(grants, to)) else {
+                let Some(following) = schedule.checked_add(1) else { break None };
+                (from, skipped) = ([following, 0], skipped + 1);
+                if skipped == SKIPPED_PER_PAGE_MAX {
+                    break Some(from.into());
+                }
+                continue;
+            };
+            let history = delayed.history.clone();
+            if !self.add_to_page(&mut page, Located { first: 0, span: delayed.span }, history.is_some(), history)? {
+                break Some((schedule, id));
+            }
+            items.push(Scheduled {
+                id: self.catalog.id_base.apply(Id(id)),
+                to,
+                due: due.0.to_utc(self.catalog.stamp()),
+            });
+            from = [schedule, id.saturating_add(1)];
+        };
+        Ok((Answer::Scheduled { items, next }, page.runs))
+    }
+
+    /// See [`crate::StateMachine::inbox_settings_of`].
+    pub(crate) fn inbox_settings_of(&self, namespace: NamespaceId, name: &str) -> Option<(InboxSettings, u64)> {
+        let key = self.catalog.destinations.client_key_of(namespace, name)?;
+        Some((self.catalog.inbox_settings(key), self.catalog.destinations.get(key).inbox.retained.messages))
+    }
+
+    /// See [`crate::StateMachine::list_clients`].
+    pub(crate) fn list_clients(&self, grants: &Grants, after: Option<&Name>, limit: usize) -> (Vec<ClientInfo>, bool) {
+        let mut found = BTreeMap::new();
+        for (pattern, is_prefix) in grants.visible_clients() {
+            let clients = self.catalog.destinations.clients_with_prefix(grants.namespace(), pattern, after);
+            let clients =
+                clients.take_while(|client| is_prefix || *client.name == *pattern).take(limit.saturating_add(1));
+            found.extend(clients.map(|client| (&client.name, client)));
+        }
+        (found.values().take(limit).map(|client| client.info()).collect(), found.len() > limit)
+    }
+
+    /// See [`crate::StateMachine::list_topics`].
+    pub(crate) fn list_topics(&self, grants: &Grants, after: Option<&Name>, limit: usize) -> (Vec<TopicInfo>, bool) {
+        let topics = self.catalog.topics.after(grants.namespace(), after);
+        let mut topics = topics.filter(|topic| grants.allows(Action::Monitor, Kind::Topic, &topic.name));
+        let info = |topic: &Topic| TopicInfo {
+            name: topic.name.clone(),
+            subscribers: topic.subscribers().len() as u64,
+            retained: self
+                .catalog
+                .destinations
+                .topic_key(topic.namespace, &topic.name)
+                .map(|key| self.catalog.destinations.get(key).inbox.backlog()),
+        };
+        let infos = topics.by_ref().take(limit).map(info).collect();
+        (infos, topics.next().is_some())
+    }
+
+    /// See [`crate::StateMachine::list_subscribers`].
+    pub(crate) fn list_subscribers(
+        &self,
+        grants: &Grants,
+        topic: &str,
+        after: Option<RegistrationId>,
+        limit: usize,
+    ) -> Option<(Vec<Subscriber>, bool)> {
+        let topic = self.catalog.topics.get(self.catalog.topics.id_of(grants.namespace(), topic)?)?;
+        let after = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let subscribers = topic
+            .subscribers()
+            .range((after, Bound::Unbounded))
+            .map(|(_, (key, _))| self.catalog.destinations.get(*key));
+        let mut subscribers =
+            subscribers.filter(|subscriber| subscriber.role == Role::Client && is_visible(grants, subscriber));
+        let info = |client: &Destination| Subscriber { name: client.name.clone(), registration: client.id };
+        let infos = subscribers.by_ref().take(limit).map(info).collect();
+        Some((infos, subscribers.next().is_some()))
+    }
+}
+
+/// Number of offsets after `position` that a topic's limits have removed.
+fn missed(topic: &Destination, position: u64) -> u64 {
+    topic.topic().map_or(0, |topic| topic.trimmed.saturating_sub(position))
+}

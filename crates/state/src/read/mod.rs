@@ -1,0 +1,9 @@
+//! [`Reader`]: answers the queries that need both the catalog and the index.
+
+mod access;
+mod answers;
+pub(crate) mod overview;
+mod pages;
+pub(crate) mod views;
+
+pub(crate) use self::pages::Reader;
