@@ -1,9 +1,7 @@
-//! Removes messages from logs: by ack, expiry, overflow or the deletion of their destination.
+//! Removes messages from logs: by ack, expiry or overflow.
 //!
 //! An ack or a deletion can cover more messages than one entry may work on. A trim timer then continues in the
 //! following entries, and the ack floor rises step by step.
-//!
-//! Message TTLs.
 //!
 //! Expiry uses stamped time and runs before an entry's commands, so every server expires a message at the same point in
 //! the log. A consumer may already have received an expired message; its ack then has no effect, and the delivery
