@@ -306,14 +306,14 @@ fn false_list_lengths_do_not_overallocate() {
         check("an ack's ranges", &with(&[1, 1, 1, 1]), |b| Command::decode(b).map(drop).map_err(text));
         check("a send's recipient", &with(&[0, 1, 1, 1]), |b| Command::decode(b).map(drop).map_err(text));
         // The variants are `Settle`, `Operate` with `CreateQueue`, and `SendWithOptions` with `AckAndSend`.
-        check("settlements", &with(&[34, 1, 1, 1]), |b| Command::decode(b).map(drop).map_err(text));
-        check("settings", &with(&[31, 1, 0, 1, b'q']), |b| Command::decode(b).map(drop).map_err(text));
-        check("results", &with(&[20, 1, 1, 1, 5, 0, 1, 1]), |b| Command::decode(b).map(drop).map_err(text));
-        check("leases", &with(&[33, 1, 1]), |b| frame::take::<Reply>(b).map(drop).map_err(text));
+        check("settlements", &with(&[16, 1, 1, 1]), |b| Command::decode(b).map(drop).map_err(text));
+        check("settings", &with(&[14, 1, 0, 1, b'q']), |b| Command::decode(b).map(drop).map_err(text));
+        check("results", &with(&[9, 1, 1, 1, 5, 0, 1, 1]), |b| Command::decode(b).map(drop).map_err(text));
+        check("leases", &with(&[20, 1, 1]), |b| frame::take::<Reply>(b).map(drop).map_err(text));
         check("headers", &with(&[]), |b| decode_content(b).map_err(text));
         check("a header's name", &with(&[1]), |b| decode_content(b).map_err(text));
-        check("outcomes", &with(&[6, 1, 1]), |b| frame::take::<Reply>(b).map(drop).map_err(text));
-        check("deliveries", &with(&[10, 1, 1]), |b| frame::take::<Reply>(b).map(drop).map_err(text));
+        check("outcomes", &with(&[2, 1, 1]), |b| frame::take::<Reply>(b).map(drop).map_err(text));
+        check("deliveries", &with(&[6, 1, 1]), |b| frame::take::<Reply>(b).map(drop).map_err(text));
         check("an agent", &with(&[0, 1, 1, 0]), |b| frame::take::<Request>(b).map(drop).map_err(text));
         check("an entry's batches", &with(&[1, 1, 0]), |b| decode_entry(b).map(drop).map_err(text));
         check("a batch's bytes", &with(&[0, 0, 1, 1, 1]), |b| take_batch(&mut b.clone()).map(drop).map_err(text));

@@ -235,7 +235,7 @@ fn delayed_fanout_is_truncated_to_the_limit() {
 fn topics_are_limited() {
     let mut cluster = Cluster::new();
     let mut create = |numbers: std::ops::Range<u64>| {
-        numbers.for_each(|n| cluster.put(&samples::create_topic(cluster.new_id(), &format!("t{n}")), b""));
+        numbers.for_each(|n| cluster.put(&samples::create_topic(u128::MAX - u128::from(n), &format!("t{n}")), b""));
         match cluster.apply().pop() {
             Some(Effect::Responded { response, .. }) => response,
             other => panic!("{other:?}"),

@@ -140,6 +140,7 @@ fn only_what_changed_is_taken() {
 #[test]
 fn short_lived_objects_are_never_written() {
     let (mut fixture, producer, b) = with_three_messages();
+    fixture.forget_requests();
     fixture.flush();
     let before = fixture.store.records().len();
     fixture.send(producer, 4, "b", b"body");
@@ -149,6 +150,7 @@ fn short_lived_objects_are_never_written() {
     fixture.request(Operation::CloseProducer { producer: short }.command(1));
     let gone = fixture.register("c");
     fixture.request(samples::deregister(1, "c", Some(gone)));
+    fixture.forget_requests();
     let changes = fixture.flush();
     for kind in [Kind::Run, Kind::Span, Kind::Contents, Kind::Registration] {
         assert_eq!(of_kind(&changes, kind), 0, "{kind:?}");

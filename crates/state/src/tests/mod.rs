@@ -98,6 +98,12 @@ impl Fixture {
         answer
     }
 
+    /// Lets the window of the remembered results pass. The entry has no tick, so idle producers stay open.
+    fn forget_requests(&mut self) {
+        self.time += restante_proto::limits::REQUEST_WINDOW_MS;
+        self.entry(&[]);
+    }
+
     /// A request id that no earlier entry has used.
     fn new_id(&self) -> RequestId {
         RequestId::from(self.state.applied() + 1) << 32

@@ -137,6 +137,7 @@ fn deregistering_ends_everything_and_frees_the_name() {
     let closed = of_b.map(|producer| Effect::ProducerClosed { principal: Principal::default(), producer });
     let fenced = Effect::Fenced { registration: b, epoch: Epoch(1), by: None };
     assert_eq!(effects, [closed[0].clone(), closed[1].clone(), fenced, answer]);
+    fixture.forget_requests();
     assert_eq!(fixture.state.totals(), Totals { clients: 1, producers: 1, ..Totals::default() });
     assert!(fixture.state.registration(NamespaceId::DEFAULT, "b").is_none());
     assert_eq!(fixture.send(producer, 2, "b", b"x"), [sent(producer, 2, rejected(SendRejection::NoSuchClient))]);

@@ -114,6 +114,7 @@ fn long_deregistration_continues_in_later_entries() {
     assert_eq!((fixture.state.totals().backlog, fixture.state.totals().messages), (0, 5000));
     fixture.restart();
     assert_eq!(tick_until_idle(&mut fixture), 2);
+    fixture.forget_requests();
     fixture.restart();
     assert_eq!(fixture.store.records().into_keys().next_back(), Some(last_catalog_key()));
 }
