@@ -281,7 +281,9 @@ fn publish_acks_of_consecutive_runs_share_an_event() {
 async fn abandoned_producer_is_closed_once_opened() {
     let registry = Arc::new(attaching_session().0);
     let next_commands = async || {
-        registry.forward.notified().await;
+        restante_runtime::timeout(std::time::Duration::from_secs(60), registry.forward.notified())
+            .await
+            .expect("a command");
         apply(&registry)
     };
     drop(InternalProducer::open(&registry, Author::SERVER, &name("alice")));
