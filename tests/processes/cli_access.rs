@@ -142,7 +142,7 @@ fn commands_need_only_their_own_permissions() {
     cli(&sender, "queue peek jobs").fails(12, "queue:jobs");
     assert_eq!(cli(&sender, "auth can-i send queue:jobs").ok(), "yes\n");
     assert_eq!(cli(&sender, "auth can-i consume queue:jobs").fails(12, "consume queue:jobs").stdout, "no\n");
-    assert_eq!(cli(&sender, "clients --json").json(), json!({ "clients": [] }));
+    assert_eq!(cli(&sender, "clients --json").json(), json!({ "clients": [], "more": false }));
     for line in ["status", "top --once", "server list"] {
         cli(&sender, line).fails(12, "monitor cluster");
     }
