@@ -9,42 +9,49 @@ import sys
 # The columns of each table: workload, heading, path in a result, and divisor.
 TABLES = [
     [
-        ("w1", "publish acks, k/s", "publish_acks_per_s", 1e3),
+        ("w1", "publish acks, k/s", "acked_per_s", 1e3),
         ("w1", "delivered and acked, k/s", "completed_per_s", 1e3),
-        ("w1", "server CPU, µs/message", "server_cpu_s_per_million", 1),
-        ("w1", "client CPU, µs/message", "client_cpu_s_per_million", 1),
-        ("w1", "peak RSS, MiB", "usage.peak_rss_mib", 1),
+        ("w1", "server CPU, µs/message", "broker_cpu_s_per_M", 1),
+        ("w1", "client CPU, µs/message", "client_cpu_s_per_M", 1),
+        ("w1", "peak RSS, MiB", "peak_rss_mb", 1),
     ],
     [
         ("batch", "delivered and acked, k/s", "completed_per_s", 1e3),
-        ("batch", "server CPU, µs/message", "server_cpu_s_per_million", 1),
-        ("batch", "client CPU, µs/message", "client_cpu_s_per_million", 1),
+        ("batch", "server CPU, µs/message", "broker_cpu_s_per_M", 1),
+        ("batch", "client CPU, µs/message", "client_cpu_s_per_M", 1),
     ],
     [
-        ("w2", "publish ack p50, ms", "publish_ack_latency.p50_ms", 1),
-        ("w2", "publish ack p99, ms", "publish_ack_latency.p99_ms", 1),
-        ("w2", "delivery p50, ms", "delivery_latency.p50_ms", 1),
-        ("w3", "delivery p50, ms", "delivery_latency.p50_ms", 1),
-        ("w3", "delivery p99, ms", "delivery_latency.p99_ms", 1),
+        ("w2", "publish ack p50, ms", "confirm.p50_us", 1e3),
+        ("w2", "publish ack p99, ms", "confirm.p99_us", 1e3),
+        ("w2", "delivery p50, ms", "e2e.p50_us", 1e3),
+        ("w3", "delivery p50, ms", "e2e.p50_us", 1e3),
+        ("w3", "delivery p99, ms", "e2e.p99_us", 1e3),
     ],
     [
-        ("w4", "fill, k/s", "publish_acks_per_s", 1e3),
-        ("w4", "drain, k/s", "drained_per_s", 1e3),
-        ("w5", "longest pause, s", "longest_pause_s", 1),
-        ("w6", "restart, s", "restart_s", 1),
+        ("w4", "fill, k/s", "fill_per_s", 1e3),
+        ("w4", "drain, k/s", "drain_per_s", 1e3),
+        ("w5", "longest pause, s", "longest_gap_worst_recipient_ms", 1e3),
+        ("w6", "restart, s", "first_delivery_after_start_ms", 1e3),
         ("w7", "delivered and acked, k/s", "completed_per_s", 1e3),
     ],
     [
-        ("w8", "stored, millions", "publish_acks", 1e6),
-        ("w8", "fill, k/s", "publish_acks_per_s", 1e3),
-        ("w8", "RSS, MiB", "rss_mib", 1),
-        ("w8", "peak RSS, MiB", "usage.peak_rss_mib", 1),
-        ("w8", "disk, MiB", "disk_mib", 1),
-        ("w8", "restart, s", "restart_s", 1),
+        ("w8", "stored, millions", "confirmed", 1e6),
+        ("w8", "fill, k/s", "fill_per_s", 1e3),
+        ("w8", "RSS, MiB", "full_rss_mb", 1),
+        ("w8", "peak RSS, MiB", "peak_rss_mb", 1),
+        ("w8", "disk, MiB", "disk_mb", 1),
+        ("w8", "restart, s", "first_delivery_ms", 1e3),
+        ("w8", "drain, k/s", "drain_per_s", 1e3),
     ],
 ]
 # Counters that are reported unless they are zero.
-COUNTERS = {"send_errors": "sends failed", "lost": "lost", "duplicates": "duplicated", "unacked": "left unacked"}
+COUNTERS = {
+    "errors": "errors",
+    "lost": "lost",
+    "dups": "duplicated",
+    "altered": "corrupted",
+    "empty.left": "left unacked",
+}
 # A result is flagged if other processes used more than this share of the machine.
 OTHER_CPU_SHARE_MAX = 0.2
 
@@ -61,7 +68,7 @@ def number(value):
 
 def values(results, column):
     workload, _, path, divisor = column
-    found = (field(result, path) for result in results if result["workload"] == workload)
+    found = (field(result, path) for result in results if result["w"] == workload)
     # The floor has no server processes, so its RSS is 0.
     return [value / divisor for value in found if value]
 
@@ -70,7 +77,7 @@ def cell(by_target, target, column):
     results = by_target[target]
     found = values(results, column)
     if not found:
-        return "failed" if any("failed" in result for result in results if result["workload"] == column[0]) else "–"
+        return "failed" if any("failed" in result for result in results if result["w"] == column[0]) else "–"
     median = statistics.median(found)
     text = number(median)
     if min(found) != max(found):
@@ -84,11 +91,11 @@ def warnings(result):
     if "failed" in result:
         yield f"failed: {result['failed']}"
     for counter, label in COUNTERS.items():
-        if result.get(counter):
-            yield f"{result[counter]:,} {label}"
-    if result.get("publish_acks", 0) < result.get("requested", 0):
-        yield f"stored {result['publish_acks']:,} of {result['requested']:,} messages"
-    if (share := field(result, "usage.other_cpu_share") or 0) > OTHER_CPU_SHARE_MAX:
+        if count := field(result, counter):
+            yield f"{count:,} {label}"
+    if result.get("confirmed", 0) < result.get("requested", 0):
+        yield f"stored {result['confirmed']:,} of {result['requested']:,} messages"
+    if (share := field(result, "usage.other_cpu_frac") or 0) > OTHER_CPU_SHARE_MAX:
         yield f"other processes used {share:.0%} of the CPU"
 
 
@@ -108,7 +115,7 @@ def main():
 
     print("Each cell is the median, (minimum–maximum), and × its ratio to Restante. A dash means not measured.")
     for table in TABLES:
-        columns = [column for column in table if any(result["workload"] == column[0] for result in results)]
+        columns = [column for column in table if any(result["w"] == column[0] for result in results)]
         rows = [[target] + [cell(by_target, target, column) for column in columns] for target in by_target]
         if columns:
             headings = [""] + [f"{workload} {heading}" for workload, heading, _, _ in columns]
@@ -118,7 +125,7 @@ def main():
     for target, its_results in by_target.items():
         for result in (result for result in its_results if "version" in result):
             key = (target, result["version"], result["publish_ack_means"], result["settings"])
-            configurations.setdefault(key, set()).add(result["workload"])
+            configurations.setdefault(key, set()).add(result["w"])
     rows = [[*key, ", ".join(sorted(workloads))] for key, workloads in configurations.items()]
     print_table(["", "version", "a publish ack means", "settings", "workloads"], rows)
 

@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use clap::Args;
 use futures::StreamExt as _;
 use indicatif::{ProgressBar, ProgressStyle};
-use restante_client::{Client, ClientSettings};
-use restante_proto::limits;
+use restante_client::{self as client, Client, ClientSettings};
+use restante_proto::{Name, limits};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 use serde_json::{Value, json};
@@ -24,7 +25,7 @@ use crate::common::table::{self, Align};
 use crate::common::values::{self, Ports, Size};
 use crate::local::process;
 use crate::local::servers::Servers;
-use restante_bench::{self as bench, Cluster, Plan, Progress, Workload, report};
+use restante_bench::{self as bench, Cluster, Plan, Progress, Restante, Workload, report};
 
 /// Benchmark a cluster: throughput, latency, backlog, failover and crash recovery
 ///
@@ -303,18 +304,49 @@ impl Bench {
         let plan = self.plan();
         let mut results = Vec::new();
         for run in 0..self.runs {
-            let progress = Arc::new(Progress::default());
-            let mut bench = bench::Bench::new(cluster, plan.clone(), Arc::clone(&progress));
             self.record(&mut results, run, self.start_record(&plan, &security, start_s))?;
-            for workload in workloads {
-                let watched = with_progress(&progress, run, self.runs, bench.run(*workload, cancel)).await;
-                let measured = watched.map_err(|failure| failure.context(workload))?;
-                for result in measured.ok_or_else(Failure::interrupted)? {
+            let mut half_of_w1 = 0;
+            for &workload in workloads {
+                let result = self.measure_one(cluster, workload, plan.clone(), run, cancel).await?;
+                if workload == Workload::W1 {
+                    half_of_w1 = result["acked_per_s"].as_f64().map_or(0, |rate| rate as u64 / 2);
+                }
+                self.record(&mut results, run, result)?;
+                if workload == Workload::W3 && half_of_w1 > 0 {
+                    let plan = Plan { rate: half_of_w1, ..plan.clone() };
+                    let mut result = self.measure_one(cluster, workload, plan, run, cancel).await?;
+                    result["w"] = "w3-half".into();
                     self.record(&mut results, run, result)?;
                 }
             }
         }
         Ok(results)
+    }
+
+    /// Runs one workload until it ends or `cancel` is notified, and then removes what it created.
+    async fn measure_one(
+        &self,
+        cluster: &mut Target,
+        workload: Workload,
+        plan: Plan,
+        run: u32,
+        cancel: &Notify,
+    ) -> Result<Value, Failure> {
+        let ([user, admin], progress) = (cluster.settings(), Arc::new(Progress::default()));
+        let restante = Restante::new(user, workload, plan);
+        let work = async {
+            let result = tokio::select! {
+                biased;
+                () = cancel.notified() => None,
+                result = restante.run(cluster, admin, Arc::clone(&progress)) => Some(result),
+            };
+            let prefix = if result.is_none() { "interrupted, " } else { "" };
+            progress.phase(format!("{workload} {}: {prefix}cleaning up", workload.title()));
+            let cleaned = restante.clean_up().await;
+            result.transpose().and_then(|result| cleaned.map(|()| result))
+        };
+        let result = with_progress(&progress, run, self.runs, work).await;
+        result.map_err(|error| failure(error).context(workload))?.ok_or_else(Failure::interrupted)
     }
 
     fn plan(&self) -> Plan {
@@ -327,8 +359,9 @@ impl Bench {
             messages: self.messages,
             singles: self.singles,
             rate: self.rate,
-            backlog: self.backlog.unwrap_or(200_000),
-            deep_backlog: self.backlog.unwrap_or(2_000_000),
+            backlog: self.backlog.unwrap_or(Plan::DEFAULT.backlog),
+            deep_backlog: self.backlog.unwrap_or(Plan::DEFAULT.deep_backlog),
+            fill_timeout: None,
             inboxes: self.inboxes as usize,
             ttl: self.ttl,
             idempotency_keys: self.idempotency_keys,
@@ -363,6 +396,15 @@ impl Bench {
         results.push(result);
         Ok(())
     }
+}
+
+/// Recovers the typed error of a workload, which decides the exit code and the hint.
+fn failure(error: anyhow::Error) -> Failure {
+    error
+        .downcast::<Failure>()
+        .or_else(|error| error.downcast::<client::Error>().map(Failure::from))
+        .or_else(|error| error.downcast::<client::BackupError>().map(Failure::from))
+        .unwrap_or_else(|error| Failure::new(Exit::Failed, format!("{error:#}")))
 }
 
 /// Awaits `work` while reporting progress on stderr: a spinner on a terminal, otherwise one line per stage.
@@ -480,32 +522,22 @@ impl Target {
             }
         }
     }
+
+    /// The client settings of the workloads' user, and of an administrator.
+    fn settings(&self) -> [ClientSettings; 2] {
+        let (servers, users) = match self {
+            Self::Local(local) => {
+                let servers = local.servers.all().iter().map(process::Server::address).collect();
+                (servers, [&local.user, &local.servers.security])
+            }
+            Self::External(connection) => (connection.servers.clone(), [&connection.security; 2]),
+        };
+        users.map(|user| user.secure(ClientSettings::new(servers.clone())))
+    }
 }
 
+#[async_trait(?Send)]
 impl Cluster for Target {
-    type Error = Failure;
-
-    fn addresses(&self) -> Vec<String> {
-        match self {
-            Self::Local(local) => local.servers.all().iter().map(process::Server::address).collect(),
-            Self::External(connection) => connection.servers.clone(),
-        }
-    }
-
-    fn settings(&self, servers: Vec<String>) -> ClientSettings {
-        match self {
-            Self::Local(local) => local.user.secure(ClientSettings::new(servers)),
-            Self::External(connection) => connection.security.secure(ClientSettings::new(servers)),
-        }
-    }
-
-    fn admin_settings(&self, servers: Vec<String>) -> ClientSettings {
-        match self {
-            Self::Local(local) => local.servers.security.secure(ClientSettings::new(servers)),
-            Self::External(_) => self.settings(servers),
-        }
-    }
-
     fn pids(&self) -> Vec<u32> {
         match self {
             Self::Local(local) => local.servers.pids(),
@@ -520,19 +552,19 @@ impl Cluster for Target {
         }
     }
 
-    async fn kill_leader(&mut self) -> Result<String, Failure> {
+    async fn kill_leader(&mut self, _inboxes: &[Name]) -> anyhow::Result<String> {
         let servers = self.local_servers()?;
         let (leader, _) = servers.wait_for_leader().await?;
         servers.kill(leader).await?;
         Ok(format!("server {}", servers.all()[leader].name))
     }
 
-    async fn kill_all(&mut self) -> Result<(), Failure> {
-        self.local_servers()?.kill_all().await
+    async fn kill_all(&mut self) -> anyhow::Result<()> {
+        Ok(self.local_servers()?.kill_all().await?)
     }
 
-    fn restart_killed(&mut self) -> Result<(), Failure> {
-        self.local_servers()?.start_all()
+    async fn restart_killed(&mut self) -> anyhow::Result<()> {
+        Ok(self.local_servers()?.start_all()?)
     }
 }
 

@@ -50,7 +50,8 @@ impl Exit {
 }
 
 /// The error type of all commands.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{text}")]
 pub struct Failure {
     pub exit: Exit,
     /// What failed.

@@ -1,9 +1,7 @@
 //! Starts and kills server processes.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -160,19 +158,6 @@ impl Cluster {
         let mut servers = self.servers.lock();
         servers.iter_mut().for_each(Server::kill);
         servers.iter_mut().for_each(Server::reap);
-    }
-
-    /// The disk space allocated to all servers together.
-    pub fn disk_mib(&self) -> f64 {
-        fn bytes(directory: &Path) -> u64 {
-            let size = |entry: fs::DirEntry| match entry.metadata() {
-                Ok(metadata) if metadata.is_dir() => bytes(&entry.path()),
-                Ok(metadata) => metadata.blocks() * 512,
-                Err(_) => 0,
-            };
-            fs::read_dir(directory).map_or(0, |entries| entries.flatten().map(size).sum())
-        }
-        bytes(self.directory.as_ref()) as f64 / f64::from(1 << 20)
     }
 
     /// Kills the servers and deletes their data, so that its writeback does not slow the next measurement. Logs and

@@ -14,13 +14,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use restante_bench::{BATCH_PAIRS, BATCHES_IN_FLIGHT, Latency, Meter, Workload};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, SERVERS};
-use crate::ledger::Latency;
-use crate::meter::Meter;
-use crate::options::{Options, Workload};
-use crate::workloads::{BATCH_MESSAGES, BATCH_PAIRS, BATCHES_IN_FLIGHT, MAX_IN_FLIGHT, PRODUCERS};
+use crate::options::Options;
 
 /// Added to each payload, in place of a broker's per-message metadata.
 const HEADER_BYTES: usize = 32;
@@ -45,14 +43,18 @@ struct Load {
 }
 
 pub fn run(options: &Options) -> Result<Value> {
+    let plan = &options.plan;
     // The limits are those of all the workload's producers together.
     let (max_in_flight, write_min, write_max) = match options.workload {
-        Workload::Latency => (1, 1, 1),
-        Workload::Batch => ((BATCH_PAIRS * BATCHES_IN_FLIGHT) as u64 * BATCH_MESSAGES, BATCH_MESSAGES, BATCH_MESSAGES),
-        _ => ((PRODUCERS * MAX_IN_FLIGHT) as u64, 1, 512),
+        Workload::W2 => (1, 1, 1),
+        Workload::Batch => {
+            ((BATCH_PAIRS * BATCHES_IN_FLIGHT) as u64 * plan.batch_size, plan.batch_size, plan.batch_size)
+        }
+        _ => ((plan.senders * plan.max_in_flight) as u64, 1, 512),
     };
-    let message_bytes = options.payload_bytes + HEADER_BYTES;
-    let messages = options.messages.min((LOG_BYTES_MAX / message_bytes) as u64);
+    let message_bytes = plan.payload_bytes + HEADER_BYTES;
+    let messages = if options.workload == Workload::W2 { plan.singles } else { plan.messages.unwrap_or(u64::MAX) };
+    let messages = messages.min((LOG_BYTES_MAX / message_bytes) as u64);
     let bytes = |messages: u64| messages * message_bytes as u64;
     let load = Load {
         total: bytes(messages),
@@ -69,7 +71,7 @@ pub fn run(options: &Options) -> Result<Value> {
     let (producer, consumer) = (connect()?, connect()?);
     let followers = [connect()?, connect()?];
 
-    let meter = Meter::start(Vec::new());
+    let meter = Meter::begin(&[]);
     let (produced, consumed) = thread::scope(|scope| {
         let (synced, all_synced) = mpsc::channel();
         let (to_log, log_queue) = mpsc::channel();
@@ -93,7 +95,7 @@ pub fn run(options: &Options) -> Result<Value> {
         }
         (produced, consumed)
     });
-    let usage = meter.stop();
+    let usage = meter.end();
     let (start, last_ack, latency) = produced.context("the producer failed")?;
     let completed = consumed.context("the consumer failed")?;
     let per_second = |end: Instant| messages as f64 / (end - start).as_secs_f64();
@@ -101,11 +103,11 @@ pub fn run(options: &Options) -> Result<Value> {
         "version": "–",
         "publish_ack_means": "synced on a majority; no protocol and no state",
         "settings": format!("{message_bytes} bytes a message, {max_in_flight} in flight, at most {write_max} a write"),
-        "publish_acks": messages,
-        "publish_acks_per_s": per_second(last_ack),
+        "confirmed": messages,
+        "acked_per_s": per_second(last_ack),
         "completed_per_s": per_second(completed),
-        "publish_ack_latency": (options.workload == Workload::Latency).then(|| latency.json()),
-        "usage": usage.json(),
+        "confirm": (options.workload == Workload::W2).then(|| latency.json()),
+        "usage": usage,
     }))
 }
 
@@ -169,7 +171,7 @@ fn produce(mut socket: &TcpStream, load: &Load) -> io::Result<(Instant, Instant,
             sent += length;
         } else {
             acked = read_ack(&mut acks)?;
-            latency.record(last_write.elapsed());
+            latency.record(0, last_write.elapsed().as_nanos() as u64);
         }
     }
     Ok((start, Instant::now(), latency))

@@ -4,23 +4,22 @@
 
 mod cluster;
 mod floor;
-mod ledger;
-mod meter;
 mod options;
+mod retrying;
 mod target;
 mod targets;
-mod workloads;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use restante_bench::Bench;
 use serde_json::{Value, json};
 
 use crate::options::{Options, USAGE};
 
 /// A workload fails if it takes this much longer than its sending time.
-const GRACE_PERIOD: Duration = Duration::from_secs(300);
+const GRACE_PERIOD: Duration = Duration::from_secs(600);
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -39,13 +38,13 @@ async fn main() -> ExitCode {
     let (mut result, exit) = match measure(&options).await {
         Ok(result) => (result, ExitCode::SUCCESS),
         Err(error) => {
-            eprintln!("error: {} failed on {}: {error:#}", options.target, options.workload.name());
+            eprintln!("error: {} failed on {}: {error:#}", options.target, options.workload);
             (json!({ "failed": format!("{error:#}") }), ExitCode::FAILURE)
         }
     };
     result["target"] = options.target.as_str().into();
-    result["workload"] = options.workload.name().into();
-    result["payload_bytes"] = options.payload_bytes.into();
+    result["w"] = options.workload.to_string().into();
+    result["payload_bytes"] = options.plan.payload_bytes.into();
     result["total_s"] = start.elapsed().as_secs_f64().into();
     println!("{result}");
     exit
@@ -55,12 +54,14 @@ async fn measure(options: &Options) -> Result<Value> {
     if options.target == "floor" {
         return floor::run(options);
     }
-    let target = targets::start(options).await.context("cannot start the servers")?;
-    let limit = options.duration + GRACE_PERIOD;
-    let result = tokio::time::timeout(limit, workloads::run(&target, options)).await;
-    target.cluster().stop();
+    let broker = targets::start(options).await.context("cannot start the servers")?;
+    let limit = Duration::from_secs(options.plan.seconds) + GRACE_PERIOD;
+    let (target, mut cluster) = (retrying::wrap(broker.clone(), options.workload), &*broker);
+    let bench = Bench::new(options.workload, &options.plan, &*target, &mut cluster, Default::default());
+    let result = tokio::time::timeout(limit, bench.run()).await;
+    broker.cluster().stop();
     let mut result = result.with_context(|| format!("timed out after {limit:?}"))??;
-    let description = target.describe();
+    let description = broker.describe();
     result["version"] = description.version.into();
     result["publish_ack_means"] = description.publish_ack_means.into();
     result["settings"] = description.settings.into();

@@ -1,56 +1,35 @@
-//! The interface between the workloads and a broker.
+//! What this program needs from a broker, in addition to the workloads' [`Target`].
 
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result};
 use async_trait::async_trait;
-use bytes::Bytes;
-use futures::future::BoxFuture;
-use tokio::task::JoinHandle;
+use restante_bench::{Name, Target};
 
 use crate::cluster::Cluster;
-use crate::ledger::Sink;
 
 /// The prefetch of a consumer of Restante or of a tuned peer. It is the most that a RabbitMQ quorum queue allows.
 pub const PREFETCH: usize = 2000;
-/// The prefetch of each consumer of the work queue.
-pub const WORKER_PREFETCH: usize = 256;
-/// The number of consumers that share the work queue.
-pub const WORKERS: usize = 16;
 /// A tuned peer's consumer sends one cumulative ack after this many messages, or [`ACK_DELAY`] after the first of them.
 pub const ACK_EVERY: usize = 500;
 pub const ACK_DELAY: Duration = Duration::from_millis(50);
 /// The pause before a consumer or producer reconnects.
 pub const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
-/// Resolves when the broker has acked a send.
-pub type PublishAck = BoxFuture<'static, Result<()>>;
-
 /// A running cluster of one broker, configured for one workload.
-///
-/// In the work queue workload, the only "inbox" is a queue with [`WORKERS`] consumers.
 #[async_trait]
-pub trait Target: Send + Sync {
+pub trait Broker: Target {
     fn cluster(&self) -> &Cluster;
 
     fn describe(&self) -> Description;
 
-    /// Creates durable inboxes, without connecting consumers.
-    async fn create_inboxes(&self, inboxes: &[String]) -> Result<()>;
+    fn recovery(&self) -> Recovery {
+        Recovery::Manual
+    }
 
-    /// Opens a producer on a new connection. `index` selects the server, round-robin.
-    async fn producer(&self, index: usize) -> Result<Box<dyn Producer>>;
-
-    /// Attaches a consumer on a new connection. It passes each message to `sink` and then acks it, and it reconnects
-    /// by itself. `index` selects the server, round-robin.
-    async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer>;
-
-    /// Returns the number of unacked messages in these inboxes, or 0 if the broker does not report it.
-    async fn backlog(&self, inboxes: &[String]) -> Result<u64>;
-
-    /// Returns the index in [`Target::cluster`] of the server that leads the first of `inboxes`.
-    async fn leader(&self, inboxes: &[String]) -> Result<usize>;
+    /// Returns the index in [`Broker::cluster`] of the server that leads the first of `inboxes`.
+    async fn leader(&self, inboxes: &[Name]) -> Result<usize>;
 }
 
 /// What was measured. It is stored with each result.
@@ -60,27 +39,7 @@ pub struct Description {
     pub settings: String,
 }
 
-#[async_trait]
-pub trait Producer: Send {
-    /// Does the client's setup for each inbox, before the measurement starts.
-    async fn prepare(&mut self, _inboxes: &[String]) -> Result<()> {
-        Ok(())
-    }
-
-    /// Queues one message. `id` is unique within the workload, and a resend repeats it.
-    async fn send(&mut self, inbox: &str, id: u64, payload: Bytes) -> Result<PublishAck>;
-
-    /// Queues many messages with one call.
-    async fn send_batch(&mut self, _inbox: &str, _payloads: Vec<Bytes>) -> Result<PublishAck> {
-        bail!("the batch workload is not implemented for this target")
-    }
-
-    fn recovery(&self) -> Recovery {
-        Recovery::Manual
-    }
-}
-
-/// What a client library does by itself when its server fails. The failover workload does the rest.
+/// What a client library does by itself when its server fails. [`crate::retrying`] does the rest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recovery {
     Manual,
@@ -88,17 +47,33 @@ pub enum Recovery {
     ReconnectsAndResends,
 }
 
-/// A running consumer. Dropping it disconnects it.
-pub struct Consumer(JoinHandle<()>);
-
-impl Consumer {
-    pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self(tokio::spawn(task))
+#[async_trait(?Send)]
+impl restante_bench::Cluster for &dyn Broker {
+    fn pids(&self) -> Vec<u32> {
+        self.cluster().pids()
     }
-}
 
-impl Drop for Consumer {
-    fn drop(&mut self) {
-        self.0.abort();
+    fn data_directories(&self) -> Vec<PathBuf> {
+        vec![self.cluster().directory.as_str().into()]
+    }
+
+    async fn kill_leader(&mut self, inboxes: &[Name]) -> Result<String> {
+        let leader = self.leader(inboxes).await.context("cannot find the leader")?;
+        self.cluster().kill(leader);
+        if self.pids().is_empty() {
+            // A single server has no failover, so it is restarted.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            self.cluster().start().await?;
+        }
+        Ok(format!("server {leader}"))
+    }
+
+    async fn kill_all(&mut self) -> Result<()> {
+        self.cluster().kill_all();
+        Ok(())
+    }
+
+    async fn restart_killed(&mut self) -> Result<()> {
+        self.cluster().start().await
     }
 }

@@ -13,7 +13,7 @@ pub struct Ledger {
     pub delivered: u64,
     /// Duplicate copies received.
     pub duplicated: u64,
-    /// Messages that arrived after a later one from the same sender.
+    /// Messages that arrived after a later one with the same sender and key.
     pub reordered: u64,
     /// Corrupt payloads.
     pub altered: u64,
@@ -24,12 +24,19 @@ struct Row {
     /// All sequence numbers below this were received, except those in `missing`.
     next: u64,
     missing: BTreeSet<u64>,
+    /// The last sequence number of each key. A sender takes its keys in turn.
+    last_of_key: Vec<u64>,
 }
 
 impl Ledger {
-    /// Creates a ledger for `senders` senders.
+    /// Creates a ledger for an inbox, which keeps the order of each of `senders` senders.
     pub fn new(senders: usize) -> Self {
-        Self { rows: vec![Row::default(); senders], ..Self::default() }
+        Self::with_keys(senders, 1)
+    }
+
+    /// Creates a ledger for a queue, which keeps only the order of each sender's `keys`, if there are any.
+    pub fn with_keys(senders: usize, keys: usize) -> Self {
+        Self { rows: vec![Row { last_of_key: vec![0; keys], ..Row::default() }; senders], ..Self::default() }
     }
 
     /// Records a message and returns whether it is the first copy.
@@ -41,11 +48,13 @@ impl Ledger {
         if id.sequence >= row.next {
             row.missing.extend(row.next..id.sequence);
             row.next = id.sequence + 1;
-        } else if row.missing.remove(&id.sequence) {
-            self.reordered += 1;
-        } else {
+        } else if !row.missing.remove(&id.sequence) {
             self.duplicated += 1;
             return false;
+        }
+        if let Some(key) = (id.sequence as usize).checked_rem(row.last_of_key.len()) {
+            self.reordered += u64::from(row.last_of_key[key] > id.sequence);
+            row.last_of_key[key] = row.last_of_key[key].max(id.sequence);
         }
         self.delivered += 1;
         true
@@ -91,6 +100,15 @@ mod tests {
         record(&mut ledger, 0, &[1]);
         assert_eq!((ledger.lost(0, 4, &BTreeSet::new()), ledger.reordered), (1, 1));
         assert_eq!(Ledger::new(1).lost(0, 7, &BTreeSet::new()), 7);
+    }
+
+    #[test]
+    fn queue_is_ordered_only_within_a_key() {
+        for (keys, reordered) in [(0, 0), (1, 3), (2, 1)] {
+            let mut ledger = Ledger::with_keys(1, keys);
+            record(&mut ledger, 0, &[3, 0, 2, 1]);
+            assert_eq!(ledger.reordered, reordered, "{keys} keys");
+        }
     }
 
     #[test]

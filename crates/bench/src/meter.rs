@@ -69,8 +69,8 @@ impl Meter {
         }
         Self {
             began: runtime::now(),
-            servers: servers.iter().filter_map(|pid| Some((*pid, ticks(*pid)?))).collect(),
-            own: ticks(std::process::id()).unwrap_or(0),
+            servers: servers.iter().filter_map(|pid| Some((*pid, ticks(*pid, true)?))).collect(),
+            own: ticks(std::process::id(), false).unwrap_or(0),
             machine: Machine::now(),
             peak_kib,
             stopped,
@@ -85,8 +85,8 @@ impl Meter {
         let wall_s = self.began.elapsed().as_secs_f64();
         let cores = std::thread::available_parallelism().map_or(1.0, |cores| cores.get() as f64) * wall_s;
         // A server that was killed in the meantime counts as zero.
-        let servers: u64 = self.servers.iter().map(|(pid, t)| ticks(*pid).unwrap_or(*t).saturating_sub(*t)).sum();
-        let own = ticks(std::process::id()).unwrap_or(0).saturating_sub(self.own);
+        let servers: u64 = self.servers.iter().map(|(pid, t)| ticks(*pid, true).unwrap_or(*t).saturating_sub(*t)).sum();
+        let own = ticks(std::process::id(), false).unwrap_or(0).saturating_sub(self.own);
         let machine = Machine::now();
         Usage {
             wall_s,
@@ -127,12 +127,13 @@ fn load() -> f64 {
     read("/proc/loadavg").split(' ').next().and_then(|text| text.parse().ok()).unwrap_or(0.0)
 }
 
-/// A process's CPU ticks, or `None` if it does not exist.
-fn ticks(pid: u32) -> Option<u64> {
+/// A process's CPU ticks, or `None` if it does not exist. A server's include its exited children, in which Redis
+/// rewrites its log.
+fn ticks(pid: u32, with_children: bool) -> Option<u64> {
     let stat = read(&format!("/proc/{pid}/stat"));
     // Skip the process name, which is in parentheses and may contain spaces.
     let fields: Vec<&str> = stat.get(stat.rfind(')')? + 2..)?.split(' ').collect();
-    Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
+    fields.get(11..if with_children { 15 } else { 13 })?.iter().map(|field| field.parse::<u64>().ok()).sum()
 }
 
 /// The combined resident memory of these processes, in MiB.
@@ -165,8 +166,8 @@ mod tests {
 
     #[test]
     fn reads_usage_of_live_process_and_none_of_missing_one() {
-        assert!(ticks(std::process::id()).is_some() && resident_kib(std::process::id()) > 0);
-        assert_eq!((ticks(u32::MAX), resident_kib(u32::MAX)), (None, 0));
+        assert!(ticks(std::process::id(), false).is_some() && resident_kib(std::process::id()) > 0);
+        assert_eq!((ticks(u32::MAX, true), resident_kib(u32::MAX)), (None, 0));
         assert!(Machine::now().busy > 0 && load() >= 0.0);
     }
 }

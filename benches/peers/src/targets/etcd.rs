@@ -9,12 +9,12 @@ use anyhow::{Context as _, Result, bail, ensure};
 use async_trait::async_trait;
 use bytes::Bytes;
 use etcd_client::{Client, ConnectOptions, GetOptions, KvClient, Txn, TxnOp, WatchFilterType, WatchOptions};
+use restante_bench::{Consumer, Name, Producer, PublishAck, Sink, Target};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, SERVERS, home, port, retry, version};
-use crate::ledger::Sink;
-use crate::target::{Consumer, Description, PREFETCH, Producer, PublishAck, RECONNECT_DELAY, Target};
+use crate::target::{Broker, Description, PREFETCH, RECONNECT_DELAY};
 
 const PORT: u16 = 12_379;
 const PEER_PORT: u16 = 12_389;
@@ -79,7 +79,7 @@ impl Etcd {
 }
 
 #[async_trait]
-impl Target for Etcd {
+impl Broker for Etcd {
     fn cluster(&self) -> &Cluster {
         &self.cluster
     }
@@ -92,7 +92,20 @@ impl Target for Etcd {
         }
     }
 
-    async fn create_inboxes(&self, _inboxes: &[String]) -> Result<()> {
+    async fn leader(&self, _inboxes: &[Name]) -> Result<usize> {
+        for index in 0..SERVERS {
+            let status = connect(index).await?.status().await?;
+            if status.header().is_some_and(|header| header.member_id() == status.leader()) {
+                return Ok(index);
+            }
+        }
+        bail!("there is no leader")
+    }
+}
+
+#[async_trait]
+impl Target for Etcd {
+    async fn create_inboxes(&self, _inboxes: &[Name]) -> Result<()> {
         Ok(())
     }
 
@@ -115,7 +128,7 @@ impl Target for Etcd {
         }))
     }
 
-    async fn backlog(&self, inboxes: &[String]) -> Result<u64> {
+    async fn backlog(&self, inboxes: &[Name]) -> Result<u64> {
         let mut client = connect(0).await?;
         let mut backlog = 0;
         for inbox in inboxes {
@@ -124,23 +137,13 @@ impl Target for Etcd {
         }
         Ok(backlog)
     }
-
-    async fn leader(&self, _inboxes: &[String]) -> Result<usize> {
-        for index in 0..SERVERS {
-            let status = connect(index).await?.status().await?;
-            if status.header().is_some_and(|header| header.member_id() == status.leader()) {
-                return Ok(index);
-            }
-        }
-        bail!("there is no leader")
-    }
 }
 
 struct EtcdProducer(KvClient);
 
 #[async_trait]
 impl Producer for EtcdProducer {
-    async fn send(&mut self, inbox: &str, id: u64, payload: Bytes) -> Result<PublishAck> {
+    async fn send(&mut self, inbox: &Name, id: u64, payload: Bytes) -> Result<PublishAck> {
         let (mut client, key) = (self.0.clone(), format!("{}{id:016}", prefix(inbox)));
         // A task starts the request at once, so that sends overlap.
         let put = tokio::spawn(async move { client.put(key, payload.to_vec(), None).await });

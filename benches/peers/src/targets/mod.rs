@@ -1,4 +1,4 @@
-//! The brokers. To add one, implement [`Target`] and name it in [`start`].
+//! The brokers. To add one, implement [`Broker`] and name it in [`start`].
 
 #[cfg(feature = "etcd")]
 mod etcd;
@@ -17,25 +17,27 @@ use std::sync::Arc;
 
 use anyhow::{Result, bail};
 use futures::{Stream, StreamExt as _};
+use restante_bench::Workload;
 use tokio::time::sleep;
 
-use crate::options::{Options, Workload};
-use crate::target::{ACK_DELAY, Target};
+use crate::options::Options;
+use crate::target::{ACK_DELAY, Broker};
 
 /// Whether this program implements `workload` for `target`.
 pub fn runs(target: &str, workload: Workload) -> bool {
     match (target.trim_end_matches("-tuned"), workload) {
-        ("floor", _) => matches!(workload, Workload::Throughput | Workload::Latency | Workload::Batch),
+        (_, Workload::Names | Workload::Replay | Workload::BlockedKey) => false,
+        ("floor", _) => matches!(workload, Workload::W1 | Workload::W2 | Workload::Batch),
         (name, Workload::Batch) => name == "restante",
-        ("rabbitmq-stream" | "etcd" | "mosquitto", Workload::WorkQueue) => false,
+        ("rabbitmq-stream" | "etcd" | "mosquitto", Workload::W7) => false,
         // The MQTT client knows one server, so it cannot fail over.
-        ("restante-mqtt", _) => matches!(workload, Workload::Throughput | Workload::Latency),
+        ("restante-mqtt", _) => matches!(workload, Workload::W1 | Workload::W2),
         _ => true,
     }
 }
 
 /// Starts new servers, and waits until they accept sends.
-pub async fn start(options: &Options) -> Result<Arc<dyn Target>> {
+pub async fn start(options: &Options) -> Result<Arc<dyn Broker>> {
     let workload = options.workload;
     let name = options.target.trim_end_matches("-tuned");
     let tuned = name != options.target;

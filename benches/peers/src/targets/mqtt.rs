@@ -9,18 +9,18 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow};
 use async_trait::async_trait;
 use bytes::Bytes;
+use restante_bench::{Consumer, Name, Plan, Producer, PublishAck, Sink, Target, Workload};
 use rumqttc::{AsyncClient, Event, EventLoop, MqttOptions, Outgoing, Packet, QoS};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::restante::{self, Restante};
 use crate::cluster::{Cluster, home, port, version};
-use crate::ledger::Sink;
-use crate::options::{Options, Workload};
-use crate::target::{Consumer, Description, Producer, PublishAck, RECONNECT_DELAY, Target};
-use crate::workloads::MAX_IN_FLIGHT;
+use crate::options::Options;
+use crate::target::{Broker, Description, RECONNECT_DELAY};
 
 const PORT: u16 = 11_883;
+const MAX_IN_FLIGHT: usize = Plan::DEFAULT.max_in_flight;
 const PACKET_BYTES_MAX: usize = 16 << 20;
 
 pub struct Mqtt {
@@ -39,7 +39,7 @@ fn program() -> String {
 }
 
 fn measures_latency(workload: Workload) -> bool {
-    matches!(workload, Workload::Latency | Workload::LatencyUnderLoad | Workload::Failover)
+    matches!(workload, Workload::W2 | Workload::W3 | Workload::W5)
 }
 
 /// Polls `events` until a packet arrives for which `is_expected` holds.
@@ -99,7 +99,7 @@ impl Mqtt {
 }
 
 #[async_trait]
-impl Target for Mqtt {
+impl Broker for Mqtt {
     fn cluster(&self) -> &Cluster {
         match &self.server {
             Server::Mosquitto(cluster) => cluster,
@@ -118,10 +118,20 @@ impl Target for Mqtt {
         }
     }
 
-    async fn create_inboxes(&self, inboxes: &[String]) -> Result<()> {
+    async fn leader(&self, inboxes: &[Name]) -> Result<usize> {
+        match &self.server {
+            Server::Mosquitto(_) => Ok(0),
+            Server::Restante(restante) => restante.leader(inboxes).await,
+        }
+    }
+}
+
+#[async_trait]
+impl Target for Mqtt {
+    async fn create_inboxes(&self, inboxes: &[Name]) -> Result<()> {
         for inbox in inboxes {
             let (client, mut events) = self.client(0, inbox, false);
-            client.subscribe(inbox, QoS::AtLeastOnce).await?;
+            client.subscribe(inbox.as_str(), QoS::AtLeastOnce).await?;
             wait_for(&mut events, |packet| matches!(packet, Packet::SubAck(_))).await?;
             client.disconnect().await?;
             while events.poll().await.is_ok() {}
@@ -157,17 +167,10 @@ impl Target for Mqtt {
         }))
     }
 
-    async fn backlog(&self, inboxes: &[String]) -> Result<u64> {
+    async fn backlog(&self, inboxes: &[Name]) -> Result<u64> {
         match &self.server {
             Server::Mosquitto(_) => Ok(0),
             Server::Restante(restante) => restante.backlog(inboxes).await,
-        }
-    }
-
-    async fn leader(&self, inboxes: &[String]) -> Result<usize> {
-        match &self.server {
-            Server::Mosquitto(_) => Ok(0),
-            Server::Restante(restante) => restante.leader(inboxes).await,
         }
     }
 }
@@ -180,10 +183,10 @@ struct MqttProducer {
 
 #[async_trait]
 impl Producer for MqttProducer {
-    async fn send(&mut self, inbox: &str, _id: u64, payload: Bytes) -> Result<PublishAck> {
+    async fn send(&mut self, inbox: &Name, _id: u64, payload: Bytes) -> Result<PublishAck> {
         let (ack, acked) = oneshot::channel();
         self.acks.send(ack).map_err(|_| anyhow!("connection lost"))?;
-        self.client.publish_bytes(inbox, QoS::AtLeastOnce, false, payload).await?;
+        self.client.publish_bytes(inbox.as_str(), QoS::AtLeastOnce, false, payload).await?;
         Ok(Box::pin(async move { acked.await.context("connection lost") }))
     }
 }

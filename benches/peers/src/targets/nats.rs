@@ -13,15 +13,11 @@ use async_nats::{ConnectOptions, HeaderMap, ServerAddr};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::try_join_all;
+use restante_bench::{Consumer, Name, Producer, PublishAck, Sink, Target, WORKER_PREFETCH, WORKERS, Workload};
 
 use super::next_to_ack;
 use crate::cluster::{Cluster, SERVERS, home, port, retry, version};
-use crate::ledger::Sink;
-use crate::options::Workload;
-use crate::target::{
-    ACK_EVERY, Consumer, Description, PREFETCH, Producer, PublishAck, RECONNECT_DELAY, Recovery, Target,
-    WORKER_PREFETCH, WORKERS,
-};
+use crate::target::{ACK_EVERY, Broker, Description, PREFETCH, RECONNECT_DELAY, Recovery};
 
 const PORT: u16 = 14_222;
 const ROUTE_PORT: u16 = 14_232;
@@ -78,8 +74,8 @@ impl Nats {
             _ if !tuned => Mode::Durable,
             // In a failover, a cumulative ack can cover deliveries that never arrived, and a consumer with one replica
             // is unavailable while its server is down. Neither is a fair configuration for that workload.
-            Workload::Failover => Mode::Durable,
-            Workload::WorkQueue => Mode::TunedQueue,
+            Workload::W5 => Mode::Durable,
+            Workload::W7 => Mode::TunedQueue,
             _ => Mode::Tuned,
         };
         let cluster = Cluster::new("nats")?;
@@ -131,7 +127,7 @@ impl Nats {
     }
 
     async fn create_consumer(&self, inbox: &str) -> Result<()> {
-        let max_ack_pending = if self.workload == Workload::WorkQueue { WORKERS * WORKER_PREFETCH } else { PREFETCH };
+        let max_ack_pending = if self.workload == Workload::W7 { WORKERS * WORKER_PREFETCH } else { PREFETCH };
         let config = pull::Config {
             durable_name: Some(inbox.into()),
             filter_subject: subject(inbox),
@@ -147,7 +143,7 @@ impl Nats {
 }
 
 #[async_trait]
-impl Target for Nats {
+impl Broker for Nats {
     fn cluster(&self) -> &Cluster {
         &self.cluster
     }
@@ -168,7 +164,20 @@ impl Target for Nats {
         }
     }
 
-    async fn create_inboxes(&self, inboxes: &[String]) -> Result<()> {
+    fn recovery(&self) -> Recovery {
+        Recovery::Reconnects
+    }
+
+    async fn leader(&self, _inboxes: &[Name]) -> Result<usize> {
+        let stream = context(self.admin.clone(), 5).get_stream(STREAM).await?;
+        let leader = stream.cached_info().cluster.as_ref().and_then(|cluster| cluster.leader.as_deref());
+        Ok(leader.context("the stream has no leader")?.trim_start_matches('n').parse()?)
+    }
+}
+
+#[async_trait]
+impl Target for Nats {
+    async fn create_inboxes(&self, inboxes: &[Name]) -> Result<()> {
         for group in inboxes.chunks(16) {
             let mut requests = Vec::new();
             for inbox in group {
@@ -181,7 +190,7 @@ impl Target for Nats {
 
     async fn producer(&self, index: usize) -> Result<Box<dyn Producer>> {
         // Deduplication costs throughput, so it is used only where messages are resent.
-        let deduplicate = self.workload == Workload::Failover;
+        let deduplicate = matches!(self.workload, Workload::W5 | Workload::W6);
         let context = context(connect(index).await?, if deduplicate { 3 } else { 15 });
         Ok(Box::new(NatsProducer { context, deduplicate }))
     }
@@ -189,7 +198,7 @@ impl Target for Nats {
     async fn consumer(&self, index: usize, inbox: &str, sink: Arc<Sink>) -> Result<Consumer> {
         let context = context(connect(index).await?, 10);
         let consumer: PullConsumer = context.get_consumer_from_stream(inbox, STREAM).await?;
-        let prefetch = if self.workload == Workload::WorkQueue { WORKER_PREFETCH } else { PREFETCH };
+        let prefetch = if self.workload == Workload::W7 { WORKER_PREFETCH } else { PREFETCH };
         let ack_every = if self.mode == Mode::Tuned { ACK_EVERY } else { 1 };
         Ok(Consumer::spawn(async move {
             let receive = |message: &Message| sink.receive(&message.payload);
@@ -208,7 +217,7 @@ impl Target for Nats {
         }))
     }
 
-    async fn backlog(&self, inboxes: &[String]) -> Result<u64> {
+    async fn backlog(&self, inboxes: &[Name]) -> Result<u64> {
         let stream = context(self.admin.clone(), 5).get_stream(STREAM).await?;
         if self.mode != Mode::Tuned {
             return Ok(stream.cached_info().state.messages);
@@ -216,12 +225,6 @@ impl Target for Nats {
         let requests: Vec<_> = inboxes.iter().map(|inbox| stream.consumer_info(inbox)).collect();
         let consumers = try_join_all(requests).await.map_err(|error| anyhow!("{error}"))?;
         Ok(consumers.iter().map(|consumer| consumer.num_pending + consumer.num_ack_pending as u64).sum())
-    }
-
-    async fn leader(&self, _inboxes: &[String]) -> Result<usize> {
-        let stream = context(self.admin.clone(), 5).get_stream(STREAM).await?;
-        let leader = stream.cached_info().cluster.as_ref().and_then(|cluster| cluster.leader.as_deref());
-        Ok(leader.context("the stream has no leader")?.trim_start_matches('n').parse()?)
     }
 }
 
@@ -232,7 +235,7 @@ struct NatsProducer {
 
 #[async_trait]
 impl Producer for NatsProducer {
-    async fn send(&mut self, inbox: &str, id: u64, payload: Bytes) -> Result<PublishAck> {
+    async fn send(&mut self, inbox: &Name, id: u64, payload: Bytes) -> Result<PublishAck> {
         let ack = if self.deduplicate {
             let mut headers = HeaderMap::new();
             headers.insert("Nats-Msg-Id", id.to_string());
@@ -242,9 +245,5 @@ impl Producer for NatsProducer {
         };
         let ack = ack.into_future();
         Ok(Box::pin(async move { Ok(ack.await.map(drop)?) }))
-    }
-
-    fn recovery(&self) -> Recovery {
-        Recovery::Reconnects
     }
 }

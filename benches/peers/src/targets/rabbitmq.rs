@@ -17,15 +17,12 @@ use lapin::options::{
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, ExchangeKind};
 use parking_lot::Mutex;
+use restante_bench::{Consumer, Name, Producer, PublishAck, Sink, Target, WORKER_PREFETCH, Workload};
 use tokio::time::{sleep, timeout};
 
 use super::next_to_ack;
 use crate::cluster::{Cluster, SERVERS, home, port, retry};
-use crate::ledger::Sink;
-use crate::options::Workload;
-use crate::target::{
-    ACK_EVERY, Consumer, Description, PREFETCH, Producer, PublishAck, RECONNECT_DELAY, Target, WORKER_PREFETCH,
-};
+use crate::target::{ACK_EVERY, Broker, Description, PREFETCH, RECONNECT_DELAY};
 
 const PORT: u16 = 15_672;
 const DISTRIBUTION_PORT: u16 = 15_692;
@@ -142,7 +139,7 @@ pub struct QuorumQueues {
 impl QuorumQueues {
     pub async fn start(tuned: bool, workload: Workload) -> Result<Self> {
         let (prefetch, ack_every) = match workload {
-            Workload::WorkQueue => (WORKER_PREFETCH, 1),
+            Workload::W7 => (WORKER_PREFETCH, 1),
             _ => (PREFETCH, if tuned { ACK_EVERY } else { 1 }),
         };
         Ok(Self { cluster: start_cluster(tuned, None).await?, tuned, prefetch, ack_every, admin: Mutex::default() })
@@ -150,7 +147,7 @@ impl QuorumQueues {
 }
 
 #[async_trait]
-impl Target for QuorumQueues {
+impl Broker for QuorumQueues {
     fn cluster(&self) -> &Cluster {
         &self.cluster
     }
@@ -165,7 +162,15 @@ impl Target for QuorumQueues {
         }
     }
 
-    async fn create_inboxes(&self, inboxes: &[String]) -> Result<()> {
+    async fn leader(&self, _inboxes: &[Name]) -> Result<usize> {
+        // The first node declared the first inbox.
+        Ok(0)
+    }
+}
+
+#[async_trait]
+impl Target for QuorumQueues {
+    async fn create_inboxes(&self, inboxes: &[Name]) -> Result<()> {
         // A queue is led by the node that declares it, so this spreads the leaders evenly.
         for node in 0..SERVERS {
             let (connection, channel) = connect(node).await?;
@@ -209,7 +214,7 @@ impl Target for QuorumQueues {
     }
 
     /// Counts only undelivered messages: AMQP does not report unacked ones.
-    async fn backlog(&self, inboxes: &[String]) -> Result<u64> {
+    async fn backlog(&self, inboxes: &[Name]) -> Result<u64> {
         let cached = self.admin.lock().take();
         let (connection, channel) = match cached {
             Some(admin) => admin,
@@ -224,11 +229,6 @@ impl Target for QuorumQueues {
         *self.admin.lock() = Some((connection, channel));
         Ok(backlog)
     }
-
-    async fn leader(&self, _inboxes: &[String]) -> Result<usize> {
-        // The first node declared the first inbox.
-        Ok(0)
-    }
 }
 
 struct AmqpProducer {
@@ -238,7 +238,7 @@ struct AmqpProducer {
 
 #[async_trait]
 impl Producer for AmqpProducer {
-    async fn send(&mut self, inbox: &str, _id: u64, payload: Bytes) -> Result<PublishAck> {
+    async fn send(&mut self, inbox: &Name, _id: u64, payload: Bytes) -> Result<PublishAck> {
         let options = BasicPublishOptions { mandatory: true, ..Default::default() };
         let properties = BasicProperties::default().with_delivery_mode(PERSISTENT);
         let confirm =

@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use async_trait::async_trait;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use restante_bench::{Consumer, Name, Producer, PublishAck, Sink, Target};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
@@ -18,8 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::rabbitmq;
 use crate::cluster::{Cluster, SERVERS, port, retry};
-use crate::ledger::Sink;
-use crate::target::{ACK_DELAY, Consumer, Description, PREFETCH, Producer, PublishAck, RECONNECT_DELAY, Target};
+use crate::target::{ACK_DELAY, Broker, Description, PREFETCH, RECONNECT_DELAY};
 
 const PORT: u16 = 16_222;
 /// The name under which a consumer stores its offset.
@@ -201,7 +201,7 @@ impl Streams {
 }
 
 #[async_trait]
-impl Target for Streams {
+impl Broker for Streams {
     fn cluster(&self) -> &Cluster {
         &self.cluster
     }
@@ -217,7 +217,14 @@ impl Target for Streams {
         }
     }
 
-    async fn create_inboxes(&self, inboxes: &[String]) -> Result<()> {
+    async fn leader(&self, inboxes: &[Name]) -> Result<usize> {
+        Ok(locate(0, inboxes).await?[&inboxes[0]].leader)
+    }
+}
+
+#[async_trait]
+impl Target for Streams {
+    async fn create_inboxes(&self, inboxes: &[Name]) -> Result<()> {
         // A stream is led by the node that creates it, so this spreads the leaders evenly.
         for node in 0..SERVERS {
             let mut connection = Connection::open(node).await?;
@@ -256,12 +263,8 @@ impl Target for Streams {
         }))
     }
 
-    async fn backlog(&self, _inboxes: &[String]) -> Result<u64> {
+    async fn backlog(&self, _inboxes: &[Name]) -> Result<u64> {
         Ok(0)
-    }
-
-    async fn leader(&self, inboxes: &[String]) -> Result<usize> {
-        Ok(locate(0, inboxes).await?[&inboxes[0]].leader)
     }
 }
 
@@ -280,7 +283,7 @@ struct StreamProducer {
 
 #[async_trait]
 impl Producer for StreamProducer {
-    async fn prepare(&mut self, inboxes: &[String]) -> Result<()> {
+    async fn prepare(&mut self, inboxes: &[Name]) -> Result<()> {
         let placements = locate(self.node, inboxes).await?;
         for node in 0..SERVERS {
             let streams: Vec<&String> = inboxes.iter().filter(|stream| placements[*stream].leader == node).collect();
@@ -303,7 +306,7 @@ impl Producer for StreamProducer {
         Ok(())
     }
 
-    async fn send(&mut self, inbox: &str, _id: u64, payload: Bytes) -> Result<PublishAck> {
+    async fn send(&mut self, inbox: &Name, _id: u64, payload: Bytes) -> Result<PublishAck> {
         if !self.publishers.contains_key(inbox) {
             self.prepare(&[inbox.to_owned()]).await?;
         }

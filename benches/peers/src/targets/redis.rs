@@ -9,15 +9,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, Value};
+use restante_bench::{Consumer, Name, Producer, PublishAck, Sink, Target, WORKER_PREFETCH, Workload};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::cluster::{Cluster, SERVERS, home, port, retry, version};
-use crate::ledger::Sink;
-use crate::options::Workload;
-use crate::target::{
-    ACK_DELAY, ACK_EVERY, Consumer, Description, PREFETCH, Producer, PublishAck, RECONNECT_DELAY, Target,
-    WORKER_PREFETCH,
-};
+use crate::target::{ACK_DELAY, ACK_EVERY, Broker, Description, PREFETCH, RECONNECT_DELAY};
 
 const PORT: u16 = 16_379;
 const SENTINEL_PORT: u16 = 16_389;
@@ -74,7 +70,7 @@ impl Redis {
     pub async fn start(appendfsync: &'static str, tuned: bool, workload: Workload) -> Result<Self> {
         // Each AOF rewrite forks a process that competes for the cores, so the tuned target rewrites rarely. W8 keeps
         // the default, because a rewritten AOF is smaller and loads faster.
-        let rewrite_min_size = if tuned && workload != Workload::DeepBacklog { "1gb" } else { "64mb" };
+        let rewrite_min_size = if tuned && workload != Workload::W8 { "1gb" } else { "64mb" };
         let cluster = Cluster::new("redis")?;
         let directory = &cluster.directory;
         for index in 0..SERVERS {
@@ -120,14 +116,14 @@ impl Redis {
         for index in 0..SERVERS {
             retry(|| check_info(port(SENTINEL_PORT, index), "slaves=2,sentinels=3", 1)).await?;
         }
-        let is_queue = workload == Workload::WorkQueue;
+        let is_queue = workload == Workload::W7;
         let prefetch = if is_queue { WORKER_PREFETCH } else { PREFETCH };
         Ok(Self { cluster, appendfsync, rewrite_min_size, uses_groups: is_queue || !tuned, prefetch })
     }
 }
 
 #[async_trait]
-impl Target for Redis {
+impl Broker for Redis {
     fn cluster(&self) -> &Cluster {
         &self.cluster
     }
@@ -144,7 +140,14 @@ impl Target for Redis {
         }
     }
 
-    async fn create_inboxes(&self, inboxes: &[String]) -> Result<()> {
+    async fn leader(&self, _inboxes: &[Name]) -> Result<usize> {
+        Ok(usize::from(master_port().await? - PORT))
+    }
+}
+
+#[async_trait]
+impl Target for Redis {
+    async fn create_inboxes(&self, inboxes: &[Name]) -> Result<()> {
         if self.uses_groups {
             let mut pipeline = redis::pipe();
             for inbox in inboxes {
@@ -178,17 +181,13 @@ impl Target for Redis {
         }))
     }
 
-    async fn backlog(&self, inboxes: &[String]) -> Result<u64> {
+    async fn backlog(&self, inboxes: &[Name]) -> Result<u64> {
         let mut pipeline = redis::pipe();
         for inbox in inboxes {
             pipeline.cmd("XLEN").arg(inbox);
         }
         let lengths: Vec<u64> = pipeline.query_async(&mut connect_to_master().await?).await?;
         Ok(lengths.iter().sum())
-    }
-
-    async fn leader(&self, _inboxes: &[String]) -> Result<usize> {
-        Ok(usize::from(master_port().await? - PORT))
     }
 }
 
@@ -202,7 +201,7 @@ struct RedisProducer(mpsc::UnboundedSender<QueuedSend>);
 
 #[async_trait]
 impl Producer for RedisProducer {
-    async fn send(&mut self, inbox: &str, _id: u64, payload: Bytes) -> Result<PublishAck> {
+    async fn send(&mut self, inbox: &Name, _id: u64, payload: Bytes) -> Result<PublishAck> {
         let (ack, acked) = oneshot::channel();
         self.0.send(QueuedSend { stream: inbox.into(), payload, ack }).map_err(|_| anyhow!("connection lost"))?;
         Ok(Box::pin(async move { acked.await.context("the pipeline failed, or WAIT timed out") }))

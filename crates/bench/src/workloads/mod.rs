@@ -1,91 +1,199 @@
 //! The workloads, with their shared setup and accounting.
 
 mod backlog;
+mod blocked_key;
 mod deep_backlog;
 mod latency;
 mod names;
 mod open_loop;
 mod power_cut;
-mod replay;
 mod throughput;
-mod work_queue;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail};
 use futures::future::{join_all, try_join_all};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
-use restante_client as client;
-use restante_proto::{Name, limits};
+use restante_client::ClientSettings;
+use restante_proto::Name;
 use restante_runtime as runtime;
 use serde_json::{Value, json};
 
-use super::latency::Latency;
-use super::ledger::Ledger;
-use super::traffic::{Common, Gap, Received, Recipient, Route, Sender, Sent};
-use super::{Bench, CONCURRENCY, Cluster};
+use crate::clock::Clock;
+use crate::common::{Common, Gap, Progress, unique_names};
+use crate::latency::Latency;
+use crate::ledger::Ledger;
+use crate::meter::{Meter, Usage};
+use crate::payload::PayloadGenerator;
+use crate::plan::{BATCHES_IN_FLIGHT, Plan, Workload};
+use crate::restante::Restante;
+use crate::sender::{Route, Sender, Sent};
+use crate::sink::{IDLE_TIMEOUT, Received, Sink};
+use crate::target::{Cluster, Consumer, Target};
 
 /// Idle time between setup and measurement.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
-/// Undelivered messages count as lost after this long without any delivery.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The prefetch of consumers that drain a backlog or receive batches.
-const BULK_PREFETCH: u32 = 16 * limits::PREFETCH_DEFAULT;
+/// Number of clients that connect or close at the same time.
+const CONCURRENCY: usize = 64;
+/// How long the acks may take after the last delivery, in milliseconds.
+const ACK_TIMEOUT_MS: u64 = 20_000;
 
-impl<C: Cluster> Bench<'_, C> {
-    fn common(&self) -> Common {
-        Common {
-            clock: self.clock,
-            generator: Arc::clone(&self.generator),
-            progress: Arc::clone(&self.progress),
-            acks: Arc::clone(&self.acks),
-            arrived: Arc::clone(&self.arrived),
+/// One run of one workload.
+pub struct Bench<'a> {
+    workload: Workload,
+    plan: &'a Plan,
+    target: &'a dyn Target,
+    cluster: &'a mut dyn Cluster,
+    clock: Clock,
+    common: Arc<Common>,
+}
+
+impl Restante {
+    /// Like [`Bench::run`], including the workloads that need Restante's own features. The user in `admin` must be
+    /// allowed to download a backup.
+    ///
+    /// # Errors
+    /// An error of `cluster` or of the client library.
+    pub async fn run(
+        &self,
+        cluster: &mut dyn Cluster,
+        admin: ClientSettings,
+        progress: Arc<Progress>,
+    ) -> Result<Value> {
+        let mut bench = Bench::new(self.workload, &self.plan, self, cluster, progress);
+        match self.workload {
+            Workload::Names => bench.names(self, admin).await,
+            Workload::BlockedKey => bench.blocked_key(self).await,
+            _ => bench.run().await,
+        }
+    }
+}
+
+impl<'a> Bench<'a> {
+    /// Prepares a run. `target` must be configured for `workload`, and `progress` must be new.
+    pub fn new(
+        workload: Workload,
+        plan: &'a Plan,
+        target: &'a dyn Target,
+        cluster: &'a mut dyn Cluster,
+        progress: Arc<Progress>,
+    ) -> Self {
+        let (clock, generator) = (Clock::default(), PayloadGenerator::new(plan.payload_bytes));
+        let common = Arc::new(Common { clock, generator, progress, acks: Default::default() });
+        Self { workload, plan, target, cluster, clock, common }
+    }
+
+    /// Runs the workload and returns its figures as a JSON object. Failed sends and lost messages are counted there.
+    ///
+    /// # Errors
+    /// An error of the cluster or the target, or if the workload needs [`Restante::run`].
+    pub async fn run(mut self) -> Result<Value> {
+        match self.workload {
+            Workload::W1 => self.throughput().await,
+            Workload::W2 => self.latency().await,
+            Workload::W3 | Workload::W5 => self.steady_load().await,
+            Workload::W4 | Workload::Replay => self.backlog().await,
+            Workload::W6 => self.power_cut().await,
+            Workload::W7 => self.work_queue().await,
+            Workload::W8 => self.deep_backlog().await,
+            Workload::Batch => self.batches().await,
+            Workload::Names | Workload::BlockedKey => bail!("only `restante bench` runs {}", self.workload),
         }
     }
 
-    /// Attaches a consumer to each inbox.
-    async fn attach(&self, names: &[Name], senders: usize, prefetch: u32) -> Result<Vec<Recipient>, client::Error> {
-        let attaching = names.iter().enumerate().map(async |(index, name)| {
-            // Connect to a different server than the sender with the same index.
-            let client = self.connect(index + 1).await?;
-            Recipient::attach(client, name, prefetch, senders, self.common()).await
-        });
-        stream::iter(attaching).buffered(CONCURRENCY).try_collect().await
+    fn phase(&self, step: &str) {
+        self.common.progress.phase(format!("{} {}: {step}", self.workload, self.workload.title()));
     }
 
-    /// Opens a producer for each name.
-    async fn open(&self, names: &[Name], route: impl Fn(usize) -> Route) -> Result<Vec<Sender>, client::Error> {
-        let opening = names.iter().enumerate().map(async |(index, name)| {
-            let client = self.connect(index).await?;
-            Sender::open(client, name, index, route(index), self.common()).await
+    async fn create_inboxes(&self, count: usize) -> Result<Arc<Vec<Name>>> {
+        self.phase("registering");
+        let names = unique_names("r", 0..count)?;
+        self.target.create_inboxes(&names).await.context("cannot create the inboxes")?;
+        Ok(Arc::new(names))
+    }
+
+    /// Attaches a consumer to each inbox.
+    async fn attach(&self, inboxes: &[Name], senders: usize) -> Result<Recipients> {
+        self.attach_many(inboxes, inboxes.len(), &|| Ledger::new(senders)).await
+    }
+
+    /// Attaches `count` consumers to `inboxes` in turn.
+    async fn attach_many(&self, inboxes: &[Name], count: usize, ledger: &dyn Fn() -> Ledger) -> Result<Recipients> {
+        let sinks: Vec<_> =
+            inboxes.iter().map(|_| Sink::new(&self.common, ledger(), Some(Latency::default()))).collect();
+        // Each consumer connects to a different server than the sender with the same index.
+        let attaching = (1..=count).zip(inboxes.iter().zip(&sinks).cycle());
+        let attaching = attaching.map(|(turn, (inbox, sink))| self.target.consumer(turn, inbox, Arc::clone(sink)));
+        let consumers = stream::iter(attaching).buffered(CONCURRENCY).try_collect().await;
+        Ok(Recipients { consumers: consumers.context("cannot attach a consumer")?, sinks })
+    }
+
+    /// Opens `count` producers.
+    async fn open(&self, count: usize, route: &dyn Fn(usize) -> Route) -> Result<Vec<Sender>> {
+        let opening = (0..count).map(async |index| {
+            let (mut producer, route) = (self.target.producer(index).await?, route(index));
+            let (Route::Spread(_, inboxes) | Route::One(_, inboxes)) = &route;
+            producer.prepare(inboxes).await?;
+            anyhow::Ok(Sender::new(index, producer, route, Arc::clone(&self.common)))
         });
-        try_join_all(opening).await
+        try_join_all(opening).await.context("cannot open a producer")
+    }
+
+    /// Sends a backlog of `messages`. Returns the outcomes, the publish acks per second and the resource usage.
+    async fn fill(&self, senders: Vec<Sender>, messages: u64) -> (Vec<Sent>, f64, Usage) {
+        self.phase("filling");
+        let (meter, start) = (Meter::begin(&self.cluster.pids()), self.clock.now());
+        let until = self.plan.fill_timeout.map_or(u64::MAX, |timeout| start + timeout.as_nanos() as u64);
+        let sent = self.closed_loops(senders, until, messages).done().await;
+        let rate = per_second(self.common.progress.acks.load(Relaxed), start, self.common.acks.lock().last);
+        (sent, rate, meter.end())
+    }
+
+    /// Polls the backlog of these inboxes until it is empty. Returns what is left, and when the last poll started, so
+    /// that a slow query does not count against the broker.
+    async fn wait_until_empty(&self, inboxes: &[Name]) -> Result<(Value, u64)> {
+        let began = self.clock.now();
+        loop {
+            let asked_at = self.clock.now();
+            let (left, ms) = (self.target.backlog(inboxes).await, (asked_at - began) / 1_000_000);
+            if matches!(left, Ok(0)) || ms > ACK_TIMEOUT_MS {
+                return Ok((json!({ "left": left.context("cannot read the backlog")?, "ms": ms }), asked_at));
+            }
+            runtime::sleep(Duration::from_millis(10)).await;
+        }
     }
 
     /// Starts all senders in closed-loop mode, dividing `limit` among them.
     fn closed_loops(&self, senders: Vec<Sender>, until: u64, limit: u64) -> Running {
         let all = senders.len() as u64;
         let tasks = senders.into_iter().enumerate().map(|(index, sender)| {
-            runtime::spawn(sender.closed_loop(self.plan.max_in_flight, until, share(limit, all, index)))
+            let limit = share(limit, all, index);
+            match self.workload {
+                Workload::Batch => {
+                    runtime::spawn(sender.batch_loop(self.plan.batch_size, BATCHES_IN_FLIGHT, until, limit))
+                }
+                _ => runtime::spawn(sender.closed_loop(self.plan.max_in_flight, until, limit)),
+            }
         });
         Running(tasks.collect())
     }
 
-    /// Waits for `messages` deliveries. Returns `false` if deliveries stop for [`IDLE_TIMEOUT`] first.
-    async fn wait_for_deliveries(&self, messages: u64) -> bool {
+    /// Waits for as many deliveries as publish acks, or until deliveries stop for [`IDLE_TIMEOUT`].
+    async fn wait_for_deliveries(&self) {
         let mut before = (u64::MAX, self.clock.now());
         loop {
-            let arrived = self.progress.deliveries.load(Relaxed);
-            if arrived >= messages {
-                return true;
+            let arrived = self.common.progress.deliveries.load(Relaxed);
+            if arrived >= self.common.progress.acks.load(Relaxed) {
+                return;
             }
             if arrived != before.0 {
                 before = (arrived, self.clock.now());
             }
             if self.clock.now() - before.1 > IDLE_TIMEOUT.as_nanos() as u64 {
-                return false;
+                return;
             }
             runtime::sleep(Duration::from_millis(2)).await;
         }
@@ -97,9 +205,21 @@ fn share(total: u64, parts: u64, index: usize) -> u64 {
     total / parts + u64::from((index as u64) < total % parts)
 }
 
-/// Stops all recipients.
-async fn stop(recipients: Vec<Recipient>) {
-    stream::iter(recipients).for_each_concurrent(CONCURRENCY, Recipient::stop).await;
+/// Running consumers, and the sink of each inbox.
+struct Recipients {
+    consumers: Vec<Consumer>,
+    sinks: Vec<Arc<Sink>>,
+}
+
+impl Recipients {
+    /// Stops the consumers, and compares what they received with `sent`.
+    async fn finish(self, sent: &[Sent]) -> Counts {
+        let stopping = stream::iter(self.consumers).map(Consumer::stop).buffer_unordered(CONCURRENCY);
+        let stopped: Vec<_> = stopping.collect().await;
+        let mut counts = Counts::of(sent, &self.sinks);
+        stopped.into_iter().for_each(|result| counts.add_result(result));
+        counts
+    }
 }
 
 /// Running sender tasks.
@@ -144,7 +264,7 @@ struct Counts {
 }
 
 impl Counts {
-    fn of(sent: &[Sent], recipients: &[Recipient]) -> Self {
+    fn of(sent: &[Sent], sinks: &[Arc<Sink>]) -> Self {
         let mut counts = Self::default();
         for one in sent {
             counts.sent += one.sent;
@@ -154,23 +274,17 @@ impl Counts {
             counts.ack_latency.add(&one.latency);
             counts.acks = merge_gaps(counts.acks, one.gap);
         }
-        for (index, recipient) in recipients.iter().enumerate() {
-            counts.add_recipient(sent, index, &recipient.received.lock());
+        for (index, sink) in sinks.iter().enumerate() {
+            counts.add_inbox(sent, index, sink);
         }
         counts
     }
 
-    fn add_recipient(&mut self, sent: &[Sent], index: usize, received: &Received) {
-        self.add_inbox(sent, index, &received.ledger);
-        if let Some(error) = &received.error {
-            self.failed(error);
-        }
-        self.delivery_latency.add(&received.latency);
-        self.deliveries = merge_gaps(self.deliveries, received.gap);
-    }
-
-    /// Adds what the recipient at `index` received.
-    fn add_inbox(&mut self, sent: &[Sent], index: usize, ledger: &Ledger) {
+    /// Adds what the inbox at `index` received.
+    fn add_inbox(&mut self, sent: &[Sent], index: usize, sink: &Sink) {
+        let Received { ledger, latency, gap } = &*sink.received.lock();
+        latency.iter().for_each(|latency| self.delivery_latency.add(latency));
+        self.deliveries = merge_gaps(self.deliveries, *gap);
         self.delivered += ledger.delivered;
         self.duplicated += ledger.duplicated;
         self.reordered += ledger.reordered;
@@ -180,17 +294,20 @@ impl Counts {
         }
     }
 
-    fn failed(&mut self, error: &str) {
-        self.errors += 1;
-        self.first_error.get_or_insert_with(|| error.to_owned());
+    /// Counts the error that ended a consumer, if any.
+    fn add_result(&mut self, result: Result<()>) {
+        if let Err(error) = result {
+            self.errors += 1;
+            self.first_error.get_or_insert_with(|| format!("{error:#}"));
+        }
     }
 
     /// The fields common to all results.
-    fn json(&self, workload: &str) -> Value {
+    fn json(&self, workload: Workload) -> Value {
         json!({
-            "w": workload, "sent": self.sent, "confirmed": self.accepted, "errors": self.errors,
+            "w": workload.to_string(), "sent": self.sent, "confirmed": self.accepted, "errors": self.errors,
             "first_err": self.first_error, "delivered": self.delivered, "lost": self.lost, "dups": self.duplicated,
-            "disordered": self.reordered, "altered": self.altered,
+            "disordered": self.reordered, "altered": self.altered, "all_delivered": self.lost == 0,
         })
     }
 }

@@ -3,26 +3,27 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use anyhow::Result;
+use restante_client::ClientSettings;
+use restante_runtime as runtime;
 use serde_json::{Value, json};
 
-use super::super::meter::{self, Meter};
-use super::super::traffic::{Route, Sender};
-use super::super::{Bench, Cluster};
-use super::{Counts, SETTLE_TIME, extend, milliseconds, per_second, stop, tenths};
-use restante_runtime as runtime;
+use super::{Bench, SETTLE_TIME, extend, milliseconds, per_second, tenths};
+use crate::common::unique_names;
+use crate::meter::{self, Meter};
+use crate::restante::Restante;
+use crate::sender::{Route, Sender};
 
 /// Messages sent before registering, to measure idle latency.
 const BASELINE_MESSAGES: u64 = 1000;
 
-impl<C: Cluster> Bench<'_, C> {
+impl Bench<'_> {
     /// A probe client keeps sending during the registrations and the snapshot, to show whether those or checkpoints
     /// stall other clients.
-    pub(in super::super) async fn names(&mut self) -> Result<Value, C::Error> {
+    pub(super) async fn names(&mut self, restante: &Restante, admin: ClientSettings) -> Result<Value> {
         let names = self.plan.names;
-        self.progress.phase("names: registering the probe clients");
-        let to = Arc::new(self.register("r", 1).await?);
-        let from = self.register("s", 3).await?;
-        let mut senders = self.open(&from, |_| Route::One(0, Arc::clone(&to))).await?;
+        let to = self.create_inboxes(1).await?;
+        let mut senders = self.open(3, &|_| Route::One(0, Arc::clone(&to))).await?;
         let (Some(mut after), Some(meanwhile), Some(mut alone)) = (senders.pop(), senders.pop(), senders.pop()) else {
             unreachable!("three senders were opened")
         };
@@ -33,47 +34,46 @@ impl<C: Cluster> Bench<'_, C> {
         }
         let alone = alone.finish().await;
 
-        self.progress.phase(format!("names: registering {names}"));
+        self.phase(&format!("registering {names}"));
         let pids = self.cluster.pids();
         let before = meter::resident_mb(&pids);
         let metered = Meter::begin(&pids);
         let stopped = Arc::new(AtomicBool::new(false));
         let probing = runtime::spawn(send_until(meanwhile, Arc::clone(&stopped)));
         let start = self.clock.now();
-        let result = self.register("n", names).await;
+        let result = self.target.create_inboxes(&unique_names("n", 0..names)?).await;
         let end = self.clock.now();
         let usage = metered.end();
         runtime::sleep(SETTLE_TIME).await;
         let resident = meter::resident_mb(&pids);
 
-        self.progress.phase("names: downloading a snapshot");
+        self.phase("downloading a snapshot");
         let snapshot = match result {
-            Ok(_) => self.snapshot().await,
+            Ok(()) => self.snapshot(restante, admin).await,
             Err(error) => Err(error),
         };
         stopped.store(true, Relaxed);
         let meanwhile = probing.await.unwrap_or_else(|error| super::panicked(&error));
         let (snapshot_bytes, snapshot_ms) = snapshot?;
 
-        self.progress.phase("names: restarting all servers");
+        self.phase("restarting all servers");
         self.cluster.kill_all().await?;
         let killed = self.clock.now();
-        self.cluster.restart_killed()?;
+        self.cluster.restart_killed().await?;
         after.send_one().await?;
         let served = self.clock.now();
         let after = after.finish().await;
 
         let per_name = (resident - before).max(0.0) * 1024.0 * 1024.0 / pids.len().max(1) as f64 / names.max(1) as f64;
         let million = names.max(1) as f64 / 1e6;
-        let recipients = self.attach(&to, from.len(), self.plan.prefetch).await?;
+        let recipients = self.attach(&to, 3).await?;
         let sent = [alone, meanwhile, after];
-        let all_delivered = self.wait_for_deliveries(sent.iter().map(|sent| sent.accepted).sum()).await;
-        let counts = Counts::of(&sent, &recipients);
-        stop(recipients).await;
+        self.wait_for_deliveries().await;
+        let counts = recipients.finish(&sent).await;
         Ok(extend(
-            counts.json("names"),
+            counts.json(self.workload),
             json!({
-                "names": names, "all_delivered": all_delivered, "registered_per_s": per_second(names as u64, start, end),
+                "names": names, "registered_per_s": per_second(names as u64, start, end),
                 "broker_cpu_s_per_M": tenths(usage.broker_cpu_s / million), "bytes_per_name": per_name.round(),
                 "resident_mb": tenths(resident), "peak_rss_mb": tenths(usage.peak_rss_mb),
                 "alone": sent[0].latency.json(), "meanwhile": sent[1].latency.json(),
@@ -85,8 +85,8 @@ impl<C: Cluster> Bench<'_, C> {
     }
 
     /// Downloads a backup, and returns its size in bytes and the time in milliseconds.
-    async fn snapshot(&self) -> Result<(usize, f64), C::Error> {
-        let client = self.connect_with(self.cluster.admin_settings(self.cluster.addresses())).await?;
+    async fn snapshot(&self, restante: &Restante, admin: ClientSettings) -> Result<(usize, f64)> {
+        let client = restante.connect_with(admin).await?;
         let began = self.clock.now();
         let (mut backup, mut bytes) = (client.admin().backup().await?, 0);
         while let Some(part) = backup.next().await? {

@@ -1,80 +1,64 @@
-//! Maximum throughput: W1 with single sends from many senders to many recipients, and the batch workload.
+//! Maximum throughput: W1 with single sends to many recipients, W7 with one queue, and the batch workload.
 
 use std::sync::Arc;
 
+use anyhow::Result;
 use restante_proto::Name;
+use restante_runtime as runtime;
 use serde_json::{Value, json};
 
-use super::super::meter::Meter;
-use super::super::traffic::{Recipient, Route};
-use super::super::{Bench, Cluster, Workload};
-use super::{BULK_PREFETCH, Counts, Running, SETTLE_TIME, extend, per_second, seconds, share, stop, tenths};
-use restante_runtime as runtime;
+use super::{Bench, Recipients, SETTLE_TIME, extend, per_second, seconds, tenths};
+use crate::ledger::Ledger;
+use crate::meter::Meter;
+use crate::plan::{BATCH_PAIRS, BATCHES_IN_FLIGHT, WORKERS};
+use crate::sender::{Route, Sender};
 
-/// Number of sender and recipient pairs in the batch workload.
-const BATCH_PAIRS: usize = 4;
-/// Batches in flight per sender: one can be built and sent while the other is being committed.
-const BATCHES_IN_FLIGHT: usize = 2;
+impl Bench<'_> {
+    pub(super) async fn throughput(&mut self) -> Result<Value> {
+        let plan = self.plan;
+        let to = self.create_inboxes(plan.recipients).await?;
+        let recipients = self.attach(&to, plan.senders).await?;
+        let senders = self.open(plan.senders, &|index| Route::Spread(index, Arc::clone(&to))).await?;
+        self.saturate(&to, recipients, senders).await
+    }
 
-impl<C: Cluster> Bench<'_, C> {
-    pub(in super::super) async fn throughput(&mut self) -> Result<Value, C::Error> {
-        let plan = self.plan.clone();
-        self.progress.phase("w1 throughput: registering");
-        let to = Arc::new(self.register("r", plan.recipients).await?);
-        let from = self.register("s", plan.senders).await?;
-        let recipients = self.attach(&to, plan.senders, plan.prefetch).await?;
-        let senders = self.open(&from, |index| Route::Spread(index, Arc::clone(&to))).await?;
-        let load = |bench: &Self, until, limit| bench.closed_loops(senders, until, limit);
-        let result = self.saturate(Workload::W1, &to, recipients, load).await?;
-        self.w1_throughput = result["acked_per_s"].as_f64().map(|rate| rate as u64);
-        Ok(result)
+    pub(super) async fn work_queue(&self) -> Result<Value> {
+        let keys = self.plan.keys_per_sender() as usize;
+        let to = self.create_inboxes(1).await?;
+        let workers = self.attach_many(&to, WORKERS, &|| Ledger::with_keys(WORKERS, keys)).await?;
+        let senders = self.open(WORKERS, &|_| Route::One(0, Arc::clone(&to))).await?;
+        Ok(extend(self.saturate(&to, workers, senders).await?, json!({ "keys": keys * WORKERS })))
     }
 
     /// Sender `i` sends batches to recipient `i`.
-    pub(in super::super) async fn batches(&mut self) -> Result<Value, C::Error> {
-        self.progress.phase("batch throughput: registering");
-        let to = Arc::new(self.register("r", BATCH_PAIRS).await?);
-        let from = self.register("s", BATCH_PAIRS).await?;
+    pub(super) async fn batches(&mut self) -> Result<Value> {
+        let to = self.create_inboxes(BATCH_PAIRS).await?;
         let size = self.plan.batch_size;
-        let recipients = self.attach(&to, BATCH_PAIRS, BULK_PREFETCH).await?;
-        let senders = self.open(&from, |index| Route::One(index, Arc::clone(&to))).await?;
-        let load = |_: &Self, until, limit| {
-            let tasks = senders.into_iter().enumerate().map(|(index, sender)| {
-                let limit = share(limit, BATCH_PAIRS as u64, index);
-                runtime::spawn(sender.batch_loop(size, BATCHES_IN_FLIGHT, until, limit))
-            });
-            Running(tasks.collect())
-        };
-        let result = self.saturate(Workload::Batch, &to, recipients, load).await?;
+        let recipients = self.attach(&to, BATCH_PAIRS).await?;
+        let senders = self.open(BATCH_PAIRS, &|index| Route::One(index, Arc::clone(&to))).await?;
+        let result = self.saturate(&to, recipients, senders).await?;
         Ok(extend(result, json!({ "batch_size": size, "pairs": BATCH_PAIRS, "batches_in_flight": BATCHES_IN_FLIGHT })))
     }
 
-    /// Measures the senders that `load` starts, given their end time and their total number of messages.
-    async fn saturate(
-        &self,
-        workload: Workload,
-        to: &[Name],
-        recipients: Vec<Recipient>,
-        load: impl FnOnce(&Self, u64, u64) -> Running,
-    ) -> Result<Value, C::Error> {
+    /// Runs `senders` at full speed, and measures until every message is delivered and acked.
+    async fn saturate(&self, to: &[Name], recipients: Recipients, senders: Vec<Sender>) -> Result<Value> {
         runtime::sleep(SETTLE_TIME).await;
-        self.progress.phase(format!("{workload} {}", workload.title()));
+        self.phase("sending");
         let meter = Meter::begin(&self.cluster.pids());
         let start = self.clock.now();
         let until = start + self.plan.seconds * 1_000_000_000;
-        let sent = load(self, until, self.plan.messages.unwrap_or(u64::MAX)).done().await;
-        let all_delivered = self.wait_for_deliveries(sent.iter().map(|sent| sent.accepted).sum()).await;
-        let empty = self.wait_until_empty(to).await?;
+        let sent = self.closed_loops(senders, until, self.plan.messages.unwrap_or(u64::MAX)).done().await;
+        self.wait_for_deliveries().await;
+        let (empty, acked_at) = self.wait_until_empty(to).await?;
         let usage = meter.end();
 
-        let counts = Counts::of(&sent, &recipients);
-        stop(recipients).await;
+        let counts = recipients.finish(&sent).await;
         let acked_per_s = per_second(counts.accepted, start, counts.acks.last);
         let per_million = |seconds: f64| (seconds * 1e8 / counts.delivered.max(1) as f64).round() / 100.0;
         Ok(extend(
-            counts.json(&workload.to_string()),
+            counts.json(self.workload),
             json!({
-                "all_delivered": all_delivered, "acked_per_s": acked_per_s,
+                "acked_per_s": acked_per_s, "completed_per_s": per_second(counts.delivered, start, acked_at),
                 "e2e_per_s": per_second(counts.delivered, start, counts.deliveries.last),
                 "ack_s": seconds(start, counts.acks.last), "e2e_s": seconds(start, counts.deliveries.last),
                 "broker_cpu_s_per_M": per_million(usage.broker_cpu_s),
