@@ -193,7 +193,7 @@ fn start(arguments: &Arguments, values: Values) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the runtime: {error}")))?;
-    let result = runtime.block_on(async {
+    let result = restante_runtime::block_on(&runtime, async {
         match run(arguments, reloader).await {
             Err(failure) if failure.is_not_found => Err(arguments.connection.with_namespace(failure).await),
             result => result,

@@ -29,7 +29,7 @@ pub use network::{BoxFuture, Connection, Listener, Network};
 pub use partial_file::{FileError, PartialFile};
 pub use probe::Probe;
 pub use real::{RealDisk, RealNetwork};
-pub use task::{AnyOutput, BlockingWork, JoinHandle, blocking, spawn};
+pub use task::{AnyOutput, BlockingWork, JoinHandle, block_on, blocking, spawn};
 pub use tls::{TlsInfo, VerifiedCertificate};
 pub use watch::{WatchClosed, WatchReceiver, WatchRef, WatchSender, watch};
 

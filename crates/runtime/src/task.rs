@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use futures::FutureExt as _;
+use futures::future::LocalBoxFuture;
 use tokio::task::JoinError;
 
 use crate::CURRENT;
@@ -37,6 +38,17 @@ where
 {
     let running = CURRENT.get().blocking(Box::new(|| Box::new(work())));
     downcast(running.await)
+}
+
+/// Runs `future` to completion on `executor`, like [`tokio::runtime::Runtime::block_on`].
+///
+/// A single-threaded executor runs all of its tasks inside that generic method. Erasing the future's type compiles the
+/// scheduler in this crate, which is optimized even if the caller is not.
+pub fn block_on<T: Send + 'static>(executor: &tokio::runtime::Runtime, future: impl Future<Output = T>) -> T {
+    fn erased(executor: &tokio::runtime::Runtime, future: LocalBoxFuture<'_, AnyOutput>) -> AnyOutput {
+        executor.block_on(future)
+    }
+    downcast(erased(executor, Box::pin(future.map(|output| Box::new(output) as AnyOutput))))
 }
 
 fn downcast<T: 'static>(output: AnyOutput) -> T {
