@@ -14,7 +14,7 @@ use restante_client::{Client, ClusterQuota, Error, ErrorCode};
 use restante_proto::FeatureLevel;
 use serde_json::Value;
 
-use crate::support::http::ask;
+use crate::mqtt::client as mqtt;
 use crate::support::traffic::{Plan, Traffic, client, recipient, sender};
 use crate::support::{Cluster, RESTANTE, TIMEOUT, restante_at, row, run, run_briefly, signal, wait_for};
 
@@ -36,14 +36,17 @@ fn one_server_can_hold_the_feature_level() {
     cluster.set_arguments(&["--max-feature-level", "1"]);
     cluster.start_server(2);
     let follower = cluster.address((cluster.wait_for_leader() + 1) % 3);
-    let change = || ask(&follower, "PATCH", "/v1/quotas", Some(r#"{"clients": 5}"#)).status;
-    assert_eq!(wait_for("a definite answer", || Some(change()).filter(|status| *status != 503)), 409);
+    // MQTT sessions need level 2, so the server holds this CONNECT and then closes the connection.
+    let mut early = mqtt::Client::open(&follower);
+    early.send(mqtt::clean("early"));
+    assert!(early.try_next().is_none());
+    assert_eq!(cluster.wait_until_equal()["feature_level"], 1);
 
     cluster.stop(2);
     cluster.set_arguments(&[]);
     cluster.start_server(2);
     cluster.wait_until("the level to rise", |status| status["feature_level"] == FeatureLevel::SUPPORTED.0);
-    assert_eq!(cluster.run(&["quota", "set", "--clients", "5", "--json"]).json()["clients"], 5);
+    mqtt::Client::connect(&follower, &mqtt::clean("late"), false);
 
     cluster.stop(2);
     cluster.set_arguments(&["--max-feature-level", "1"]);
@@ -77,58 +80,53 @@ async fn rolling_upgrade_and_rollback_lose_and_duplicate_nothing() {
         [cluster.run(&["queue", "peek", "kept"]).ok(), cluster.run(&["topic", "read", "kept"]).ok(), ids]
     };
     let kept_before = kept(&cluster);
-    let set_quota = |cluster: &Cluster, through: usize| {
-        cluster.run(&["quota", "set", "--clients", "1000", "--json", "--servers", &cluster.address(through)])
-    };
+    let old_level = row(&cluster.wait_until_equal(), &cluster.name(0))["supported_feature_level"].clone();
+    cluster.wait_until("the level of the old build", |status| status["feature_level"] == old_level);
 
     eprintln!("== two of three servers are upgraded");
     let load = Load::start(&cluster, "mixed", old).await;
     restart(&mut cluster, 0, new, &load);
     restart(&mut cluster, 1, new, &load);
-    for (through, error) in [(0, "needs feature level 2"), (2, "upgrade the older side")] {
-        // On a slow machine, the command may fail over to a server of the other build.
-        wait_for(error, || set_quota(&cluster, through).fails(3, "upgrade").stderr.contains(error).then_some(()));
-    }
     eprintln!("== a snapshot goes from the new build to the old one, and another back");
     transfer_snapshot(&mut cluster, &client, (0, 2), &load).await;
     transfer_snapshot(&mut cluster, &client, (2, 1), &load).await;
     load.finish(&cluster, &client).await;
-    assert_eq!(cluster.wait_until_equal()["feature_level"], 1);
+    assert_eq!(cluster.wait_until_equal()["feature_level"], old_level);
 
     eprintln!("== the last server is upgraded, but holds the level");
     let load = Load::start(&cluster, "held", old).await;
-    cluster.set_arguments(&[&sizes[..], &["--max-feature-level", "1"]].concat());
+    cluster.set_arguments(&[&sizes[..], &["--max-feature-level", &old_level.to_string()]].concat());
     restart(&mut cluster, 2, new, &load);
     cluster.set_arguments(&sizes);
-    set_quota(&cluster, 2).fails(3, "needs feature level 2");
     eprintln!("== all servers are rolled back");
     (0..3).for_each(|index| restart(&mut cluster, index, old, &load));
     load.finish(&cluster, &client).await;
-    assert_eq!(cluster.wait_until_equal()["feature_level"], 1);
+    assert_eq!(cluster.wait_until_equal()["feature_level"], old_level);
     assert_eq!(kept(&cluster), kept_before);
 
     eprintln!("== all servers are upgraded, and the level rises");
     let load = Load::start(&cluster, "raised", old).await;
     (0..3).for_each(|index| restart(&mut cluster, index, new, &load));
     cluster.wait_until("the level to rise", |status| status["feature_level"] == FeatureLevel::SUPPORTED.0);
-    assert_eq!(set_quota(&cluster, 0).json()["clients"], 1000);
 
-    eprintln!("== the old build refuses to run");
-    wait_until_caught_up(&cluster, 2);
-    assert!(cluster.stop(2).success());
-    let files_before = files(&cluster.data(2));
-    cluster.set_program(2, old);
-    run_briefly(&mut cluster.serve(2)).fails(7, "the cluster is at feature level 2");
-    let files_after = files(&cluster.data(2));
-    for (path, checksum) in &files_before {
-        // Any start records its boot in the log and marks the index as open, before it can read the level.
-        let is_opened = path.ends_with("state.redb") || path.parent().is_some_and(|parent| parent.ends_with("log"));
-        let after = files_after.get(path);
-        assert!(after == Some(checksum) || (is_opened && after.is_some()), "the old build has changed {path:?}");
+    if old_level != FeatureLevel::SUPPORTED.0 {
+        eprintln!("== the old build refuses to run");
+        wait_until_caught_up(&cluster, 2);
+        assert!(cluster.stop(2).success());
+        let files_before = files(&cluster.data(2));
+        cluster.set_program(2, old);
+        run_briefly(&mut cluster.serve(2)).fails(7, "the cluster is at feature level");
+        let files_after = files(&cluster.data(2));
+        for (path, checksum) in &files_before {
+            // Any start records its boot in the log and marks the index as open, before it can read the level.
+            let is_opened = path.ends_with("state.redb") || path.parent().is_some_and(|parent| parent.ends_with("log"));
+            let after = files_after.get(path);
+            assert!(after == Some(checksum) || (is_opened && after.is_some()), "the old build has changed {path:?}");
+        }
+        cluster.set_program(2, new);
+        cluster.start_server(2);
+        wait_until_caught_up(&cluster, 2);
     }
-    cluster.set_program(2, new);
-    cluster.start_server(2);
-    wait_until_caught_up(&cluster, 2);
     load.finish(&cluster, &client).await;
     cluster.wait_until_equal();
     assert_eq!(kept(&cluster), kept_before);

@@ -136,8 +136,8 @@ impl Request {
     pub fn min_version(&self) -> u16 {
         match self {
             Self::Query { query, .. } => query.min_version(),
-            Self::Cluster { .. } => 6,
-            Self::Hello { .. }
+            Self::Cluster { .. }
+            | Self::Hello { .. }
             | Self::Ping(_)
             | Self::Status { .. }
             | Self::Goodbye
@@ -147,7 +147,7 @@ impl Request {
             | Self::ReadBackup { .. }
             | Self::Flush
             | Self::SetPassword { .. }
-            | Self::CreateToken { .. } => 5,
+            | Self::CreateToken { .. } => 7,
         }
     }
 }
@@ -377,11 +377,6 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// Whether a server withholds this notice from a client of protocol `version`.
-    pub fn is_withheld_from(&self, version: u16) -> bool {
-        matches!(self, Self::AckDenied { .. }) && version < 6
-    }
-
     /// Decodes a reply and returns it with the bytes that follow, or `None` for a reply that only newer versions know.
     /// An error code that only newer versions know becomes [`ErrorCode::Unrecognized`].
     ///

@@ -179,8 +179,10 @@ impl Query {
             | Self::Retained { .. }
             | Self::Presence { .. }
             | Self::Totals
-            | Self::Access(_) => 5,
-            Self::Overview(_) | Self::History { .. } | Self::Quotas => 6,
+            | Self::Access(_)
+            | Self::Overview(_)
+            | Self::History { .. }
+            | Self::Quotas => 7,
         }
     }
 }

@@ -11,9 +11,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 /// The versions of the client protocol that this build supports.
-pub const CLIENT_VERSIONS: VersionRange = VersionRange { min: 5, max: 6 };
+pub const CLIENT_VERSIONS: VersionRange = VersionRange { min: 7, max: 7 };
 /// The versions of the peer protocol that this build supports.
-pub const PEER_VERSIONS: VersionRange = VersionRange { min: 6, max: 7 };
+pub const PEER_VERSIONS: VersionRange = VersionRange { min: 8, max: 8 };
 
 /// An inclusive range of protocol versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,8 +47,6 @@ pub struct FeatureLevel(pub u16);
 impl FeatureLevel {
     /// The level of a new cluster, which every build supports.
     pub const INITIAL: Self = Self(1);
-    /// The level from which all quotas can be changed while the cluster runs.
-    pub const QUOTA_UPDATES: Self = Self(2);
     /// Adds [sessions](crate::session) and the last values of topics.
     pub const SESSIONS: Self = Self(2);
     /// The highest level that this build supports.

@@ -194,7 +194,9 @@ fn newer_format_is_reported() {
     let length = u32::from_le_bytes(std::array::from_fn(|i| bytes[12 + i])) as usize;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[MAGIC.len()..16]), &bytes[20..20 + length]);
     bytes[16..20].copy_from_slice(&crc.to_le_bytes());
-    assert!(matches!(check_bytes(&bytes), Err(InvalidBackup::NewerFormat { found: 3, known: 2 })));
+    assert!(
+        matches!(check_bytes(&bytes), Err(InvalidBackup::NewerFormat { found, known: FORMAT }) if found == FORMAT + 1)
+    );
 }
 
 #[test]

@@ -34,7 +34,7 @@ pub(crate) async fn serve_client(
     remote: String,
     tls: Option<TlsInfo>,
 ) -> io::Result<()> {
-    let Hello { version, cluster, agent, credentials, namespace } = match read_hello(&mut reader).await? {
+    let Hello { cluster, agent, credentials, namespace } = match read_hello(&mut reader).await? {
         None => return Ok(()),
         Some(Err(error_code)) => return reject(&mut writer, error_code).await,
         Some(Ok(hello)) => hello,
@@ -60,7 +60,7 @@ pub(crate) async fn serve_client(
     };
     let ended = tokio::select! {
         biased;
-        ended = write_events(&pipeline, writer, version) => ended,
+        ended = write_events(&pipeline, writer) => ended,
         ended = read_frames(&caller, &pipeline, reader) => ended.inspect(|()| pipeline.closed_by_client()),
         // A revoked pipeline closes itself, but the writer would wait for a client that does not read.
         () = overdue(&caller) => Ok(()),
@@ -135,8 +135,6 @@ async fn serve_status_only(
 }
 
 struct Hello {
-    /// The negotiated protocol version.
-    version: u16,
     cluster: Option<proto::ClusterId>,
     agent: String,
     credentials: Option<Credentials>,
@@ -163,8 +161,8 @@ async fn read_hello(reader: &mut FrameReader) -> io::Result<Option<Result<Hello,
         return Ok(Some(Err(ErrorCode::Version { supported, requested })));
     }
     Ok(Some(match (frame.kind, decode_payload::<Request>(&frame.payload)) {
-        (REQUEST_KIND, Ok(Request::Hello { versions, cluster, agent, credentials, namespace })) => {
-            Ok(Hello { version: versions.max.min(supported.max), cluster, agent, credentials, namespace })
+        (REQUEST_KIND, Ok(Request::Hello { cluster, agent, credentials, namespace, .. })) => {
+            Ok(Hello { cluster, agent, credentials, namespace })
         }
         _ => Err(ErrorCode::Malformed("the first frame must be a hello".to_owned())),
     }))

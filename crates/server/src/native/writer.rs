@@ -16,7 +16,7 @@ const INITIAL_BUFFER_BYTES: usize = 16 << 10;
 const RETAINED_BUFFER_BYTES: usize = 64 << 10;
 
 /// Writes events until the pipeline closes. Deliveries are pulled only as fast as the socket takes them.
-pub(crate) async fn write_events(pipeline: &Pipeline, mut writer: FrameWriter, version: u16) -> io::Result<()> {
+pub(crate) async fn write_events(pipeline: &Pipeline, mut writer: FrameWriter) -> io::Result<()> {
     let mut buffer = BytesMut::with_capacity(INITIAL_BUFFER_BYTES);
     loop {
         let mut batch = pipeline.take_events();
@@ -32,9 +32,7 @@ pub(crate) async fn write_events(pipeline: &Pipeline, mut writer: FrameWriter, v
             continue;
         }
         for event in std::mem::take(&mut batch.events) {
-            if !event.reply.is_withheld_from(version) {
-                encode(&event, &mut buffer);
-            }
+            encode(&event, &mut buffer);
         }
         let timeout = WRITE_TIMEOUT * (1 + buffer.len() / MIN_PROGRESS_BYTES) as u32;
         runtime::timeout(timeout, writer.send_with_timeout(&mut buffer, WRITE_TIMEOUT)).await??;
