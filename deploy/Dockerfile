@@ -9,8 +9,8 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     target="$(rustc --print host-tuple)" \
-    && RUSTFLAGS="-C target-feature=+crt-static" cargo build --release --locked --bin restante --target "$target" \
-    && install -D "target/$target/release/restante" /out/restante \
+    && RUSTFLAGS="-C target-feature=+crt-static" cargo build --profile dist --locked --bin restante --target "$target" \
+    && install -D "target/$target/dist/restante" /out/restante \
     && mkdir /out/empty
 
 FROM scratch

@@ -88,13 +88,13 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install 1.95 --profile minimal --target "$TARGET" && rustup default 1.95
-      - run: cargo build --release --locked --bin restante --target "$TARGET"
+      - run: cargo build --profile dist --locked --bin restante --target "$TARGET"
       - if: matrix.arch == 'aarch64'
         run: |
-          "target/$TARGET/release/restante" demo
+          "target/$TARGET/dist/restante" demo
       - run: |
           mkdir "$NAME"
-          cp "target/$TARGET/release/restante" README.md CHANGELOG.md LICENSE-* "$NAME/"
+          cp "target/$TARGET/dist/restante" README.md CHANGELOG.md LICENSE-* "$NAME/"
           tar -czf "$NAME.tar.gz" "$NAME"
       - uses: actions/upload-artifact@v4
         with:
