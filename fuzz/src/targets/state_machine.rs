@@ -369,7 +369,7 @@ impl Run {
                 put(
                     Operation::Membership(MembershipChange::AddServer {
                         server: name(server).parse().expect("a name"),
-                        address: address,
+                        address,
                     })
                     .command(request_id.into()),
                     b"",

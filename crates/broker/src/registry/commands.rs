@@ -111,10 +111,10 @@ impl RegistryState {
             | Command::SendBatch { producer, .. }
             | Command::SendWithOptions { producer, .. }
             | Command::DenySends { producer, .. }
-            | Command::CollectReceipts { producer, .. } => {
-                if routed.replace(producer) != Some(producer) {
-                    self.route_producer((principal, producer), id);
-                }
+            | Command::CollectReceipts { producer, .. }
+                if routed.replace(producer) != Some(producer) =>
+            {
+                self.route_producer((principal, producer), id);
             }
             // Stop delivering immediately, before the detach is applied.
             Command::Detach { consumer, epoch, .. } if self.is_consumer_of(consumer, principal) => {
