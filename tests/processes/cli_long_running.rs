@@ -85,7 +85,7 @@ fn interrupted_benchmark_deregisters_its_clients() {
     let load = ["--seconds", "60", "--senders", "2", "--recipients", "2"];
     let mut child = start(cluster.restante(&["bench", "w1"]).args(load));
     let mut stages = BufReader::new(child.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
-    assert!(stages.any(|stage| stage == "w1 throughput"));
+    assert!(stages.any(|stage| stage == "w1 throughput: sending"));
     assert_eq!(interrupt(child).code, 130);
     assert!(stages.any(|stage| stage.ends_with("interrupted, cleaning up")));
     assert_eq!(cluster.run(&["clients", "--json"]).json()["clients"], serde_json::json!([]));
