@@ -73,7 +73,10 @@ impl Cost {
 #[test]
 fn cost_of_an_isolated_message() {
     let alone = "clients 2\nmessages 150\nduration 60s\nsend-interval 100ms..300ms\nconsumer-pause 0ms..0ms\ndrop-producer 0\nfanout 0\nqueries 0\n";
-    Cost::of(alone).assert_at_most("alone", 37.5, 7.8, 7.3);
+    // A follower forwards its clients' commands, which costs writes. The partitions keep one client at the leader and one
+    // at a follower; otherwise a race at startup decides that.
+    let placement = "at 0s for 60s partition client1 | b c\nat 0s for 60s partition client2 | a c\n";
+    Cost::of(&format!("{alone}{placement}")).assert_at_most("alone", 38.4, 8.0, 7.6);
 }
 
 #[test]
