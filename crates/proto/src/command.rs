@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::auth::Actor;
-use super::consumer::{Attach, Link};
+use super::consumer::{Attach, ConsumerSource, Link};
 use super::frame;
 use super::operation::Operation;
 use super::queue::{Settlement, Tags};
@@ -239,7 +239,9 @@ impl<'a> Command<'a> {
     /// The feature level that the cluster must have reached before this command may enter its log.
     pub fn feature_level(&self) -> FeatureLevel {
         match self {
-            Command::UpdateSession { .. } => FeatureLevel::SESSIONS,
+            Command::Attach(Attach { source: ConsumerSource::Session { .. }, .. }) | Command::UpdateSession { .. } => {
+                FeatureLevel::SESSIONS
+            }
             Command::SendWithOptions { options, .. } if options.uses_sessions() => FeatureLevel::SESSIONS,
             Command::Send { .. }
             | Command::Ack { .. }
