@@ -2,6 +2,7 @@
 
 import os
 import random
+import shutil
 import socket
 import subprocess
 import sys
@@ -59,7 +60,9 @@ class Cluster:
                 self.start(name)
             for name in self.addresses:
                 self.wait_until_ready(name)
-        except BaseException:
+        except BaseException as error:
+            for log in self.directory.glob("*.log"):
+                error.add_note(f"{log.name}:\n{log.read_text()[-2000:]}")
             self.__exit__()
             raise
         return self
@@ -67,6 +70,8 @@ class Cluster:
     def __exit__(self, *_: object) -> None:
         for name in list(self.processes):
             self.kill(name)
+        # pytest keeps its directories, and every server preallocates its log.
+        shutil.rmtree(self.directory)
 
     def run(self, *arguments: str) -> None:
         subprocess.run([PROGRAM, *arguments], cwd=self.directory, check=True, stdout=subprocess.DEVNULL)
@@ -86,6 +91,7 @@ class Cluster:
                     status = client.admin.status()
             except (restante.OutcomeUnknownError, restante.AuthenticationError):
                 return False
+            assert not any("is full" in problem for problem in status.problems), status.problems
             return status.server == name and status.ready and all(server.voter for server in status.servers)
 
         eventually(is_ready)
