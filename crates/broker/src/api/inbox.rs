@@ -294,10 +294,9 @@ impl Session {
 
     /// Attaches as the consumer of a named cursor, fencing the current one. A new cursor begins at `start`.
     pub async fn attach_cursor(&self, topic: &Name, cursor: Name, start: Start) -> Result<Attached, RequestError> {
-        let attach = Attach::cursor(new_request_id(), topic, cursor, start);
         let mut expected = Epoch(0);
         for _ in 0..=ATTACH_RETRIES_MAX {
-            match self.propose_attach(attach.clone(), expected).await {
+            match self.propose_attach(Attach::cursor(new_request_id(), topic, cursor.clone(), start), expected).await {
                 Err(RequestError::Rejected(ErrorCode::EpochMismatch { current })) => expected = current,
                 result => return result,
             }

@@ -7,7 +7,7 @@ use std::io;
 
 use restante_proto::limits::{IDEMPOTENCY_KEY_COST_BYTES, REQUEST_RESULTS_MAX, REQUEST_RETRY_MS, REQUEST_WINDOW_MS};
 use restante_proto::operation::Outcome;
-use restante_proto::{RequestId, SendOutcome, SendRejection, Time};
+use restante_proto::{ErrorCode, RequestId, SendOutcome, SendRejection, Time};
 
 use crate::catalog::destination::Role;
 use crate::entry::actor::{Principal, secure_hash};
@@ -69,10 +69,23 @@ pub(super) fn once(
         Err(RequestError::Rejected(code)) => Err(code),
         Err(error) => return Err(error),
     };
-    logs.index.requests.insert(ids, RequestResult(result.clone()));
+    store_result(logs, ids, result.clone());
+    Ok(result?)
+}
+
+/// Remembers a request whose result depends on the current state, and returns whether it was remembered already.
+pub(super) fn is_repeated(logs: &mut Logs<'_>, request_id: RequestId) -> io::Result<bool> {
+    let is_known = logs.index.requests.get(halves(request_id))?.is_some();
+    if !is_known {
+        store_result(logs, halves(request_id), Ok(Outcome::Done));
+    }
+    Ok(is_known)
+}
+
+fn store_result(logs: &mut Logs<'_>, ids: [u64; 2], result: Result<Outcome, ErrorCode>) {
+    logs.index.requests.insert(ids, RequestResult(result));
     let deadline = Deadline::elapsed(logs.catalog.time).plus_ms(REQUEST_WINDOW_MS);
     logs.index.timers.insert(TimerKey { kind: TimerKind::Request, deadline, ids }, Timer::Request);
-    Ok(result?)
 }
 
 /// Forgets the results of operations whose window has passed, and the oldest of those beyond `limit`. The batches

@@ -11,7 +11,7 @@ use restante_proto::operation::Outcome;
 use restante_proto::retention::{Retention, Start};
 use restante_proto::{Epoch, ErrorCode, Name, NamespaceId, Offset};
 
-use super::deletion;
+use super::{deletion, remembered};
 use crate::catalog::attachment::{Admission, Attachment};
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::destination::Role;
@@ -72,6 +72,8 @@ pub(super) fn attach_cursor(
     (name, start): (&Name, Start),
     emit: EffectSink<'_>,
 ) -> Result<Attached, RequestError> {
+    // A deleted cursor is back at epoch 0, so the epoch alone would let a delayed copy create it again.
+    let is_copy = attach.expected == Epoch(0) && remembered::is_repeated(logs, new.request_id)?;
     let key = logs.catalog.topic_log(context.namespace(), attach.name)?;
     let topic = logs.catalog.destinations.get(key);
     let cursor = logs.catalog.cursors.get(topic.log_id(), name);
@@ -81,6 +83,7 @@ pub(super) fn attach_cursor(
     let epoch = Epoch(cursor.map_or(0, |cursor| logs.catalog.id_base.apply(restante_proto::Id(cursor.epoch)).0));
     match (new.admit(attach, epoch, cursor.and_then(|cursor| cursor.consumer.as_ref()))?, cursor) {
         (Admission::Resumed, Some(cursor)) => Ok(Attached::exclusive(topic.id, epoch, 0, Offset(cursor.position))),
+        (_, None) if is_copy => Err(ErrorCode::NoSuchCursor.into()),
         _ => place_cursor(logs, context, key, (name, start), Some(new), emit),
     }
 }

@@ -183,12 +183,19 @@ impl Model {
                 expected,
                 ..
             }) => {
+                let is_copy = self.requests.contains_key(&request_id);
+                if expected == Epoch(0) && !is_copy {
+                    self.requests.insert(request_id, (Ok(Outcome::Done), self.time + REQUEST_WINDOW_MS));
+                }
                 let address = self.existing(Address::Topic(name(topic)))?;
                 let known = self.logs[&address].cursors.get(cursor);
                 let current = Epoch(known.map_or(0, |it| self.base.apply(it.epoch).0));
                 if known.is_none_or(|it| it.opened_by != Some(request_id)) {
                     if expected != current {
                         return Err(ErrorCode::EpochMismatch { current });
+                    }
+                    if is_copy && known.is_none() {
+                        return Err(ErrorCode::NoSuchCursor);
                     }
                     self.place_cursor(id, name(topic), cursor.clone(), start, Some(request_id))?;
                 }

@@ -493,7 +493,9 @@ fn cursor_command(
         0..=2 => {
             let topic = TOPICS.into_iter().find(|topic| **topic == *cursor.topic).expect("it was drawn from these");
             let expected = dice.pick(&[cursor.epoch, cursor.epoch, Epoch(0)]);
-            return Attach::cursor(dice.below(3).into(), topic, cursor.name, start).at(expected);
+            // The ids repeat for a while, and are apart from those of other requests.
+            let request_id = u64::MAX - model.requests.len() as u64 / 16 - dice.below(3);
+            return Attach::cursor(request_id.into(), topic, cursor.name, start).at(expected);
         }
         3 | 4 => Operation::MoveCursor { topic: cursor.topic, name: cursor.name, to: start },
         5 => Operation::DeleteCursor { topic: cursor.topic, name: cursor.name },

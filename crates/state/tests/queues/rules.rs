@@ -244,6 +244,20 @@ fn overtaken_reader_is_told_how_much_it_missed() {
 }
 
 #[test]
+fn delayed_attach_does_not_recreate_a_deleted_cursor() {
+    let mut fixture = Fixture::with_queue(&[]);
+    fixture.retain(Some(Retention::default()));
+    let attach = |request_id| Attach::cursor(request_id, "events", name("c"), Start::Offset(Offset(1))).at(Epoch(0));
+    assert!(matches!(fixture.request(attach(1000)), Response::Attached(_)));
+    assert!(matches!(fixture.request(attach(1001)), Response::Rejected(ErrorCode::EpochMismatch { .. })));
+    fixture.operate(Operation::DeleteCursor { topic: name("events"), name: name("c") }).unwrap();
+    for request_id in [1000, 1001] {
+        assert_eq!(fixture.request(attach(request_id)), Response::Rejected(ErrorCode::NoSuchCursor));
+    }
+    assert!(matches!(fixture.request(attach(1002)), Response::Attached(_)));
+}
+
+#[test]
 fn restore_returns_leases_and_rejects_old_ids() {
     let mut fixture = Fixture::with_queue(&[max_attempts(1)]);
     fixture.retain(Some(Retention::default()));
@@ -251,7 +265,7 @@ fn restore_returns_leases_and_rejects_old_ids() {
     fixture.send_runs(EVENTS, &[""; 2]);
     let (request_id, old) = (fixture.request_id() + 1, fixture.consume(9));
     fixture.settle(old, 1..=2, Extend { lease_ms: None });
-    let open = |expected| Attach::cursor(1, "events", name("c"), Start::Offset(Offset(2))).at(expected);
+    let open = |expected| Attach::cursor(1000, "events", name("c"), Start::Offset(Offset(2))).at(expected);
     let Response::Attached(opened) = fixture.request(open(Epoch(0))) else { panic!("no cursor") };
     let (epoch, bookmark) = (opened.link.epoch, opened.bookmark());
     let queue = fixture.state.id_of(NamespaceId::DEFAULT, &Address::Queue(name("jobs")));
