@@ -99,6 +99,8 @@ fn put_totals(page: &mut MetricsPage, replica: &Replica, grants: &Grants) {
         let ended = counters.endings().map(|(reason, count)| (vec![("reason", reason.to_owned())], count));
         page.counters("cluster_messages_ended", "Messages that have left inboxes and queues, by reason.", None, ended);
         page.gauge("idempotency_keys", "Stored idempotency keys.", None, idempotency_keys);
+        let results = replica.store.state_machine.lock().request_results();
+        page.gauge("request_results", "Results that are kept to deduplicate requests.", None, results);
     }
 }
 

@@ -113,6 +113,11 @@ impl StateMachine {
         queues.map(|queue| queue.inbox.backlog()).sum()
     }
 
+    /// The number of results that are kept to deduplicate requests.
+    pub fn request_results(&self) -> u64 {
+        self.index.requests.len()
+    }
+
     /// Counts over the whole state, including internal objects.
     pub fn totals(&self) -> Totals {
         let (counts, timers) = (&self.index.counts, &self.index.timers);
