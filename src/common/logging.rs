@@ -12,7 +12,7 @@ use tracing::Level;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
-use tracing_subscriber::{EnvFilter, Layer as _, Registry, fmt, reload};
+use tracing_subscriber::{Layer as _, Registry, fmt, reload};
 
 use crate::common::failure::{Exit, Failure};
 use crate::common::files;
@@ -55,13 +55,13 @@ const TARGETS: [&str; 3] = ["restante", "openraft", AUDIT_TARGET];
 
 /// The logs of this process.
 pub struct Logs {
-    filter: reload::Handle<EnvFilter, Registry>,
+    filter: reload::Handle<Targets, Registry>,
     audit: Option<Arc<AuditLog>>,
 }
 
 impl Logs {
     /// Replaces the filter by one from [`Logging::filter`].
-    pub fn set_filter(&self, filter: EnvFilter) {
+    pub fn set_filter(&self, filter: Targets) {
         // This fails only if the subscriber is gone, and the global one never is.
         let _ = self.filter.reload(without_audit(filter, self.audit.is_some()));
     }
@@ -91,16 +91,13 @@ impl Write for &AuditLog {
 }
 
 /// Keeps audit events out of the log if they have their own file.
-fn without_audit(filter: EnvFilter, has_file: bool) -> EnvFilter {
-    match format!("{AUDIT_TARGET}={}", LevelFilter::OFF).parse() {
-        Ok(directive) if has_file => filter.add_directive(directive),
-        _ => filter,
-    }
+fn without_audit(filter: Targets, has_file: bool) -> Targets {
+    if has_file { filter.with_target(AUDIT_TARGET, LevelFilter::OFF) } else { filter }
 }
 
 impl Logging {
     /// Parses the filter.
-    pub fn filter(&self, is_server: bool) -> Result<EnvFilter, Failure> {
+    pub fn filter(&self, is_server: bool) -> Result<Targets, Failure> {
         // openraft logs every heartbeat at `info`.
         let filter = self.log.as_deref().unwrap_or(if is_server { "info,openraft=off" } else { "error" });
         let invalid = |problem: String| {
@@ -109,14 +106,15 @@ impl Logging {
         };
         // A misspelled level would count as a target, and turn off everything else.
         let is_misspelled = |word: &&str| {
-            !word.contains(['=', '['])
+            !word.contains('=')
                 && word.parse::<LevelFilter>().is_err()
                 && !TARGETS.iter().any(|target| word.starts_with(target))
         };
-        if let Some(word) = filter.split(',').map(str::trim).find(is_misspelled) {
+        let directives: Vec<&str> = filter.split(',').map(str::trim).filter(|word| !word.is_empty()).collect();
+        if let Some(word) = directives.iter().copied().find(is_misspelled) {
             return Err(invalid(format!("{word:?} is not a level")));
         }
-        EnvFilter::try_new(filter).map_err(|error| invalid(error.to_string()))
+        directives.join(",").parse::<Targets>().map_err(|error| invalid(error.to_string()))
     }
 
     /// Installs the global subscriber. Audit events go to `audit_log`, whatever the filter, or else to the log. Fails if

@@ -4,8 +4,8 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 
-use jsonwebtoken::jwk::Jwk;
-use jsonwebtoken::{Algorithm, EncodingKey, Header};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use mqtt_proto::v5;
 use restante_broker::{ADMIN_TOKEN_FILE, hash_token};
 use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery, Identity, NamespaceQuota};
@@ -15,6 +15,7 @@ use restante_proto::command::Command;
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{Answer, Query};
 use restante_proto::{CLIENT_MAGIC, CLIENT_VERSIONS, ErrorCode, Name, RequestId, Timestamp, limits};
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
 use super::mqtt::client as mqtt;
@@ -413,16 +414,21 @@ fn jwt_arguments(url: &str) -> [&str; 8] {
     ["--jwt-jwks-url", url, "--jwt-issuer", ISSUER, "--jwt-audience", "restante", "--jwt-roles-claim", "realm.roles"]
 }
 
+/// Encodes a JWT with the signature that `sign` returns.
+pub fn jwt<S: AsRef<[u8]>>(header: &Value, claims: &Value, sign: impl Fn(&[u8]) -> S) -> String {
+    let message = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    format!("{message}.{}", URL_SAFE_NO_PAD.encode(sign(message.as_bytes())))
+}
+
 /// An Ed25519 key of an identity provider.
 struct SigningKey {
     id: String,
-    key: EncodingKey,
+    key: Ed25519KeyPair,
 }
 
 impl SigningKey {
     fn new(seed: u8) -> Self {
-        const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-        Self { id: format!("key-{seed}"), key: EncodingKey::from_ed_der(&[PKCS8_PREFIX, &[seed; 32]].concat()) }
+        Self { id: format!("key-{seed}"), key: Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).expect("a seed") }
     }
 
     /// Signs a token for the user carol with the role `app`, with `changes` to its claims.
@@ -430,9 +436,7 @@ impl SigningKey {
         let (exp, realm) = (in_seconds(3600).0 / 1000, json!({ "roles": ["app"] }));
         let mut claims = json!({ "iss": ISSUER, "aud": "restante", "sub": "carol", "exp": exp, "realm": realm });
         claims.as_object_mut().expect("an object").extend(changes.as_object().expect("an object").clone());
-        let mut header = Header::new(Algorithm::EdDSA);
-        header.kid = Some(self.id.clone());
-        Secret::new(jsonwebtoken::encode(&header, &claims, &self.key).expect("a JWT"))
+        Secret::new(jwt(&json!({ "alg": "EdDSA", "kid": self.id }), &claims, |message| self.key.sign(message)))
     }
 }
 
@@ -459,11 +463,7 @@ impl Provider {
     }
 
     fn publish(&self, keys: &[&SigningKey]) {
-        let public = |key: &&SigningKey| {
-            let mut jwk = Jwk::from_encoding_key(&key.key, Algorithm::EdDSA).expect("a public key");
-            jwk.common.key_id = Some(key.id.clone());
-            jwk
-        };
+        let public = |key: &&SigningKey| json!({ "kty": "OKP", "crv": "Ed25519", "kid": key.id, "x": URL_SAFE_NO_PAD.encode(key.key.public_key()) });
         *self.body.lock().expect("no panic") =
             json!({ "keys": keys.iter().map(public).collect::<Vec<_>>() }).to_string();
     }

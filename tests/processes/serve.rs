@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use jsonwebtoken::{EncodingKey, Header};
+use ring::hmac;
 use serde_json::{Value, json};
 
 use crate::support::{Cluster, Ran, TIMEOUT, free_ports, restante, run, run_briefly, signal, wait_for};
@@ -153,8 +153,9 @@ fn sighup_reloads_settings_keys_and_the_audit_log() {
     let log_in = |secret: &str| {
         let expiry = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() + 3600;
         let claims = json!({ "sub": &secret[..3], "iss": "issuer", "aud": "restante", "exp": expiry });
-        let key = EncodingKey::from_secret(secret.as_bytes()).unwrap();
-        let token = jsonwebtoken::encode(&Header::default(), &claims, &key).unwrap();
+        let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
+        let token =
+            crate::authentication::jwt(&json!({ "alg": "HS256" }), &claims, |message| hmac::sign(&key, message));
         run(command(here, &format!("auth whoami --servers {address}")).env("RESTANTE_TOKEN", token))
     };
     let (old, new) = ("old".repeat(16), "new".repeat(16));

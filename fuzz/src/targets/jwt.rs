@@ -2,10 +2,10 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use jsonwebtoken::{Algorithm, EncodingKey};
 use restante_broker::{JwksUrl, JwtKeySet, JwtKeys, JwtSettings};
 use restante_proto::Name;
 use restante_proto::auth::Secret;
+use ring::hmac;
 
 /// Signs the tokens that reach the parser of claims.
 const SECRET: [u8; 32] = [1; 32];
@@ -29,8 +29,7 @@ pub fn jwt(data: &[u8]) {
 
     settings.namespace_claim = Some("tenant".to_owned());
     let message = format!("{}.{}", URL_SAFE_NO_PAD.encode(line), URL_SAFE_NO_PAD.encode(rest));
-    let key = EncodingKey::from_secret(&SECRET).expect("a secret");
-    let signature = jsonwebtoken::crypto::sign(message.as_bytes(), &key, Algorithm::HS256).expect("a signature");
+    let signature = URL_SAFE_NO_PAD.encode(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &SECRET), message.as_bytes()));
     if let Ok(claims) = settings.decode(&keys, &Secret::new(format!("{message}.{signature}"))) {
         assert!([&claims.user, &claims.namespace].into_iter().chain(&claims.roles).all(|name| Name::is_valid(name)));
         let _ = claims.expires_at.to_string();

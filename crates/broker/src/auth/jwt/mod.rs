@@ -1,6 +1,7 @@
 //! Verifies the JWTs of an identity provider.
 
 mod jwks;
+mod signatures;
 #[cfg(test)]
 mod tests;
 
@@ -55,6 +56,7 @@ impl JwtSettings {
     /// # Errors
     /// [`AuthFailure::InvalidJwt`], whose reason quotes nothing from the token.
     pub fn decode(&self, keys: &JwtKeySet, token: &Secret) -> Result<JwtClaims, AuthFailure> {
+        signatures::install();
         let header = decode_header(token)?;
         let mut validation = Validation::new(header.alg);
         validation.set_issuer(&[&self.issuer]);

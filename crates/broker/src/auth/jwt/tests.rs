@@ -3,10 +3,12 @@
 use std::io;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::future::join_all;
-use jsonwebtoken::{Algorithm, EncodingKey};
 use restante_proto::ErrorCode;
 use restante_runtime::{BoxFuture, Connection, Listener, Network};
+use ring::hmac;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -17,7 +19,7 @@ use crate::config::jwt_keys::JwtKeyError;
 
 const ISSUER: &str = "https://id.example.com";
 const SECRET: &[u8] = b"a secret of at least thirty-two bytes";
-const ALGORITHMS: [&str; 5] = ["RS256", "PS512", "ES256", "ES384", "EdDSA"];
+const ALGORITHMS: [&str; 9] = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"];
 
 fn example(name: &str, part: &str) -> Value {
     serde_json::from_str::<Value>(include_str!("../../../tests/data/jwt.json")).unwrap()[name][part].take()
@@ -45,8 +47,9 @@ fn sign(secret: &[u8], changes: Value) -> Secret {
     let fields = claims.as_object_mut().unwrap();
     fields.extend(changes.as_object().unwrap().clone());
     fields.retain(|_, value| !value.is_null());
-    let key = EncodingKey::from_secret(secret).unwrap();
-    Secret::new(jsonwebtoken::encode(&Header::new(Algorithm::HS256), &claims, &key).unwrap())
+    let message = [json!({ "alg": "HS256" }), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), message.as_bytes());
+    Secret::new(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
 }
 
 fn decode(settings: &JwtSettings, changes: Value) -> Result<JwtClaims, AuthFailure> {
@@ -73,6 +76,24 @@ fn every_algorithm_verifies_with_pem_and_jwks() {
             assert_invalid(settings().decode(keys, &Secret::new(parts.join("."))), "signature");
         }
     }
+}
+
+#[test]
+fn every_hmac_verifies_with_its_secret_only() {
+    for name in ["HS256", "HS384", "HS512"] {
+        let decode = |secret: &[u8]| settings().decode(&JwtKeySet::from_secret(secret).unwrap(), &token(name));
+        assert!(decode(SECRET).is_ok(), "{name}");
+        assert_invalid(decode(&SECRET[1..]), "signature");
+    }
+}
+
+#[test]
+fn rsa_modulus_may_have_a_leading_zero() {
+    let mut key = example("RS256", "jwk");
+    let modulus = URL_SAFE_NO_PAD.decode(key["n"].as_str().unwrap()).unwrap();
+    key["n"] = URL_SAFE_NO_PAD.encode([&[0], &modulus[..]].concat()).into();
+    let keys = JwtKeySet::from_jwks(json!({ "keys": [key] }).to_string().as_bytes()).unwrap();
+    assert!(settings().decode(&keys, &token("RS256")).is_ok());
 }
 
 #[test]
