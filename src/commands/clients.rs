@@ -52,7 +52,7 @@ impl Clients {
         }
         let mut rows = client.clients().await?;
         let now = now(&client).await?;
-        let rates = if self.output.json { None } else { send_rates(&client).await? };
+        let rates = if self.output.json { BTreeMap::new() } else { send_rates(&client).await? };
         client.close().await;
         if self.backlog {
             keep_backlogged(&mut rows);
@@ -60,7 +60,7 @@ impl Clients {
         let clients = rows.iter().map(|row| json::Client::new(row.clone(), now)).collect();
         self.output.print(&json::Clients { clients, more: false }, |_| match self.backlog && rows.is_empty() {
             true => "no client has pending messages\n".to_owned(),
-            false => text(&rows, now.elapsed, rates.as_ref()),
+            false => text(&rows, now.elapsed, &rates),
         })
     }
 }
@@ -75,15 +75,12 @@ async fn now(client: &Client) -> Result<Stamp, Error> {
     Ok(Stamp { elapsed, utc: Timestamp(runtime::unix_millis()), utc_error_ms: 0 })
 }
 
-/// The messages per minute that each active client sends, or `None` if the server is too old to tell.
-async fn send_rates(client: &Client) -> Result<Option<BTreeMap<Name, u64>>, Error> {
+/// The messages per minute that each active client sends.
+async fn send_rates(client: &Client) -> Result<BTreeMap<Name, u64>, Error> {
     let (mut rates, limit) = (BTreeMap::new(), limits::QUERY_RESULTS_MAX as u32);
     for offset in (0..=limits::OVERVIEW_OFFSET_MAX).step_by(limits::QUERY_RESULTS_MAX) {
         let query = OverviewQuery { offset, limit, ..OverviewQuery::new(Listing::Clients, Sort::Rate) };
-        let page = match client.overview(query).await {
-            Err(Error::Rejected(ErrorCode::Version { .. })) => return Ok(None),
-            page => page?,
-        };
+        let page = client.overview(query).await?;
         let mut is_active = false;
         for item in page.items {
             let Details::Client(details) = item.details else { continue };
@@ -94,7 +91,7 @@ async fn send_rates(client: &Client) -> Result<Option<BTreeMap<Name, u64>>, Erro
             break;
         }
     }
-    Ok(Some(rates))
+    Ok(rates)
 }
 
 /// A presence change as in `/v1/presence`, without the cursor `index`, which the client keeps to itself.
@@ -156,22 +153,22 @@ fn keep_backlogged(rows: &mut Vec<ClientInfo>) {
     rows.sort_by_key(|row| Reverse((row.backlog_bytes, row.backlog)));
 }
 
-fn text(clients: &[ClientInfo], now: Time, rates: Option<&BTreeMap<Name, u64>>) -> String {
+fn text(clients: &[ClientInfo], now: Time, rates: &BTreeMap<Name, u64>) -> String {
     if clients.is_empty() {
         return "no clients; register one with `restante register NAME`\n".to_owned();
     }
     let rows: Vec<_> = clients
         .iter()
         .map(|row| {
-            let sent_per_minute = rates.map(|rates| rates.get(&row.name).copied().unwrap_or(0));
+            let sent_per_minute = rates.get(&row.name).copied().unwrap_or(0);
             let idle_ms = now.0.saturating_sub(row.last_seen.0);
             let seen = match row.online {
                 true => "online".to_owned(),
-                false if sent_per_minute > Some(0) => "sending".to_owned(),
+                false if sent_per_minute > 0 => "sending".to_owned(),
                 false => format!("seen {} ago", human_duration(Duration::from_millis(idle_ms))),
             };
             let (backlog, bytes) = (grouped(row.backlog), human_size(row.backlog_bytes));
-            let sent = sent_per_minute.map_or_else(|| "-".to_owned(), per_second);
+            let sent = per_second(sent_per_minute);
             [row.name.to_string(), row.server.to_string(), seen, backlog, bytes, row.producers.to_string(), sent]
         })
         .collect();
@@ -216,8 +213,8 @@ mod tests {
 
     #[test]
     fn shows_online_or_last_seen() {
-        let shown = |row| text(&[row], Time(10_000), None);
-        let sender = text(&[row(false, 0)], Time(40), Some(&[(row(false, 0).name, 1500)].into()));
+        let shown = |row| text(&[row], Time(10_000), &BTreeMap::new());
+        let sender = text(&[row(false, 0)], Time(40), &[(row(false, 0).name, 1500)].into());
         assert!(sender.contains("  sending  ") && sender.ends_with(" 25\n"), "{sender}");
         assert!(
             shown(row(true, 0)).contains("alice   a       online    1,500  2.0 KiB          1"),
@@ -226,6 +223,6 @@ mod tests {
         );
         assert!(shown(row(false, 7_000)).contains("seen 3.00 s ago"));
         assert!(shown(row(false, 12_000)).contains("seen 0.00 s ago"), "a clock that is behind must not underflow");
-        assert!(text(&[], Time(0), None).contains("no clients"));
+        assert!(text(&[], Time(0), &BTreeMap::new()).contains("no clients"));
     }
 }

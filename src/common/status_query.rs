@@ -77,7 +77,9 @@ pub async fn query_own_status(
 /// Status fixtures for tests.
 #[cfg(test)]
 pub mod fixtures {
+    use restante_broker::Survey;
     use restante_proto::client::{ServerInfo, Status};
+    use restante_proto::cluster::{ClusterView, Report, ServerState};
     use restante_proto::{ClusterId, Name, ServerAddress, Time};
 
     pub fn name(text: &str) -> Name {
@@ -90,10 +92,12 @@ pub mod fixtures {
     }
 
     /// Builds the view of the cluster `a`, `b`, `c`, in which the servers `running` are up and the first of them leads.
-    pub fn view(running: &[&str]) -> restante_proto::cluster::ClusterView {
-        let status = |server: &str, role| status(server, role, Some(running[0]), running);
-        let followers = running[1..].iter().map(|server| status(server, "follower")).collect();
-        restante_broker::Survey::of_statuses(status(running[0], "leader"), followers, Default::default()).assemble()
+    pub fn view(running: &[&str]) -> ClusterView {
+        let report =
+            |server, role| Report::new(status(server, role, Some(running[0]), running), "1.0", ServerState::Serving);
+        let others = running[1..].iter().map(|server| report(server, "follower")).collect();
+        Survey { own: report(running[0], "leader"), others, failures: Default::default(), now: Default::default() }
+            .assemble()
     }
 
     /// Builds the status of `server` in the cluster `a`, `b`, `c`, where it can reach only `reaches`.

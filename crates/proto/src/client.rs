@@ -351,7 +351,7 @@ pub enum Reply {
         /// The missing permission.
         permission: String,
     },
-    /// An `Ack` was dropped because the user may not consume from that inbox. Since protocol version 6.
+    /// An `Ack` was dropped because the user may not consume from that inbox.
     AckDenied {
         /// The inbox.
         registration: RegistrationId,

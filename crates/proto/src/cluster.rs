@@ -160,7 +160,7 @@ pub enum ServerState {
     NotServing,
     /// It is loading its state, or waiting to bootstrap or join.
     Starting,
-    /// It is reachable but has sent no report, because its version is too old or only other servers reach it.
+    /// It is reachable but has sent no report, because only other servers reach it.
     Up,
     /// No server that was asked can reach it.
     Unreachable,
@@ -221,9 +221,9 @@ pub struct ServerView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerDetails {
     /// See [`Report::version`].
-    pub version: Option<String>,
+    pub version: String,
     /// See [`Report::uptime_ms`].
-    pub uptime_ms: Option<u64>,
+    pub uptime_ms: u64,
     /// Its Raft role, or `starting`, `bootstrapping`, `joining` or `stopping`.
     pub role: String,
     /// The leader that it is in contact with.
@@ -257,10 +257,10 @@ pub struct ServerDetails {
 pub struct Report {
     /// Its status. [`Status::problems`] is superseded by `problems`.
     pub status: Status,
-    /// The version of its software; `None` if the report was made from the status of an older server.
-    pub version: Option<String>,
-    /// Milliseconds since its process started; `None` as for `version`.
-    pub uptime_ms: Option<u64>,
+    /// The version of its software.
+    pub version: String,
+    /// Milliseconds since its process started.
+    pub uptime_ms: u64,
     /// What it is doing.
     pub state: ServerState,
     /// The totals of its state, once it has loaded it.
@@ -271,6 +271,14 @@ pub struct Report {
     pub peers: Vec<PeerRecord>,
     /// Its most recent events, oldest first.
     pub events: Vec<ClusterEvent>,
+}
+
+impl Report {
+    /// The report of a server that has just started, without totals, problems, peers or events.
+    pub fn new(status: Status, version: &str, state: ServerState) -> Self {
+        let (problems, peers, events) = Default::default();
+        Self { status, version: version.to_owned(), uptime_ms: 0, state, totals: None, problems, peers, events }
+    }
 }
 
 /// What a server remembers about another.

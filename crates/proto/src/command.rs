@@ -50,8 +50,8 @@ pub enum Command<'a> {
         ranges: Vec<(Offset, Offset)>,
         /// Asks for a reply. Without it, an ack that is rejected is ignored.
         request_id: Option<RequestId>,
-        /// The inbox's client, if the caller polls. Whoever may consume that inbox can then ack, unless its messages are
-        /// pushed to a consumer. Without a name, only the user who attached can.
+        /// The inbox's client, if the caller polls. Any user that may consume that inbox can then ack, unless its
+        /// messages are pushed to a consumer. Without a name, only the user who attached can.
         name: Option<&'a str>,
     },
     /// Confirms publish acks for a producer that has nothing more to send.

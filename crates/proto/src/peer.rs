@@ -63,12 +63,11 @@ pub const READ_INDEX: u8 = 49;
 /// Frame kind of the reply to [`READ_INDEX`]: the log index that the follower must apply before it serves the read.
 pub const READ_INDEX_REPLY: u8 = 50;
 /// Frame kind of a [`HistoryRequest`](crate::history::HistoryRequest), which any server answers on a
-/// [`Purpose::LeaderRequest`] connection. Since version 7.
+/// [`Purpose::LeaderRequest`] connection.
 pub const HISTORY: u8 = 60;
 /// Frame kind of a [`HistoryReply`](crate::history::HistoryReply).
 pub const HISTORY_REPLY: u8 = 61;
-/// Frame kind of a request for a report, on a [`Purpose::Bootstrap`] connection of version 7 or later. Holds whether to
-/// include the digest.
+/// Frame kind of a request for a report, on a [`Purpose::Bootstrap`] connection. Holds whether to include the digest.
 pub const REPORT: u8 = 51;
 /// Frame kind of the reply to [`REPORT`]: a [`super::cluster::Report`].
 pub const REPORT_REPLY: u8 = 52;

@@ -66,9 +66,9 @@ const COLUMNS: [Column; 11] = [
     ("LAG", Align::Right, |server| Some(server.lag?.to_string())),
     ("APPLIED", Align::Right, |server| Some(own(server)?.applied_index.to_string())),
     ("FREE", Align::Right, |server| own(server)?.disk.as_ref()?.free_bytes.map(human_size)),
-    ("VERSION", Align::Left, |server| own(server)?.version.as_deref().map(printable)),
+    ("VERSION", Align::Left, |server| Some(printable(&own(server)?.version))),
     ("LEVEL", Align::Right, |server| Some(server.supported_feature_level?.to_string())),
-    ("UPTIME", Align::Right, |server| Some(human_duration(Duration::from_millis(own(server)?.uptime_ms?)))),
+    ("UPTIME", Align::Right, |server| Some(human_duration(Duration::from_millis(own(server)?.uptime_ms)))),
 ];
 
 const WIDE_COLUMNS: [Column; 6] = [

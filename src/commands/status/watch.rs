@@ -77,7 +77,7 @@ fn without_clocks(mut view: ClusterView) -> ClusterView {
     for server in &mut view.servers {
         (server.last_seen, server.clock_skew_ms) = (None, None);
         if let Some(details) = &mut server.details {
-            details.uptime_ms = None;
+            details.uptime_ms = 0;
         }
     }
     view

@@ -174,8 +174,8 @@ fn servers(cluster: &ClusterView, rows: usize, width: usize) -> Lines {
             or_dash(server.lag.map(count)),
             or_dash(own.and_then(|own| own.disk.as_ref()?.free_bytes).map(human_size)),
             text(&server.address),
-            Span::from(age(own.and_then(|own| own.uptime_ms))),
-            or_dash(own.and_then(|own| own.version.as_deref()).map(text)),
+            Span::from(age(own.map(|own| own.uptime_ms))),
+            or_dash(own.map(|own| text(&own.version))),
         ]
     };
     let columns = [

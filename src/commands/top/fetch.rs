@@ -3,7 +3,7 @@
 use restante_client::cluster::ClusterView;
 use restante_client::history::{POINTS_MAX, Point, Subject};
 use restante_client::overview::{Item, Listing, OverviewQuery, Sort};
-use restante_client::{Client, Error, ErrorCode};
+use restante_client::{Client, Error};
 use restante_proto::query::Counters;
 use restante_runtime as runtime;
 use restante_runtime::Instant;
@@ -108,10 +108,7 @@ impl<'a> Source<'a> {
             queues(Sort::Age, Some(false)),
             queues(Sort::Depth, Some(true)),
         );
-        let ((counters, now), history, busiest, oldest, dead) = answers.map_err(|error| match error {
-            Error::Rejected(ErrorCode::Version { .. }) => "the server that answered is too old".to_owned(),
-            error => error.to_string(),
-        })?;
+        let ((counters, now), history, busiest, oldest, dead) = answers.map_err(|error| error.to_string())?;
         // After a failure the next snapshot connects again, possibly to another server.
         self.client = Some(client);
         let rates = self.previous.replace((counters, now)).map(|(before, at)| {

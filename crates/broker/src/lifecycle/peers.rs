@@ -35,14 +35,13 @@ const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Serves a connection from another server, starting with its hello.
 pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, writer: FrameWriter) -> io::Result<()> {
     reader.set_max(HANDSHAKE_BYTES_MAX);
-    let mut link = Link { reader, writer, connect_time: Duration::ZERO, version: proto::PEER_VERSIONS.min };
+    let mut link = Link { reader, writer, connect_time: Duration::ZERO };
     let Ok(first) = runtime::timeout(HANDSHAKE_TIMEOUT, link.reader.next()).await else { return Ok(()) };
     let Some(first) = first? else { return Ok(()) };
     let hello = match decode_hello(&first)? {
         Ok(hello) => hello,
         Err(rejection) => return link.writer.put(peer::HELLO_REPLY, &HelloReply::Rejected(rejection)).await,
     };
-    link.version = proto::PEER_VERSIONS.negotiate(hello.versions).unwrap_or(link.version);
     if hello.purpose == Purpose::Bootstrap {
         link.writer.put(peer::HELLO_REPLY, &HelloReply::Welcome { versions: proto::PEER_VERSIONS }).await?;
         let Ok(request) = runtime::timeout(HANDSHAKE_TIMEOUT, link.reader.next()).await else { return Ok(()) };

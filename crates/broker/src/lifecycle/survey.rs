@@ -17,8 +17,6 @@ use crate::monitoring::status::{member_report, startup_report};
 use crate::monitoring::view::{EVENTS_MAX, Survey};
 use crate::raft::link::Link;
 
-/// The first peer protocol version with reports.
-const REPORT_VERSION: u16 = 7;
 /// How long a server may take to compute the digest of a large state.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -34,7 +32,7 @@ pub(crate) async fn local_report(process: &Process, detail: StatusDetail) -> Rep
         Some(node) => member_report(&node.replica, &node.registry, &node.status_probe, detail).await,
         None => startup_report(&process.settings, process.disk.clone(), process.bootstrapper.state(), detail).await,
     };
-    report.uptime_ms = Some(runtime::now().saturating_duration_since(process.started_at).as_millis() as u64);
+    report.uptime_ms = runtime::now().saturating_duration_since(process.started_at).as_millis() as u64;
     report
 }
 
@@ -53,8 +51,7 @@ pub(crate) async fn full_report(process: &Process, digest: bool) -> Report {
 async fn survey(process: &Process, digest: bool) -> Survey {
     let own = full_report(process, digest).await;
     let mut asked = BTreeSet::from([own.status.server.clone()]);
-    let mut survey =
-        Survey { own, others: Vec::new(), outdated: BTreeSet::new(), failures: BTreeMap::new(), now: Timestamp(0) };
+    let mut survey = Survey { own, others: Vec::new(), failures: BTreeMap::new(), now: Timestamp(0) };
     // The second round asks the servers that only a more current list has.
     for _ in 0..2 {
         let unasked = survey.listed().iter().filter(|row| asked.insert(row.server.name.clone()));
@@ -63,8 +60,7 @@ async fn survey(process: &Process, digest: bool) -> Survey {
         let answers = futures::future::join_all(requests).await;
         for (ServerAddress { name, .. }, answer) in servers.into_iter().zip(answers) {
             match answer {
-                Ok(Some(report)) => survey.others.push(report),
-                Ok(None) => drop(survey.outdated.insert(name)),
+                Ok(report) => survey.others.push(report),
                 Err(reason) => drop(survey.failures.insert(name, reason)),
             }
         }
@@ -72,13 +68,13 @@ async fn survey(process: &Process, digest: bool) -> Survey {
     Survey { now: Timestamp(runtime::unix_millis()), ..survey }
 }
 
-/// Returns the report of `server`, `None` if its version is too old to send one, or the reason for a failure.
+/// Returns the report of `server`, or the reason for a failure.
 async fn request_report(
     process: &Process,
     own: &Status,
     ServerAddress { name, address }: &ServerAddress,
     digest: bool,
-) -> Result<Option<Report>, String> {
+) -> Result<Report, String> {
     let hello = Hello {
         versions: PEER_VERSIONS,
         shard: Scope::DEFAULT.shard,
@@ -92,9 +88,6 @@ async fn request_report(
     let timed_out = |timeout| format!("no response within {timeout:?}");
     let opened = runtime::timeout(timeout, Link::open(&*process.host.network, name, address, &hello)).await;
     let mut link = opened.map_err(|_| timed_out(timeout))?.map_err(|error| error.to_string())?;
-    if link.version < REPORT_VERSION {
-        return Ok(None);
-    }
     let timeout = if digest { DIGEST_TIMEOUT } else { timeout };
     let answer = runtime::timeout(timeout, link.request::<_, Report>(peer::REPORT, &digest, peer::REPORT_REPLY)).await;
     let report = answer.map_err(|_| timed_out(timeout))?.map_err(|error| error.to_string())?;
@@ -103,6 +96,6 @@ async fn request_report(
     }
     match report.status.cluster.zip(own.cluster) {
         Some((theirs, ours)) if theirs != ours => Err(format!("the server at {address} belongs to cluster {theirs}")),
-        _ => Ok(Some(report)),
+        _ => Ok(report),
     }
 }

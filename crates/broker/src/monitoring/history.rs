@@ -28,8 +28,6 @@ const SHOW_DELAY_MS: u64 = 2000;
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum number of intervals in one reply, which keeps it below 2 MiB.
 const REPLY_INTERVALS_MAX: usize = 32;
-/// The first peer protocol version that has [`peer::HISTORY`].
-const PEER_VERSION_MIN: u16 = 7;
 
 /// The number of the first interval that had not ended `delay_ms` before `now`.
 fn first_unfinished(now: Time, delay_ms: u64) -> u64 {
@@ -128,9 +126,6 @@ async fn exchange_with(
         let call = async {
             let link = Link::open(&*replica.host.network, &member.name, &address, &hello).await;
             let mut link = link.map_err(io::Error::other)?;
-            if link.version < PEER_VERSION_MIN {
-                return Err(io::Error::new(io::ErrorKind::Unsupported, "its version keeps no history"));
-            }
             link.request::<_, HistoryReply>(peer::HISTORY, &request, peer::HISTORY_REPLY).await
         };
         let HistoryReply { intervals, more, latencies } = runtime::timeout(EXCHANGE_TIMEOUT, call).await??;

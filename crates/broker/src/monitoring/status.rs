@@ -101,8 +101,7 @@ pub(crate) async fn member_report(
 }
 
 fn new_report(status: Status, state: ServerState, problems: Vec<Problem>) -> Report {
-    let version = Some(VERSION.to_owned());
-    Report { status, version, uptime_ms: None, state, totals: None, problems, peers: Vec::new(), events: Vec::new() }
+    Report { problems, ..Report::new(status, VERSION, state) }
 }
 
 /// Returns the applied index and the state's digest, computed in slices so that apply is not blocked.

@@ -228,8 +228,6 @@ pub struct Link {
     pub writer: FrameWriter,
     /// Time taken to connect and handshake, about two round trips. Zero on the accepting side.
     pub connect_time: Duration,
-    /// The negotiated peer protocol version. The peer cannot decode the messages of a later one.
-    pub version: u16,
 }
 
 /// An error while opening a [`Link`].
@@ -289,7 +287,6 @@ impl Link {
             reader: FrameReader::new(reader, limits::PEER_FRAME_BYTES_MAX),
             writer: FrameWriter(writer),
             connect_time: Duration::ZERO,
-            version: hello.versions.min,
         };
         let mut buffer = BytesMut::from(&proto::PEER_MAGIC[..]);
         frame::put(&mut buffer, peer::HELLO, hello, &[]);
@@ -297,7 +294,7 @@ impl Link {
         match link.reader.next().await? {
             Some(Frame { kind: peer::HELLO_REPLY, payload }) => match decode_payload(&payload)? {
                 peer::HelloReply::Welcome { versions } => match versions.negotiate(hello.versions) {
-                    Some(version) => Ok(Self { version, ..link }),
+                    Some(_) => Ok(link),
                     None => {
                         let reason = peer::PeerRejection::Version { supported: versions, requested: hello.versions };
                         Err(LinkError::Rejected { server: server.clone(), reason })

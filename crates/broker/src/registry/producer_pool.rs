@@ -103,7 +103,7 @@ impl InternalProducer {
 impl Drop for InternalProducer {
     fn drop(&mut self) {
         let (Some(producer), Some(registry)) = (self.id(), self.registry.upgrade()) else { return };
-        // Nobody waits for the close, so it lingers and usually shares a log entry with the next command.
+        // No task waits for the close, so it lingers and usually shares a log entry with the next command.
         let close = frame::encode(&Operation::CloseProducer { producer }.command(new_request_id()));
         registry.lock().batcher.push_lingering(&self.author, &close, runtime::now());
         registry.forward.notify_one();

@@ -1,4 +1,4 @@
-//! Routes the result of each command to whoever submitted it.
+//! Routes the result of each command to its submitter.
 //!
 //! This server's batches are applied once and in order, and their effects follow the order of their commands. So one
 //! queue holds all routes, and each copy of a repeated command gets its own result.

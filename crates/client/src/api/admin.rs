@@ -39,7 +39,7 @@ impl Admin {
     /// from the others. It needs no leader. A server that hangs delays the answer by about 1.5 seconds.
     ///
     /// # Errors
-    /// [`Error::Rejected`] with `Version` if the connected server is too old, or a timeout.
+    /// A timeout.
     pub async fn cluster(&self) -> Result<ClusterView, Error> {
         self.request_cluster(false).await
     }
@@ -147,7 +147,7 @@ impl Admin {
     /// Returns the cluster's quotas. Linearizable.
     ///
     /// # Errors
-    /// [`Error::Rejected`] with `Version` if the server is too old, or a timeout.
+    /// A timeout.
     pub async fn quotas(&self) -> Result<Quotas, Error> {
         match self.client.query(Query::Quotas).await? {
             Answer::Quotas(quotas) => Ok(quotas),

@@ -48,7 +48,7 @@ impl Client {
     /// Returns one page of the queues, topics or clients that the caller may monitor, searched and sorted by the server.
     ///
     /// # Errors
-    /// [`Error::Rejected`] with [`ErrorCode::Version`] if the server is too old, or a timeout.
+    /// A timeout.
     pub async fn overview(&self, query: OverviewQuery) -> Result<Overview, Error> {
         match self.query(Query::Overview(query)).await? {
             Answer::Overview(overview) => Ok(overview),
@@ -59,7 +59,7 @@ impl Client {
     /// Returns the rates, backlog and latency of `subject` in the last `points` intervals of 10 seconds, at most 360.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if the subject does not exist, a permission is missing or the server is too old, or a timeout.
+    /// [`Error::Rejected`] if the subject does not exist or a permission is missing, or a timeout.
     pub async fn history(&self, subject: Subject, points: u32) -> Result<History, Error> {
         match self.query(Query::History { subject, points }).await? {
             Answer::History(history) => Ok(history),

@@ -195,8 +195,8 @@ mod replies {
 
     fn cluster_view() -> ClusterView {
         let details = ServerDetails {
-            version: Some("0.2.0".to_owned()),
-            uptime_ms: Some(1),
+            version: "0.2.0".to_owned(),
+            uptime_ms: 1,
             role: "leader".to_owned(),
             leader: Some(name("a")),
             term: 2,
@@ -259,7 +259,7 @@ mod replies {
         let mut golden = Golden::open("peer-report.hex");
         let ClusterView { totals, problems, events, .. } = cluster_view();
         let peers = vec![PeerRecord { name: name("b"), silent_ms: Some(300), declared_level: Some(FeatureLevel(2)) }];
-        let (version, uptime_ms) = (Some("0.2.0".to_owned()), Some(1));
+        let (version, uptime_ms) = ("0.2.0".to_owned(), 1);
         let report = Report { status: status(), version, uptime_ms, state: Drained, totals, problems, peers, events };
         golden.frame("request", restante_proto::peer::REPORT, &true, b"");
         golden.frame("reply", restante_proto::peer::REPORT_REPLY, &report, b"");

@@ -75,7 +75,7 @@ impl Catalog {
             Some(_) if client.inbox.consumer.as_ref().is_some_and(|it| it.is_pushed) => {
                 Err(ErrorCode::AttachedBySession)
             }
-            // Epoch 0 means that nobody has ever attached.
+            // Epoch 0 means that no consumer has ever attached.
             None if epoch == Epoch(0) || client.attached_by != context.principal() => Err(ErrorCode::NotOwner),
             _ => Ok(key),
         }

@@ -5,16 +5,13 @@ mod shared;
 mod tests;
 mod verdict;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use restante_proto::client::{DiskCondition, ServerInfo, Status};
-use restante_proto::cluster::{
-    ClusterEvent, ClusterView, Health, Report, ServerDetails, ServerState, ServerView, Severity,
-};
+use restante_proto::client::{ServerInfo, Status};
+use restante_proto::cluster::{ClusterEvent, ClusterView, Health, Report, ServerDetails, ServerState, ServerView};
 use restante_proto::{Name, Timestamp};
 
 pub(crate) use self::shared::SharedSurveys;
-use crate::monitoring::health::problem;
 
 /// The maximum number of events in a report and in a view.
 pub(crate) const EVENTS_MAX: usize = 100;
@@ -25,22 +22,16 @@ const SAME_EVENT_WINDOW_MS: u64 = 10_000;
 #[derive(Debug, Clone)]
 pub struct Survey {
     /// The report of the server that asked the others.
-    pub(crate) own: Report,
-    pub(crate) others: Vec<Report>,
-    /// The servers that accepted the connection but are too old to send a report.
-    pub(crate) outdated: BTreeSet<Name>,
+    pub own: Report,
+    /// The reports of the other servers that answered.
+    pub others: Vec<Report>,
     /// Why the asking server could not reach each of the rest.
-    pub(crate) failures: BTreeMap<Name, String>,
-    pub(crate) now: Timestamp,
+    pub failures: BTreeMap<Name, String>,
+    /// When the survey ended.
+    pub now: Timestamp,
 }
 
 impl Survey {
-    /// A survey that a client has made by asking each server for its status, because none can assemble a view.
-    pub fn of_statuses(first: Status, others: Vec<Status>, now: Timestamp) -> Self {
-        let others = others.into_iter().map(report_from_status).collect();
-        Self { own: report_from_status(first), others, outdated: BTreeSet::new(), failures: BTreeMap::new(), now }
-    }
-
     /// Merges the answers and judges the cluster's health.
     pub fn assemble(&self) -> ClusterView {
         let newest = self.newest();
@@ -125,7 +116,7 @@ impl Survey {
         let report = self.report_of(name);
         let state = match report {
             Some(report) => report.state,
-            None if self.outdated.contains(name) || self.witness(name).is_some() => ServerState::Up,
+            None if self.witness(name).is_some() => ServerState::Up,
             None if row.replica_id.is_none() => ServerState::NotStarted,
             None => ServerState::Unreachable,
         };
@@ -180,38 +171,6 @@ fn details(Report { status, version, uptime_ms, .. }: &Report) -> ServerDetails 
         sessions: status.sessions,
         memory: status.memory,
         disk: status.disk.clone(),
-    }
-}
-
-/// Derives a report from the status of a server that is too old to send one.
-fn report_from_status(status: Status) -> Report {
-    let name = &status.server;
-    let is_full = status.disk.as_ref().is_some_and(|disk| disk.condition == DiskCondition::Full);
-    let state = match (status.ready, is_full) {
-        (true, false) => ServerState::Serving,
-        (true, true) => ServerState::DiskFull,
-        _ if status.replica_id.is_none() => ServerState::Starting,
-        _ if status.leader.is_some() && row_of(&status.servers, name).is_some_and(|row| row.drained) => {
-            ServerState::Drained
-        }
-        _ => ServerState::NotServing,
-    };
-    // The survey finds unreachable servers by itself.
-    let is_about_peer = |text: &str| status.servers.iter().any(|row| statement(text) == row.server.name.as_str());
-    let reported = |text| {
-        let (message, action) = (format!("{name} reports a problem: {text}"), format!("See the log of {name}."));
-        problem(Severity::Warning, "reported", Some(name), message, action)
-    };
-    let problems = status.problems.iter().filter(|text| !is_about_peer(text)).map(reported).collect();
-    Report {
-        status,
-        version: None,
-        uptime_ms: None,
-        state,
-        totals: None,
-        problems,
-        peers: Vec::new(),
-        events: Vec::new(),
     }
 }
 

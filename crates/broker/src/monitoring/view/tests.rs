@@ -1,4 +1,4 @@
-use restante_proto::cluster::PeerRecord;
+use restante_proto::cluster::{PeerRecord, Severity};
 use restante_proto::{ClusterId, FeatureLevel, ServerAddress, Time};
 
 use super::*;
@@ -48,7 +48,8 @@ fn report(server: char, leader: Option<char>, reaches: &str) -> Report {
         inbox_quota: None,
         memory: None,
     };
-    Report { version: Some("1.0".to_owned()), ..report_from_status(status) }
+    let state = if status.ready { ServerState::Serving } else { ServerState::NotServing };
+    Report::new(status, "1.0", state)
 }
 
 /// A survey by the first server, which could not reach those without a report.
@@ -56,7 +57,7 @@ fn survey(reports: impl IntoIterator<Item = Report>) -> Survey {
     let mut others: Vec<Report> = reports.into_iter().collect();
     let silent = ALL.chars().map(name).filter(|name| others.iter().all(|report| report.status.server != *name));
     let failures = silent.map(|name| (name, "refused".to_owned())).collect();
-    Survey { own: others.remove(0), others, outdated: BTreeSet::new(), failures, now: Timestamp(9000) }
+    Survey { own: others.remove(0), others, failures, now: Timestamp(9000) }
 }
 
 fn healthy() -> [Report; 3] {
@@ -92,9 +93,7 @@ fn server_that_only_the_leader_reaches_is_not_shown_as_down() {
     let view = survey([a.clone(), b.clone()]).assemble();
     assert_eq!(verdict(&view), (Health::Degraded, "a cannot reach c", vec!["link_down"]));
     assert_eq!((view.servers[2].state, view.servers[2].lag), (ServerState::Up, Some(0)));
-    assert_eq!(survey([b.clone(), a.clone()]).assemble().health, Health::Healthy, "c was only slow to report");
-    let by_client = Survey::of_statuses(a.status, vec![b.status], Timestamp(0));
-    assert_eq!(by_client.assemble().health, Health::Healthy, "the client's network is not the cluster's");
+    assert_eq!(survey([b, a]).assemble().health, Health::Healthy, "c was only slow to report");
 }
 
 #[test]
@@ -132,9 +131,10 @@ fn cluster_is_unavailable_only_if_no_server_accepts_sends() {
 
 #[test]
 fn drain_and_upgrade_are_routine() {
-    let [a, mut b, _] = healthy();
+    let [a, mut b, mut c] = healthy();
     b.status.servers[0].drained = true;
-    let survey = Survey { outdated: [name('c')].into(), failures: BTreeMap::new(), ..survey([a, b]) };
+    c.version = "1.1".to_owned();
+    let survey = survey([a, b, c]);
     let headline = "all 3 servers are up; a is drained; the servers run different versions";
     assert_eq!(verdict(&survey.assemble()), (Health::Healthy, headline, vec!["drained", "mixed_versions"]));
 }

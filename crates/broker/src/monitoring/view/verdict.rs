@@ -24,7 +24,7 @@ pub(super) fn judge(survey: &Survey, view: &mut ClusterView) {
     problems.extend(broken_links(survey, view));
     problems.extend(state_mismatch(view));
     problems.extend(view.servers.iter().filter(|server| server.drained).map(drained));
-    problems.extend(mixed_versions(survey, view));
+    problems.extend(mixed_versions(view));
     problems.sort_by_key(|problem| Reverse(problem.severity));
     view.problems = problems;
     (view.health, view.headline) = summarize(view);
@@ -160,12 +160,9 @@ fn drained(ServerView { name, .. }: &ServerView) -> Problem {
     problem(Info, "drained", Some(name), format!("{name} is drained"), action)
 }
 
-fn mixed_versions(survey: &Survey, view: &ClusterView) -> Option<Problem> {
+fn mixed_versions(view: &ClusterView) -> Option<Problem> {
     let version = |server: &ServerView| {
-        if survey.outdated.contains(&server.name) {
-            return Some("an older version".to_owned());
-        }
-        let version = server.details.as_ref()?.version.as_ref()?;
+        let version = &server.details.as_ref()?.version;
         Some(format!("{version} with feature level {}", server.supported_feature_level?))
     };
     let versions: BTreeSet<String> = view.servers.iter().filter_map(version).collect();
