@@ -90,8 +90,7 @@ pub fn put<H: serde::Serialize + ?Sized>(buffer: &mut BytesMut, kind: u8, header
 /// Appends a frame without its body, which is `body` bytes long. The caller must write the body next.
 pub fn put_head<H: serde::Serialize + ?Sized>(buffer: &mut BytesMut, kind: u8, header: &H, body: usize) {
     let start = buffer.len();
-    buffer.put_u32_le(0);
-    buffer.put_u8(kind);
+    buffer.extend_from_slice(&[0, 0, 0, 0, kind]);
     put_postcard(buffer, header);
     let length = (buffer.len() - start - 4 + body) as u32;
     buffer[start..start + 4].copy_from_slice(&length.to_le_bytes());
@@ -102,12 +101,17 @@ pub fn put_postcard<T: serde::Serialize + ?Sized>(buffer: &mut BytesMut, value: 
     struct Sink<'a>(&'a mut BytesMut);
     impl postcard::ser_flavors::Flavor for Sink<'_> {
         type Output = ();
+        #[inline]
         fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-            self.0.put_u8(byte);
+            self.0.extend_from_slice(&[byte]);
             Ok(())
         }
         fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-            self.0.put_slice(bytes);
+            match *bytes {
+                // Most values are varints of one byte, which need no call of `memcpy`.
+                [byte] => self.0.extend_from_slice(&[byte]),
+                _ => self.0.extend_from_slice(bytes),
+            }
             Ok(())
         }
         fn finalize(self) -> postcard::Result<()> {
