@@ -53,7 +53,7 @@ use restante_bench::{self as bench, Cluster, Plan, Progress, Restante, Workload,
     verbatim_doc_comment,
     after_long_help = "\
 Examples:
-  restante bench --local 3                           all workloads on a temporary cluster
+  restante bench --local 3                           the default workloads on a temporary cluster
   restante bench --local 3 w1 w2 --runs 5            medians of five runs
   restante bench --servers 10.0.0.1:8080 w1 --seconds 60 --payload 4KiB
   restante bench --local 3 w8 --backlog 20000000 --memory-limit 256MiB

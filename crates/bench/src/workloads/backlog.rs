@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::{Bench, extend, milliseconds, per_second, seconds, tenths};
 use crate::meter::Meter;
+use crate::plan::Workload;
 use crate::sender::Route;
 
 impl Bench<'_> {
@@ -17,9 +18,11 @@ impl Bench<'_> {
         let senders = self.open(plan.senders, &|_| Route::One(0, Arc::clone(&to))).await?;
 
         let (sent, fill_per_s, fill_usage) = self.fill(senders, plan.backlog).await;
-        let stored = self.target.backlog(&to).await?;
+        // A retained topic has no backlog: reading removes nothing.
+        let is_replay = self.workload == Workload::Replay;
+        let stored = if is_replay { None } else { Some(self.target.backlog(&to).await?) };
 
-        self.phase("draining");
+        self.phase(if is_replay { "reading" } else { "draining" });
         let draining = Meter::begin(&self.cluster.pids());
         let drain_start = self.clock.now();
         let recipients = self.attach(&to, plan.senders).await?;
