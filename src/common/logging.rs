@@ -114,6 +114,9 @@ impl Logging {
         if let Some(word) = directives.iter().copied().find(is_misspelled) {
             return Err(invalid(format!("{word:?} is not a level")));
         }
+        if let Some(word) = directives.iter().find(|word| word.starts_with('=') || word.contains('[')) {
+            return Err(invalid(format!("{word:?} is not TARGET=LEVEL")));
+        }
         directives.join(",").parse::<Targets>().map_err(|error| invalid(error.to_string()))
     }
 
@@ -142,5 +145,19 @@ impl Logging {
         let started = tracing_subscriber::registry().with(layers).try_init();
         started.map_err(|error| Failure::new(Exit::Failed, format!("cannot initialize logging: {error}")))?;
         Ok(logs)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn filter_that_would_silence_the_log_is_rejected() {
+        let filter = |text: &str| Logging { log: Some(text.to_owned()), log_format: Format::Human }.filter(true);
+        for bad in ["inof", "=info", "restante[x", "restante[a]=debug", "restante=loud"] {
+            assert!(filter(bad).is_err(), "{bad}");
+        }
+        assert!(filter("warn, restante=debug,").is_ok_and(|it| it.would_enable("restante_http", &Level::DEBUG)));
     }
 }
