@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use restante_proto::client::Delivery;
 use restante_proto::command::Command;
-use restante_proto::consumer::{ATTACH_RETRIES_MAX, Attach, Attached, ConsumerSource, Transport};
+use restante_proto::consumer::{Attach, Attached, ConsumerSource, Transport};
 use restante_proto::internal::is_reply_name;
 use restante_proto::retention::Start;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, RequestId, limits};
@@ -295,7 +295,8 @@ impl Session {
     /// Attaches as the consumer of a named cursor, fencing the current one. A new cursor begins at `start`.
     pub async fn attach_cursor(&self, topic: &Name, cursor: Name, start: Start) -> Result<Attached, RequestError> {
         let mut expected = Epoch(0);
-        for _ in 0..=ATTACH_RETRIES_MAX {
+        // Of concurrent callers, one succeeds in each round.
+        while !self.is_expired() {
             match self.propose_attach(Attach::cursor(new_request_id(), topic, cursor.clone(), start), expected).await {
                 Err(RequestError::Rejected(ErrorCode::EpochMismatch { current })) => expected = current,
                 result => return result,

@@ -127,7 +127,10 @@ pub(super) async fn subscribers(
     let after = query.integer("after")?.map(Id);
     let limit = query.limit()? as u32;
     let query::Page { items: rows, more } =
-        ask!(session, Subscribers, query::Query::Subscribers { topic, after, limit })?;
+        ask!(session, Subscribers, query::Query::Subscribers { topic, after, limit }).map_err(|problem| {
+            let detail = "the registration in `after` has ended; list the subscribers again from the start";
+            if &*problem.code == "registration_ended" { Problem::conflict(&problem.code, detail) } else { problem }
+        })?;
     let subscriber = |row: restante_proto::client::Subscriber| Subscriber {
         client: row.name.to_string(),
         registration: row.registration.0,
