@@ -227,18 +227,6 @@ pub enum Reply {
         /// The current epoch, or `None` if the registration ended.
         by: Option<Epoch>,
     },
-    /// A request or the connection was rejected.
-    Rejected {
-        /// The rejected request. `None` means the connection itself, which the server then closes.
-        request_id: Option<RequestId>,
-        /// The reason for the rejection.
-        error_code: ErrorCode,
-    },
-    /// The client must reconnect to another server. This one sends no further replies.
-    Redirect {
-        /// Why this server cannot continue.
-        reason: ErrorCode,
-    },
     /// Reply to [`Request::Status`].
     Status {
         /// The request being answered.
@@ -250,11 +238,6 @@ pub enum Reply {
     Done {
         /// The request being answered.
         request_id: RequestId,
-    },
-    /// The list of servers has changed.
-    Servers {
-        /// All servers, in name order.
-        servers: Vec<ServerAddress>,
     },
     /// Reply to [`Request::Backup`]: the backup can now be read.
     BackupStarted {
@@ -270,6 +253,24 @@ pub enum Reply {
         offset: u64,
         /// Whether this is the final part.
         last: bool,
+    },
+    /// A request or the connection was rejected. Its index never changes, because it tells a client of any other version
+    /// about the mismatch.
+    Rejected {
+        /// The rejected request. `None` means the connection itself, which the server then closes.
+        request_id: Option<RequestId>,
+        /// The reason for the rejection.
+        error_code: ErrorCode,
+    },
+    /// The client must reconnect to another server. This one sends no further replies.
+    Redirect {
+        /// Why this server cannot continue.
+        reason: ErrorCode,
+    },
+    /// The list of servers has changed.
+    Servers {
+        /// All servers, in name order.
+        servers: Vec<ServerAddress>,
     },
     /// A delivery receipt. The cluster stores a producer's receipts in order until the client collects them.
     DeliveryReceipt {
@@ -398,8 +399,8 @@ impl Reply {
     fn with_unknown_code(payload: &[u8]) -> Option<Self> {
         // The indexes of the variants on the wire.
         const SEND_FAILED: u32 = 3;
-        const REJECTED: u32 = 9;
-        const REDIRECT: u32 = 10;
+        const REJECTED: u32 = 13;
+        const REDIRECT: u32 = 14;
         const UNAVAILABLE: u32 = 5;
         let unknown = |code| (!has_variant::<ErrorCode>(code)).then_some(ErrorCode::Unrecognized { code });
         match frame::take::<u32>(payload).ok()? {

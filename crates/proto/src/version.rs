@@ -124,6 +124,14 @@ mod tests {
         assert!(error.contains("3 to 4") && error.contains("5 to 9"), "{error}");
     }
 
+    /// Unlike the golden files, these bytes hold for every protocol version.
+    #[test]
+    fn clients_of_any_version_can_decode_a_version_mismatch() {
+        let (supported, requested) = (VersionRange { min: 7, max: 8 }, VersionRange { min: 3, max: 6 });
+        let reply = Reply::Rejected { request_id: None, error_code: ErrorCode::Version { supported, requested } };
+        assert_eq!(encode(&reply)[..], [13, 0, 10, 8, 7, 6, 3]);
+    }
+
     #[test]
     fn replies_from_a_newer_server_are_told_from_malformed_ones() {
         assert_eq!(Reply::decode(&encode(&(1000u32, "fields"))), Ok(None));
