@@ -222,7 +222,7 @@ impl Target for Nats {
         if self.mode != Mode::Tuned {
             return Ok(stream.cached_info().state.messages);
         }
-        let requests: Vec<_> = inboxes.iter().map(|inbox| stream.consumer_info(inbox)).collect();
+        let requests: Vec<_> = inboxes.iter().map(|inbox| stream.consumer_info(inbox.as_str())).collect();
         let consumers = try_join_all(requests).await.map_err(|error| anyhow!("{error}"))?;
         Ok(consumers.iter().map(|consumer| consumer.num_pending + consumer.num_ack_pending as u64).sum())
     }

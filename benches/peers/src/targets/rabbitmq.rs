@@ -179,7 +179,7 @@ impl Target for QuorumQueues {
                 arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
                 arguments.insert("x-quorum-initial-group-size".into(), AMQPValue::LongInt(SERVERS as i32));
                 let options = QueueDeclareOptions { durable: true, ..Default::default() };
-                channel.queue_declare(inbox.clone().into(), options, arguments).await?;
+                channel.queue_declare(inbox.as_str().into(), options, arguments).await?;
             }
             connection.close(200, "done".into()).await?;
         }
@@ -223,7 +223,7 @@ impl Target for QuorumQueues {
         let mut backlog = 0;
         for inbox in inboxes {
             let options = QueueDeclareOptions { passive: true, ..Default::default() };
-            let queue = channel.queue_declare(inbox.clone().into(), options, FieldTable::default()).await?;
+            let queue = channel.queue_declare(inbox.as_str().into(), options, FieldTable::default()).await?;
             backlog += u64::from(queue.message_count());
         }
         *self.admin.lock() = Some((connection, channel));
@@ -242,7 +242,7 @@ impl Producer for AmqpProducer {
         let options = BasicPublishOptions { mandatory: true, ..Default::default() };
         let properties = BasicProperties::default().with_delivery_mode(PERSISTENT);
         let confirm =
-            self.channel.basic_publish("".into(), inbox.to_owned().into(), options, &payload, properties).await?;
+            self.channel.basic_publish("".into(), inbox.as_str().into(), options, &payload, properties).await?;
         Ok(Box::pin(async move {
             let confirm = confirm.await?;
             ensure!(confirm.is_ack(), "the message was nacked");

@@ -156,7 +156,7 @@ impl Connection {
 }
 
 /// Asks `node` where each of `streams` is.
-async fn locate(node: usize, streams: &[String]) -> Result<HashMap<String, Placement>> {
+async fn locate(node: usize, streams: &[Name]) -> Result<HashMap<Name, Placement>> {
     let encode = |frame: &mut BytesMut| {
         frame.put_u32(streams.len() as u32);
         streams.iter().for_each(|stream| put_string(frame, stream));
@@ -174,12 +174,12 @@ async fn locate(node: usize, streams: &[String]) -> Result<HashMap<String, Place
         frame.advance(2 * replicas);
         ensure!(code == CODE_OK, "stream {stream} is unavailable: code {code}");
         let leader = *nodes.get(&leader).with_context(|| format!("stream {stream} has no leader"))?;
-        placements.insert(stream, Placement { leader, replicas });
+        placements.insert(Name::new(&stream)?, Placement { leader, replicas });
     }
     Ok(placements)
 }
 
-async fn check_replicas(streams: &[String]) -> Result<()> {
+async fn check_replicas(streams: &[Name]) -> Result<()> {
     let placements = locate(0, streams).await?;
     ensure!(placements.values().all(|placement| placement.replicas == SERVERS - 1), "a stream lacks a replica");
     Ok(())
@@ -278,7 +278,7 @@ struct StreamProducer {
     /// The node that is asked for metadata.
     node: usize,
     /// For each stream, its publisher id and the queue of the connection to its leader.
-    publishers: HashMap<String, (u8, mpsc::UnboundedSender<QueuedSend>)>,
+    publishers: HashMap<Name, (u8, mpsc::UnboundedSender<QueuedSend>)>,
 }
 
 #[async_trait]
@@ -286,7 +286,7 @@ impl Producer for StreamProducer {
     async fn prepare(&mut self, inboxes: &[Name]) -> Result<()> {
         let placements = locate(self.node, inboxes).await?;
         for node in 0..SERVERS {
-            let streams: Vec<&String> = inboxes.iter().filter(|stream| placements[*stream].leader == node).collect();
+            let streams: Vec<&Name> = inboxes.iter().filter(|stream| placements[*stream].leader == node).collect();
             if streams.is_empty() {
                 continue;
             }

@@ -151,7 +151,7 @@ impl Target for Redis {
         if self.uses_groups {
             let mut pipeline = redis::pipe();
             for inbox in inboxes {
-                pipeline.cmd("XGROUP").arg("CREATE").arg(inbox).arg(NAME).arg("$").arg("MKSTREAM").ignore();
+                pipeline.cmd("XGROUP").arg("CREATE").arg(inbox.as_str()).arg(NAME).arg("$").arg("MKSTREAM").ignore();
             }
             pipeline.query_async::<()>(&mut connect_to_master().await?).await?;
         }
@@ -184,7 +184,7 @@ impl Target for Redis {
     async fn backlog(&self, inboxes: &[Name]) -> Result<u64> {
         let mut pipeline = redis::pipe();
         for inbox in inboxes {
-            pipeline.cmd("XLEN").arg(inbox);
+            pipeline.cmd("XLEN").arg(inbox.as_str());
         }
         let lengths: Vec<u64> = pipeline.query_async(&mut connect_to_master().await?).await?;
         Ok(lengths.iter().sum())
@@ -203,7 +203,7 @@ struct RedisProducer(mpsc::UnboundedSender<QueuedSend>);
 impl Producer for RedisProducer {
     async fn send(&mut self, inbox: &Name, _id: u64, payload: Bytes) -> Result<PublishAck> {
         let (ack, acked) = oneshot::channel();
-        self.0.send(QueuedSend { stream: inbox.into(), payload, ack }).map_err(|_| anyhow!("connection lost"))?;
+        self.0.send(QueuedSend { stream: inbox.to_string(), payload, ack }).map_err(|_| anyhow!("connection lost"))?;
         Ok(Box::pin(async move { acked.await.context("the pipeline failed, or WAIT timed out") }))
     }
 }
