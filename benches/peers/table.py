@@ -132,7 +132,7 @@ def main():
     print()
     for result in results:
         if text := "; ".join(warnings(result)):
-            print(f"- {result['target']}, {result['workload']}: {text}")
+            print(f"- {result['target']}, {result['w']}: {text}")
 
 
 if __name__ == "__main__":
