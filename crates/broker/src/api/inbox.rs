@@ -295,7 +295,7 @@ impl Session {
     /// Attaches as the consumer of a named cursor, fencing the current one. A new cursor begins at `start`.
     pub async fn attach_cursor(&self, topic: &Name, cursor: Name, start: Start) -> Result<Attached, RequestError> {
         let mut expected = Epoch(0);
-        // Of concurrent callers, one succeeds in each round.
+        // An attach is a compare-and-swap on the epoch. Concurrent attaches conflict, so retry until the deadline.
         while !self.is_expired() {
             match self.propose_attach(Attach::cursor(new_request_id(), topic, cursor.clone(), start), expected).await {
                 Err(RequestError::Rejected(ErrorCode::EpochMismatch { current })) => expected = current,

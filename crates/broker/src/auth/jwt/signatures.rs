@@ -8,7 +8,7 @@ use ring::error::Unspecified;
 use ring::hmac;
 use ring::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey};
 
-/// A server only verifies: it signs no token and exports no key.
+/// The provider implements only JWT verification, because a server never signs a JWT or exports a key.
 static PROVIDER: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(ErrorKind::InvalidAlgorithm.into()),
     verifier_factory: |algorithm, key| Ok(Box::new(RingVerifier { algorithm: *algorithm, key: key.clone() })),
