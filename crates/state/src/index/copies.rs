@@ -54,26 +54,17 @@ impl Index {
     ) -> io::Result<()> {
         let key = expiry_key(deadline, message);
         match self.timers.get_mut(key)? {
-            Some(Timer::Expiry { slots: earlier }) => {
-                earlier.retain(|(log, _)| slots.iter().all(|(other, _)| log != other));
-                earlier.extend(slots);
-            }
+            Some(Timer::Expiry { slots: earlier }) => earlier.extend(slots),
             _ => self.timers.insert(key, Timer::Expiry { slots }),
         }
         Ok(())
     }
 
-    /// Schedules the expiry of one more copy of a message, which may be in the same log as an earlier one.
-    pub(crate) fn expire_copy_later(
-        &mut self,
-        message: MessageId,
-        deadline: Deadline,
-        slot: (LogId, u64),
-    ) -> io::Result<()> {
-        let key = expiry_key(deadline, message);
-        match self.timers.get_mut(key)? {
-            Some(Timer::Expiry { slots }) => slots.push(slot),
-            _ => self.timers.insert(key, Timer::Expiry { slots: vec![slot] }),
+    /// Takes a copy that will return at another offset out of its expiry timer, so that retries do not grow the timer.
+    pub(crate) fn cancel_expiry(&mut self, span: Span, slot: (LogId, u64)) -> io::Result<()> {
+        let Some(deadline) = self.runs.get(span.run)?.expiry_of(span) else { return Ok(()) };
+        if let Some(Timer::Expiry { slots }) = self.timers.get_mut(expiry_key(deadline, span.run))? {
+            slots.retain(|other| *other != slot);
         }
         Ok(())
     }

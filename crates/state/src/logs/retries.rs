@@ -84,10 +84,16 @@ impl Logs<'_> {
     /// Removes a message from an inbox, and appends it again after `delay_ms`.
     fn return_to_inbox(&mut self, key: u32, found: Located, delay_ms: u64, emit: EffectSink<'_>) -> io::Result<()> {
         let destination = self.catalog.destinations.get(key);
-        let (to, history) = (DelayedTo::Log(destination.log_id()), destination.history(self.index, found.first)?);
+        let (log, history) = (destination.log_id(), destination.history(self.index, found.first)?);
+        if delay_ms > 0 && destination.details().retrying > 0 {
+            // Replays and claims can put a message into an inbox twice, but the schedule has only one row for it.
+            let id = found.span.first_message().0;
+            self.cancel(log.0, (id, id), ReleaseReason::Cancelled, &mut 1, emit)?;
+        }
+        self.index.cancel_expiry(found.span, (log, found.first))?;
         self.index.add_copies(found.span, 1)?;
         self.remove_first(key, found.first, found.first, None)?;
-        let delayed = Delayed { to, span: found.span, key: None, history };
+        let delayed = Delayed { to: DelayedTo::Log(log), span: found.span, key: None, history };
         self.reserve_for(&delayed)?;
         match delay_ms {
             0 => self.deliver_delayed(delayed, emit).map(drop),
