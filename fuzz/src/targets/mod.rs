@@ -9,7 +9,6 @@ mod model;
 mod mqtt;
 mod peer;
 mod plan;
-mod queues;
 mod records;
 mod replies;
 mod segments;
@@ -28,7 +27,6 @@ pub use self::model::model;
 pub use self::mqtt::mqtt;
 pub use self::peer::peer;
 pub use self::plan::plan;
-pub use self::queues::{client_sessions, queues};
 pub use self::records::records;
 pub use self::segments::segments;
 pub use self::session::session;
@@ -41,13 +39,11 @@ pub use self::wire::wire;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// Every fuzz target.
-pub const TARGETS: [Target; 18] = [
+pub const TARGETS: [Target; 16] = [
     ("wire", wire),
     ("peer", peer),
     ("state_machine", state_machine),
     ("model", model),
-    ("queues", queues),
-    ("client_sessions", client_sessions),
     ("records", records),
     ("checkpoint", checkpoint),
     ("segments", segments),

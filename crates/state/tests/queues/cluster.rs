@@ -1,5 +1,5 @@
-//! Two state machines that apply the same log and must agree. One keeps everything in memory. The other is flushed,
-//! loses flushes and restarts.
+//! Two state machines that apply the same log and must agree. One keeps everything in memory. The other is flushed
+//! and restarts.
 
 use std::io;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use restante_proto::client::Delivery;
 use restante_proto::command::Command;
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
-use restante_proto::{ConsumerId, ErrorCode, IdBase, Name, NamespaceId, Origin, Tag, Time};
+use restante_proto::{ConsumerId, ErrorCode, IdBase, NamespaceId, Origin, Tag, Time};
 use restante_state::{
-    Change, Content, Effect, IdRenewal, MemoryStore, PendingRun, RecordStore, RecordVisitor, RequestError,
-    StateMachine, content_key, last_catalog_key, restored_record,
+    Content, Effect, IdRenewal, MemoryStore, PendingRun, RecordStore, RecordVisitor, RequestError, StateMachine,
+    content_key, last_catalog_key, restored_record,
 };
 
 pub type Effects = Vec<Effect<'static>>;
@@ -50,7 +50,6 @@ pub struct Cluster {
     /// The checkpoint from which `unflushed` started.
     backup: Arc<MemoryStore>,
     log: Vec<(u64, Bytes)>,
-    flushing: Option<Vec<Change>>,
     /// The time of the next entry, on both clocks.
     pub time: u64,
 }
@@ -68,15 +67,7 @@ impl Cluster {
         let backup = Arc::new(backup);
         let state = StateMachine::load(disk.clone()).expect("a consistent backup");
         let unflushed = StateMachine::load(backup.clone()).expect("a consistent backup");
-        Self { state, disk, unflushed, backup, log: Vec::new(), flushing: None, time }
-    }
-
-    /// Makes `server` the cluster's only member. The bootstrap is not a log entry, so a restart loses it unless a
-    /// checkpoint is flushed first.
-    pub fn bootstrap(&mut self, server: &str) {
-        for state in [&mut self.state, &mut self.unflushed] {
-            state.bootstrap([(1, Name::new(server).expect("a name"), "address".to_owned())].into_iter(), None);
-        }
+        Self { state, disk, unflushed, backup, log: Vec::new(), time }
     }
 
     /// Applies commands with their contents as one entry.
@@ -132,30 +123,15 @@ impl Cluster {
         messages(&runs.expect("a readable checkpoint"), &self.disk.records)
     }
 
-    pub fn start_flush(&mut self) {
-        self.flushing = Some(self.state.take_changes().expect("a usable state"));
-    }
-
-    /// Ends the flush, if one has started. One that is not `durable` may still be `effective`.
-    pub fn finish_flush(&mut self, durable: bool, effective: bool) {
-        let Some(changes) = self.flushing.take() else { return };
-        if durable || effective {
-            self.disk.records.apply(&changes);
-            let verified = StateMachine::verify(self.disk.records.records().into_iter());
-            let verified = verified.expect("a consistent checkpoint");
-            assert!(verified.applied() < self.state.applied() || verified.digest() == self.state.digest());
-        }
-        if durable { self.state.changes_durable() } else { self.state.changes_lost() }
-    }
-
     pub fn flush(&mut self) {
-        self.start_flush();
-        self.finish_flush(true, true);
+        self.disk.records.apply(&self.state.take_changes().expect("a usable state"));
+        let verified = StateMachine::verify(self.disk.records.records().into_iter()).expect("a consistent checkpoint");
+        assert_eq!(verified.digest(), self.state.digest());
+        self.state.changes_durable();
     }
 
     /// Loads the checkpoint and replays the log.
     pub fn restart(&mut self) {
-        self.flushing = None;
         self.state = StateMachine::load(self.disk.clone()).expect("a checkpoint of our own");
         self.state.init_id_base(self.unflushed.id_base());
         let applied = self.state.applied();
@@ -195,7 +171,7 @@ impl Cluster {
 }
 
 /// Encodes commands with their contents as the next entry for `state`.
-pub fn entry(state: &StateMachine, time: u64, commands: &[(Command<'_>, Bytes)]) -> Bytes {
+fn entry(state: &StateMachine, time: u64, commands: &[(Command<'_>, Bytes)]) -> Bytes {
     let mut frames = BytesMut::new();
     commands.iter().for_each(|(command, content)| command.put(&mut frames, content));
     let origin = Origin { replica_id: 1, boot: 1 };

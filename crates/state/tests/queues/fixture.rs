@@ -15,12 +15,11 @@ use restante_proto::queue::{LeaseStatus, QueueSetting, Settlement, Tags};
 use restante_proto::retention::{Bookmark, Retention, Start};
 use restante_proto::sharing::{AckAndSend, Address, Delivered, ResultHeader, SendOptions, Target};
 use restante_proto::{
-    ConsumerId, ErrorCode, Id, IdBase, Offset, Quotas, RequestId, SendOutcome, Sequence, Tag, samples,
+    ConsumerId, ErrorCode, Id, IdBase, Name, Offset, Quotas, RequestId, SendOutcome, Sequence, Tag, samples,
 };
 use restante_state::{Effect, Response};
 
 use super::cluster::{Cluster, Effects, Messages};
-use super::commands::name;
 
 pub const JOBS: Target<'_> = Target::Queue("jobs");
 pub const EVENTS: Target<'_> = Target::Topic("events");
@@ -44,6 +43,10 @@ impl DerefMut for Fixture {
     fn deref_mut(&mut self) -> &mut Cluster {
         &mut self.cluster
     }
+}
+
+pub fn name(text: &str) -> Name {
+    Name::new(text).expect("a name")
 }
 
 /// The content of a message with this key, or without one if it is empty.

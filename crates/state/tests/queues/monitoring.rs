@@ -10,8 +10,7 @@ use restante_proto::queue::{QueueSetting, RetrySetting, Settlement};
 use restante_proto::{NamespaceId, Time};
 use restante_state::Oldest;
 
-use super::commands::name;
-use super::fixture::{Fixture, JOBS};
+use super::fixture::{Fixture, JOBS, name};
 
 const NAMESPACE: NamespaceId = NamespaceId::DEFAULT;
 

@@ -14,8 +14,7 @@ use restante_proto::{
 };
 use restante_state::{Effect, Response};
 
-use super::commands::name;
-use super::fixture::{EVENTS, Fixture, JOBS, consume};
+use super::fixture::{EVENTS, Fixture, JOBS, consume, name};
 
 const RELEASE: Settlement = Settlement::Nack(Nack::Release);
 

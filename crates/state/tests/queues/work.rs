@@ -11,8 +11,7 @@ use restante_proto::sharing::{Address, Overflow, SendOptions, WhenFull};
 use restante_proto::{ErrorCode, NamespaceId, Offset, Tag};
 use restante_state::{Effect, Response};
 
-use super::commands::name;
-use super::fixture::{EVENTS, Fixture, JOBS};
+use super::fixture::{EVENTS, Fixture, JOBS, name};
 
 /// More messages than one entry removes by a purge or a limit.
 const MANY: usize = 10_000;

@@ -1,0 +1,187 @@
+//! What queries return.
+
+mod access;
+mod messages;
+pub(crate) mod normalize;
+mod overview;
+mod statistics;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use restante_proto::auth::{Actor, AuthFailure};
+use restante_proto::client::{Delivery, Subscriber};
+use restante_proto::permission::{Action, Kind};
+use restante_proto::query::{Answer, Page, PresenceChanges, Query, Subscription};
+use restante_proto::sharing::Address;
+use restante_proto::{ErrorCode, Id, Name, NamespaceId, Timestamp, history, limits};
+
+pub use self::normalize::normalize;
+use crate::state::ensure;
+use crate::{Binding, Destination, Model, Owner, Place, Role, covers, needs};
+
+/// The messages that accompany an answer, with their contents.
+pub type Messages = Vec<(Delivery, Bytes)>;
+
+/// The first `limit` items, but at least one and at most `max`.
+pub(crate) fn page<T>(items: impl IntoIterator<Item = T>, limit: u32, max: usize) -> Page<T> {
+    let mut items = items.into_iter();
+    Page { items: items.by_ref().take((limit as usize).clamp(1, max)).collect(), more: items.next().is_some() }
+}
+
+impl Model {
+    /// Like [`Self::answer_with_messages`], without the messages.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn answer(&self, actor: &Actor, query: &Query) -> Result<Answer, ErrorCode> {
+        self.answer_with_messages(actor, query).map(|(answer, _)| answer)
+    }
+
+    /// Answers a query as of the last entry. Compare answers after [`normalize`]. A server may end a page early, and
+    /// leaves
+    /// out of a read the messages that have expired since that entry.
+    ///
+    /// # Errors
+    /// The actor lacks a permission, or what the query names does not exist.
+    pub fn answer_with_messages(&self, actor: &Actor, query: &Query) -> Result<(Answer, Messages), ErrorCode> {
+        let namespace = actor.namespace;
+        ensure(self.namespaces.contains_key(&namespace), ErrorCode::Unauthenticated(AuthFailure::Revoked))?;
+        self.authorize(actor, &needs::query(query))?;
+        let answer = match query {
+            Query::Peek { queue, after, limit } => {
+                return Ok(self.queue(namespace, queue)?.peek(*after, *limit, self.now));
+            }
+            Query::Backlog { client, after, limit } => {
+                return Ok(self.client(namespace, client)?.backlog(*after, *limit));
+            }
+            Query::Retained { client, after, limit } => {
+                return Ok(self.client(namespace, client)?.retained(*after, *limit));
+            }
+            Query::Scheduled { to, after, limit } => return self.list_scheduled(actor, to.as_ref(), *after, *limit),
+            Query::Read { topic, start, cursor, limit } => {
+                let log = self.topic_log(namespace, topic)?;
+                cursor.iter().try_for_each(|cursor| self.open_cursor(&Owner::of(actor), cursor).map(drop))?;
+                return Ok(log.read(log.position(*start)?, *limit));
+            }
+            Query::Queue(name) => Answer::Queue(self.queue_info(self.queue(namespace, name)?).into()),
+            Query::Inbox(name) => Answer::Inbox(self.inbox_info(self.client(namespace, name)?).into()),
+            Query::Topic(name) => Answer::Topic(self.topic_details(namespace, name)?.into()),
+            Query::Cursor { topic, name } => Answer::Cursor(
+                self.cursor_info(self.topic_log(namespace, topic)?, name).ok_or(ErrorCode::NoSuchCursor)?,
+            ),
+            Query::Queues { after, limit } => {
+                let queues = self.visible(actor, Role::Queue, after.as_ref()).map(|queue| self.queue_info(queue));
+                Answer::Queues(page(queues, *limit, limits::QUERY_RESULTS_MAX))
+            }
+            Query::Clients { after, limit } => {
+                let clients = self.visible(actor, Role::Client, after.as_ref()).map(|it| self.client_info(it.id));
+                Answer::Clients(page(clients, *limit, limits::QUERY_NAMES_MAX))
+            }
+            Query::Topics { after, limit } => {
+                let names = self.visible_topics(actor).filter(|name| Some(*name) > after.as_ref());
+                Answer::Topics(page(
+                    names.map(|name| self.topic_info(namespace, name)),
+                    *limit,
+                    limits::QUERY_NAMES_MAX,
+                ))
+            }
+            Query::Consumers { queue, after, limit } => {
+                let age = |id| self.id_base.strip(id);
+                let ids = self.consumers_of(self.queue(namespace, queue)?.id).into_iter();
+                let consumers = ids.filter(|id| Some(age(*id)) > after.map(age)).map(|id| self.consumer_info(id));
+                Answer::Consumers(page(consumers, *limit, limits::QUERY_RESULTS_MAX))
+            }
+            Query::Cursors { topic, after, limit } => {
+                let log = self.topic_log(namespace, topic)?;
+                let names = log.topic.cursors.keys().filter(|name| Some(*name) > after.as_ref());
+                Answer::Cursors(page(
+                    names.filter_map(|name| self.cursor_info(log, name)),
+                    *limit,
+                    limits::QUERY_RESULTS_MAX,
+                ))
+            }
+            Query::Subscriptions { of, after, limit } => {
+                let mut all = self.list_subscriptions(actor, of)?;
+                all.retain(|it| Some((it.subscriber_id, it.filter.clone())) > *after);
+                Answer::Subscriptions(page(all, *limit, limits::QUERY_RESULTS_MAX))
+            }
+            Query::Subscribers { topic, after, limit } => {
+                Answer::Subscribers(page(self.list_subscribers(actor, topic, *after)?, *limit, limits::QUERY_NAMES_MAX))
+            }
+            Query::Totals => Answer::Totals {
+                counters: self.counters,
+                idempotency_keys: self.keys.count(),
+                idempotency_window_ms: self.quotas.idempotency_window_ms,
+            },
+            Query::Quotas => Answer::Quotas(self.quotas),
+            Query::Access(query) => Answer::Access(self.answer_access(actor, query)?),
+            Query::Overview(query) => Answer::Overview(self.overview(actor, query)),
+            Query::History { subject, .. } => Answer::History(self.history(namespace, subject)?),
+            Query::Presence { .. } => Answer::Presence(PresenceChanges { up_to: 0, events: None }),
+        };
+        Ok((answer, Messages::new()))
+    }
+
+    /// The clients or queues that the actor may see, in name order.
+    fn visible(&self, actor: &Actor, role: Role, after: Option<&Name>) -> impl Iterator<Item = &Destination> {
+        let visible = self.all(actor.namespace, role).filter(|it| Some(&it.name) > after && self.is_visible(actor, it));
+        BTreeMap::from_iter(visible.map(|it| (&it.name, it))).into_values()
+    }
+
+    fn visible_topics(&self, actor: &Actor) -> impl Iterator<Item = &Name> {
+        self.namespaces[&actor.namespace]
+            .topics
+            .keys()
+            .filter(|name| self.permits(actor, Action::Monitor, Kind::Topic, name))
+    }
+
+    /// The inboxes and queues that subscribe to a topic by name.
+    fn subscribers(&self, namespace: NamespaceId, topic: &Name) -> impl Iterator<Item = &Destination> {
+        let key = (topic.clone(), Binding::Topic);
+        self.destinations.values().filter(move |it| it.namespace == namespace && it.subscriptions.contains_key(&key))
+    }
+
+    fn list_subscribers(&self, actor: &Actor, topic: &Name, after: Option<Id>) -> Result<Vec<Subscriber>, ErrorCode> {
+        self.topic_id(actor.namespace, topic)?;
+        let is_listed = |it: &Destination| it.role == Role::Client && self.is_visible(actor, it);
+        ensure(after.is_none_or(|id| self.destinations.get(&id).is_some_and(is_listed)), ErrorCode::RegistrationEnded)?;
+        let clients = self.subscribers(actor.namespace, topic).filter(|it| is_listed(it) && Some(it.id) > after);
+        Ok(clients.map(|client| Subscriber { name: client.name.clone(), registration: client.id }).collect())
+    }
+
+    fn list_subscriptions(&self, actor: &Actor, of: &Address) -> Result<Vec<Subscription>, ErrorCode> {
+        if let Address::Inbox(_) | Address::Queue(_) = of {
+            self.resolve(actor.namespace, of)?;
+        }
+        let mut found = Vec::new();
+        for destination in self.destinations.values().filter(|it| self.is_visible(actor, it)) {
+            for ((filter, _), subscribed) in destination.subscriptions.iter() {
+                let Place { id: subscriber_id, address: subscriber, .. } = destination.place();
+                if subscriber == *of || matches!(of, Address::Topic(topic) if covers(filter, topic)) {
+                    let (when_full, suspended) =
+                        (subscribed.when_full, self.is_suspended(subscribed, destination, filter));
+                    found.push(Subscription {
+                        subscriber,
+                        subscriber_id,
+                        filter: filter.clone(),
+                        when_full,
+                        suspended,
+                    });
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Servers measure the points of a history, so only the existence of its subject is predicted.
+    fn history(&self, namespace: NamespaceId, subject: &history::Subject) -> Result<history::History, ErrorCode> {
+        match subject {
+            history::Subject::Cluster | history::Subject::Namespace => {}
+            history::Subject::Queue(name) => _ = self.queue(namespace, name)?,
+            history::Subject::Topic(name) => _ = self.topic_id(namespace, name)?,
+            history::Subject::Client(name) => _ = self.client(namespace, name)?,
+        }
+        Ok(history::History { interval_ms: history::INTERVAL_MS, end: Timestamp(0), points: Vec::new() })
+    }
+}

@@ -1,0 +1,84 @@
+//! Removes from an answer what the log does not determine.
+
+use restante_proto::access::AccessAnswer;
+use restante_proto::overview::{Details, Item};
+use restante_proto::query::{Answer, CursorInfo, Rates, Scheduled, Stats};
+use restante_proto::sharing::Address;
+
+use crate::answers::messages::PUBLISHES;
+
+/// Blanks what the model does not predict, so that a server's answer and the model's can be compared:
+///
+/// - rates and the points of a history, which servers measure;
+/// - ages, stalls and idle times, which grow between entries;
+/// - presence changes, of which a server buffers the latest. Compare those with [`Event::Presence`](crate::Event);
+/// - the order of a user's permissions and of the topics of scheduled publishes, and so the publishes on a page that
+///   is not the last.
+///
+/// The order of an overview by rate is not predicted either, but the answer does not show how it was sorted.
+pub fn normalize(answer: Answer) -> Answer {
+    Normalizer { keeps_ages: false }.answer(answer)
+}
+
+/// Ages can be compared if the answer is as of the last entry.
+#[derive(Clone, Copy)]
+pub(crate) struct Normalizer {
+    pub keeps_ages: bool,
+}
+
+impl Normalizer {
+    pub fn answer(self, mut answer: Answer) -> Answer {
+        match &mut answer {
+            Answer::Queues(page) => page.items.iter_mut().for_each(|queue| self.stats(&mut queue.stats)),
+            Answer::Queue(queue) => self.stats(&mut queue.stats),
+            Answer::Inbox(inbox) => self.stats(&mut inbox.stats),
+            Answer::Topic(topic) => topic.log.iter_mut().for_each(|log| self.stats(&mut log.stats)),
+            Answer::Consumers(page) => page.items.iter_mut().for_each(|consumer| self.age(&mut consumer.stalled_ms)),
+            Answer::Cursors(page) => page.items.iter_mut().for_each(|cursor| self.cursor(cursor)),
+            Answer::Cursor(cursor) => self.cursor(cursor),
+            Answer::Overview(overview) => {
+                overview.rates = Rates::default();
+                overview.items.iter_mut().for_each(|item| self.item(item));
+            }
+            Answer::Scheduled { items, next } => {
+                let is_publish = |item: &Scheduled| matches!(item.to, Address::Topic(_) | Address::Broadcast);
+                items.retain(|item| next.is_none() || !is_publish(item));
+                items.sort_by_key(|item| is_publish(item).then(|| item.to.clone()));
+                *next = next.map(|next| next.min((PUBLISHES, 0)));
+            }
+            Answer::Access(AccessAnswer::Identity(identity)) => identity.permissions.sort(),
+            Answer::History(history) => (history.end, history.points) = Default::default(),
+            Answer::Presence(changes) => (changes.up_to, changes.events) = Default::default(),
+            _ => {}
+        }
+        answer
+    }
+
+    fn age(self, millis: &mut u64) {
+        if !self.keeps_ages {
+            *millis = 0;
+        }
+    }
+
+    fn stats(self, stats: &mut Stats) {
+        stats.rates = Rates::default();
+        stats.oldest_age_ms.iter_mut().for_each(|millis| self.age(millis));
+    }
+
+    fn cursor(self, cursor: &mut CursorInfo) {
+        self.age(&mut cursor.idle_ms);
+        self.stats(&mut cursor.stats);
+    }
+
+    fn item(self, item: &mut Item) {
+        self.stats(&mut item.stats);
+        match &mut item.details {
+            Details::Queue(queue) => queue.stalled_consumer.iter_mut().for_each(|it| self.age(&mut it.stalled_ms)),
+            Details::Topic(topic) => topic.slowest_cursor.iter_mut().for_each(|cursor| self.cursor(cursor)),
+            Details::Client(client) => {
+                client.sent_per_minute = 0;
+                self.age(&mut client.idle_ms);
+            }
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! Descriptions of destinations, consumers and cursors. Ages are as of the last entry, and rates are 0.
+
+use restante_proto::client::TopicInfo;
+use restante_proto::query::{ConsumerInfo, Counters, CursorInfo, InboxInfo, QueueInfo, Stats, TopicDetails, TopicLog};
+use restante_proto::retention::Bookmark;
+use restante_proto::{ConsumerId, ErrorCode, Name, NamespaceId, Offset};
+
+use crate::{Consumer, Cursor, Destination, Model, Role, Status, Stored};
+
+impl Model {
+    /// The statistics of an inbox, a queue or a retained topic.
+    pub fn stats(&self, of: &Destination) -> Stats {
+        let count = |condition: fn(&Stored) -> bool| of.messages.values().filter(|it| condition(it)).count() as u64;
+        let scheduled = |is_retry| self.scheduled_for(of.id).filter(|it| it.is_retry() == is_retry).count() as u64;
+        let mut stats = Stats {
+            retrying: scheduled(true) + count(|stored| matches!(stored.status, Status::Retrying(_))),
+            delayed: scheduled(false),
+            bytes: of.content_bytes(),
+            oldest_age_ms: self.age_after(of, Offset(0)),
+            counters: of.counters,
+            ..Stats::default()
+        };
+        if of.role == Role::Queue {
+            (stats.ready, stats.in_flight) = (of.ready().len() as u64, count(Stored::is_leased));
+            stats.blocked = count(|stored| stored.status == Status::Waiting) - stats.ready;
+            stats.consumers =
+                self.consumers.values().filter(|it| it.queue.id == of.id && it.attachment.server.is_some()).count()
+                    as u32;
+        } else {
+            let consumer = of.inbox.consumer.as_ref().filter(|consumer| consumer.is_receiving());
+            stats.in_flight = consumer.map_or(0, |consumer| of.messages.count().min(consumer.prefetch.into()));
+            (stats.ready, stats.consumers) = (of.messages.count() - stats.in_flight, consumer.is_some().into());
+        }
+        stats
+    }
+
+    fn age_after(&self, of: &Destination, after: Offset) -> Option<u64> {
+        of.messages.iter().find(|(offset, _)| **offset > after).map(|(_, it)| self.now.elapsed.0 - it.entered_at.0)
+    }
+
+    pub(super) fn queue_info(&self, queue: &Destination) -> QueueInfo {
+        QueueInfo {
+            name: queue.name.clone(),
+            id: queue.id,
+            settings: queue.queue.settings.clone(),
+            dead_letter_queue: queue.dead_letter_queue(),
+            stats: self.stats(queue),
+        }
+    }
+
+    pub(super) fn inbox_info(&self, client: &Destination) -> InboxInfo {
+        InboxInfo {
+            registration: client.id,
+            settings: client.inbox.settings,
+            retained: client.inbox.retained.count(),
+            retry: client.inbox.retry.clone(),
+            dead_letter_queue: client.dead_letter_queue(),
+            stats: self.stats(client),
+        }
+    }
+
+    pub(super) fn topic_info(&self, namespace: NamespaceId, name: &Name) -> TopicInfo {
+        let retained = self.find(namespace, Role::Topic, name).map(|log| log.messages.count());
+        TopicInfo { name: name.clone(), subscribers: self.subscribers(namespace, name).count() as u64, retained }
+    }
+
+    pub(super) fn topic_details(&self, namespace: NamespaceId, name: &Name) -> Result<TopicDetails, ErrorCode> {
+        self.topic_id(namespace, name)?;
+        let log = self.find(namespace, Role::Topic, name).map(|log| TopicLog {
+            id: log.id,
+            retention: log.topic.retention,
+            first: Offset(log.floor().0 + 1),
+            end: log.end,
+            stats: self.stats(log),
+        });
+        Ok(TopicDetails { name: name.clone(), log })
+    }
+
+    pub(super) fn consumer_info(&self, id: ConsumerId) -> ConsumerInfo {
+        let Consumer { attachment, leases, last_tag, progress_at, .. } = &self.consumers[&id];
+        ConsumerInfo {
+            id,
+            server: attachment.server.clone(),
+            prefetch: attachment.prefetch,
+            in_flight: leases.count(),
+            delivered: last_tag.0,
+            stalled_ms: if leases.is_empty() { 0 } else { self.now.elapsed.0 - progress_at.0 },
+        }
+    }
+
+    pub(super) fn cursor_info(&self, log: &Destination, name: &Name) -> Option<CursorInfo> {
+        let &Cursor { position, acked, last_seen, ref consumer, .. } = log.topic.cursors.get(name)?;
+        // The lag is an upper bound, which may include offsets whose messages were replaced or have expired.
+        let ready = (log.end.0 - position.0).min(log.messages.count());
+        let counters = Counters { received: acked + ready, acked, ..Counters::default() };
+        let (oldest_age_ms, consumers) = (self.age_after(log, position), consumer.is_some().into());
+        Some(CursorInfo {
+            name: name.clone(),
+            bookmark: Bookmark { log: log.id, after: position },
+            missed: log.topic.trimmed.0.saturating_sub(position.0),
+            idle_ms: self.now.elapsed.0 - last_seen.0,
+            stats: Stats { ready, oldest_age_ms, consumers, counters, ..Stats::default() },
+        })
+    }
+}

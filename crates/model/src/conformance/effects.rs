@@ -1,0 +1,235 @@
+//! Compares the effects of an entry, in the `Debug` form in which servers report them.
+//!
+//! Every effect is compared. A run counts as its single messages, and the wording of errors is ignored. The effects in
+//! [`UNORDERED`] may come anywhere in their entry; all others must come in the model's order.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use restante_proto::auth::{Actor, Subject};
+use restante_proto::batch::BatchHeader;
+use restante_proto::{Id, Offset, Origin};
+use restante_state::{self as actual, Effect, Principal};
+
+use crate::{
+    BatchOutcome, Cause, Destination, Ending, Event, Message, Model, Owner, Place, Removal, Response, Step, Tracked,
+};
+
+/// Effects that carry their own position, such as an offset, or whose order no client can observe.
+const UNORDERED: [&str; 6] = ["Appended", "Withdrawn", "DeliveryReceipt", "LeasesExpired", "ProducerClosed", "Changed"];
+
+/// The first difference between the effects of the state machine and those of the model.
+#[derive(Debug, Clone)]
+pub struct Mismatch {
+    /// The index of the entry.
+    pub index: u64,
+    /// The model's effect, or `None` if the actual one is surplus.
+    pub expected: Option<String>,
+    /// The state machine's effect, or `None` if it is missing.
+    pub actual: Option<String>,
+    /// What the model was applying.
+    pub cause: Option<Cause>,
+    /// The message concerned, if one is known.
+    pub message: Option<Arc<Message>>,
+    /// The destination concerned, if one is known.
+    pub place: Option<Place>,
+    /// All that the model did in the entry.
+    pub steps: Vec<Step>,
+}
+
+impl fmt::Display for Mismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "entry {} differs from the model", self.index)?;
+        self.message.iter().try_for_each(|message| write!(f, " for {message}"))?;
+        self.place.iter().try_for_each(|place| write!(f, " in {place}"))?;
+        self.cause.iter().try_for_each(|cause| write!(f, "\n  during: {cause}"))?;
+        let [expected, actual] = [&self.expected, &self.actual].map(|effect| effect.as_deref().unwrap_or("nothing"));
+        write!(f, "\n  model:  {expected}\n  actual: {actual}")
+    }
+}
+
+/// An effect that the model predicts.
+struct Predicted<'a> {
+    text: String,
+    step: &'a Step,
+    event: Option<&'a Event>,
+}
+
+/// Applies an entry to the model, and compares the result with the `Debug` forms of the state machine's effects.
+///
+/// # Errors
+/// The first difference. The model has applied the entry nevertheless.
+pub fn follow(model: &mut Model, index: u64, entry: &Bytes, effects: &[String]) -> Result<Vec<Step>, Box<Mismatch>> {
+    let steps = model.apply(index, entry);
+    let predicted = Vec::from_iter(steps.iter().flat_map(predict));
+    let reported = Vec::from_iter(effects.iter().flat_map(|effect| single_effects(effect)).map(without_wording));
+    let Some((expected, actual)) = first_difference(&predicted, &reported) else { return Ok(steps) };
+    let events = || expected.iter().flat_map(|it| it.event.into_iter().chain(&it.step.events));
+    let named = actual
+        .and_then(|text| ["registration: Id(", "queue: Id(", " id: Id("].iter().find_map(|label| number(text, label)));
+    let named = named.and_then(|id| model.destinations.get(&Id(id)));
+    let stored = named.zip(actual).and_then(|(it, text)| it.messages.get(&Offset(number(text, " offset: Offset(")?)));
+    Err(Box::new(Mismatch {
+        index,
+        expected: expected.map(|it| it.text.clone()),
+        actual: actual.cloned(),
+        cause: expected.map(|it| it.step.cause.clone()),
+        message: events().find_map(Event::message).or(stored.map(|stored| &stored.message)).cloned(),
+        place: events().find_map(Event::place).cloned().or(named.map(Destination::place)),
+        steps: steps.clone(),
+    }))
+}
+
+fn kind(effect: &str) -> &str {
+    effect.split([' ', '(']).next().unwrap_or_default()
+}
+
+/// Prefers an effect that only one side has, beside one of its kind from the other, to a difference in order.
+fn first_difference<'a>(
+    predicted: &'a [Predicted<'a>],
+    reported: &'a [String],
+) -> Option<(Option<&'a Predicted<'a>>, Option<&'a String>)> {
+    let (mut surplus, mut missing) = (Vec::from_iter(reported), None);
+    for effect in predicted {
+        match surplus.iter().position(|text| **text == effect.text) {
+            Some(position) => _ = surplus.remove(position),
+            None => missing = missing.or(Some(effect)),
+        }
+    }
+    if missing.is_some() || !surplus.is_empty() {
+        let similar = missing.and_then(|effect| surplus.iter().find(|text| kind(text) == kind(&effect.text)));
+        return Some((missing, similar.or(surplus.first()).copied()));
+    }
+    let is_ordered = |text: &str| !UNORDERED.contains(&kind(text));
+    let mut pairs = predicted.iter().filter(|it| is_ordered(&it.text)).zip(reported.iter().filter(|it| is_ordered(it)));
+    pairs.find(|(effect, text)| effect.text != **text).map(|(effect, text)| (Some(effect), Some(text)))
+}
+
+/// Splits `text` around the number that follows `label`.
+fn split_number<'a>(text: &'a str, label: &str) -> Option<(&'a str, u64, &'a str)> {
+    let (before, rest) = text.split_at(text.find(label)? + label.len());
+    let (digits, after) = rest.split_at(rest.find(|it: char| !it.is_ascii_digit())?);
+    Some((before, digits.parse().ok()?, after))
+}
+
+fn number(text: &str, label: &str) -> Option<u64> {
+    split_number(text, label).map(|(_, number, _)| number)
+}
+
+fn change_number(text: String, label: &str, change: impl Fn(u64) -> u64) -> String {
+    split_number(&text, label)
+        .map(|(before, number, after)| format!("{before}{}{after}", change(number)))
+        .unwrap_or(text)
+}
+
+/// Splits the effect of a run of messages or leases into one for each.
+fn single_effects(effect: &str) -> Vec<String> {
+    let count = match kind(effect) {
+        "Sent" | "Appended" => number(effect, "count: "),
+        "Leased" | "LeasesExpired" => number(effect, "first: Tag(")
+            .zip(number(effect, "last: Tag("))
+            .map(|(first, last)| (last + 1).saturating_sub(first)),
+        _ => None,
+    };
+    let Some(count @ 2..) = count else { return vec![effect.to_owned()] };
+    let first = change_number(effect.to_owned(), "count: ", |_| 1);
+    let first = change_number(first, "last: Tag(", |last| last + 1 - count);
+    let labels = ["Sequence(", "Offset(", "first: Tag(", "last: Tag("];
+    let nth = |index| labels.iter().fold(first.clone(), |text, label| change_number(text, label, |it| it + index));
+    (0..count).map(nth).collect()
+}
+
+fn without_wording(mut effect: String) -> String {
+    if kind(&effect) == "Skipped" || (kind(&effect) == "Responded" && effect.contains("response: Rejected(")) {
+        let end = ["InvalidSetting(", "Malformed(", "reason: "].iter().find_map(|it| Some(effect.find(it)? + it.len()));
+        end.into_iter().for_each(|end| effect.replace_range(end.., "…"));
+    }
+    effect
+}
+
+fn predict(step: &Step) -> impl Iterator<Item = Predicted<'_>> {
+    let own = match step.cause {
+        Cause::Batch(BatchHeader { origin, sequence, .. }, outcome) => {
+            let outcome = match outcome {
+                BatchOutcome::Applied => actual::BatchOutcome::Applied,
+                BatchOutcome::Duplicate => actual::BatchOutcome::Duplicate,
+                BatchOutcome::Gap(expected) => actual::BatchOutcome::Gap { expected },
+            };
+            Some(Effect::Batch { origin, sequence, outcome })
+        }
+        Cause::Malformed(origin) => Some(Effect::Skipped { origin, reason: "" }),
+        Cause::Timers | Cause::Command(_) | Cause::EndOfEntry => None,
+    };
+    let caller = match &step.cause {
+        Cause::Command(call) => Some((call.origin, Principal::of(&call.actor))),
+        _ => None,
+    };
+    let effects = step.events.iter().map(move |event| (effect(event, caller), Some(event))).chain([(own, None)]);
+    effects.filter_map(move |(effect, event)| {
+        Some(Predicted { text: without_wording(format!("{:?}", effect?)), step, event })
+    })
+}
+
+fn principal(Owner { namespace, user, is_external }: Owner) -> Principal {
+    let claimed_roles = is_external.then(Vec::new);
+    Principal::of(&Actor {
+        namespace,
+        subject: user.map(|(namespace, name)| Subject { namespace, name, claimed_roles }.into()),
+    })
+}
+
+/// The effect by which the state machine reports an event, if it does.
+fn effect(event: &Event, caller: Option<(Origin, Principal)>) -> Option<Effect<'static>> {
+    Some(match event.clone() {
+        Event::Sent { producer, sequence, result, duplicate } => {
+            let (origin, principal) = caller?;
+            Effect::Sent { origin, principal, producer, sequence, count: 1, result, duplicate }
+        }
+        Event::Responded { request_id, result } => {
+            let (origin, principal) = caller?;
+            Effect::Responded {
+                origin,
+                principal,
+                request_id,
+                response: result.map_or_else(actual::Response::Rejected, response),
+            }
+        }
+        Event::Stored { place, offset, .. } => Effect::Appended { registration: place.id, offset, count: 1 },
+        Event::Withdrawn { place, offset, cause } => {
+            Effect::Withdrawn { registration: place.id, offset, dropped: cause != Removal::Expired }
+        }
+        Event::Leased { place, consumer, tag, lease, .. } => {
+            Effect::Leased { consumer, tags: tag.into(), queue: place.id, offset: lease.offset }
+        }
+        Event::LeaseEnded { consumer, tag, cause: Ending::Expired, .. } => {
+            Effect::LeasesExpired { consumer, tags: tag.into() }
+        }
+        Event::Disconnected { link, server, .. } => Effect::ConsumerDetached { link, server },
+        Event::Fenced { place, epoch, by } => Effect::Fenced { registration: place.id, epoch, by },
+        Event::Acked { place, epoch, floor } => Effect::Acked { registration: place.id, epoch, up_to: floor },
+        Event::Woken { place } => Effect::Changed { id: place.id },
+        Event::ProducerClosed { owner, producer, .. } => {
+            Effect::ProducerClosed { principal: principal(owner), producer }
+        }
+        Event::Receipt { owner, index, tracked: Tracked { message, producer, outcome, .. } } => {
+            let (principal, sequence) = (principal(owner), message.sequence);
+            Effect::DeliveryReceipt { principal, producer, receipt_index: index, sequence, outcome }
+        }
+        Event::Presence { namespace, event } => Effect::Presence(namespace, Box::new(event)),
+        Event::AccessChanged => Effect::AccessChanged,
+        _ => return None,
+    })
+}
+
+fn response(response: Response) -> actual::Response {
+    match response {
+        Response::Attached(attached) => actual::Response::Attached(attached),
+        Response::Detached => actual::Response::Detached,
+        Response::Joined(replica_id) => actual::Response::Joined { replica_id },
+        Response::Acked(registration, epoch, up_to) => actual::Response::Acked { registration, epoch, up_to },
+        Response::Operated(outcome) => actual::Response::Operated(outcome),
+        Response::Settled(lease_ms, statuses) => actual::Response::Settled { lease_ms, statuses },
+        Response::SessionUpdated(copied) => actual::Response::SessionUpdated(Box::new(copied)),
+    }
+}

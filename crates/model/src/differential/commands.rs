@@ -1,0 +1,297 @@
+//! Draws commands.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use restante_proto::command::{Command, MESSAGE_KEY, encode_content};
+use restante_proto::consumer::{Attach, ConsumerSource, Transport};
+use restante_proto::internal::internal_request_id;
+use restante_proto::operation::Operation;
+use restante_proto::queue::{Settlement, Tags};
+use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source, Will};
+use restante_proto::sharing::{AckAndSend, Delivered, LastValue, ResultHeader, SendOptions, Target};
+use restante_proto::{Epoch, FeatureLevel, Name, Offset, ProducerId, Sequence, Tag, Time, frame};
+
+use super::draw::Draw;
+use crate::state::{later, valid_name};
+use crate::{Producer, Role};
+
+/// Draws the payload of a command, unless what it refers to does not exist.
+type DrawCommand = fn(&Draw<'_>) -> Option<Bytes>;
+
+/// The kinds of command, with their usual weights.
+pub(super) const KINDS: [(usize, DrawCommand); 18] = [
+    (14, |draw| draw.send_with_options()),
+    (6, |draw| draw.send_plain()),
+    (3, |draw| draw.ack_and_send()),
+    (2, |draw| draw.producer_command()),
+    (4, |draw| draw.ack()),
+    (8, |draw| draw.settle()),
+    (7, |draw| draw.attach()),
+    (2, |draw| draw.receive()),
+    (4, |draw| draw.change_link()),
+    (3, |draw| draw.open_session()),
+    (7, |draw| draw.update_session()),
+    (1, |draw| draw.server_command()),
+    (6, |draw| draw.operate(draw.client_operation()?)),
+    (3, |draw| draw.operate(draw.nack_inbox()?)),
+    (6, |draw| draw.operate(draw.queue_operation()?)),
+    (6, |draw| draw.operate(draw.topic_operation()?)),
+    (1, |draw| draw.operate(draw.cluster_operation())),
+    (4, |draw| draw.operate(Operation::Access(draw.access_change()))),
+];
+
+fn encode(command: Command<'_>, contents: &[Bytes]) -> Option<Bytes> {
+    Some([&frame::encode(&command)[..], &contents.concat()].concat().into())
+}
+
+impl Draw<'_> {
+    fn operate(&self, operation: Operation) -> Option<Bytes> {
+        let id = self.request_id();
+        encode(operation.command(if self.dice.one_in(5) { internal_request_id(id) } else { id }), &[])
+    }
+
+    fn content(&self) -> Bytes {
+        let header = |name: &str| (name.to_owned(), self.dice.pick(&["x", "y"]).to_owned());
+        let headers = [self.dice.rarely(|| header("traceparent")), self.dice.maybe(|| header(MESSAGE_KEY))];
+        encode_content(&headers.into_iter().flatten().collect(), self.dice.pick(&["1", "1", "22"]).as_bytes())
+    }
+
+    /// A producer with a sequence to send and one to confirm.
+    fn numbering(&self) -> Option<(ProducerId, Sequence, Sequence)> {
+        let (id, Producer { last, .. }) = self.producer()?;
+        Some((id, Sequence(self.dice.mostly(last.0 + 1)), Sequence(last.0.saturating_sub(self.dice.below(4)))))
+    }
+
+    fn last_value(&self) -> Option<LastValue> {
+        self.dice.maybe(|| self.dice.pick(&[LastValue::Set, LastValue::Set, LastValue::Set, LastValue::Clear]))
+    }
+
+    /// The options that a result of an ack-and-send may have too.
+    fn options(&self) -> SendOptions {
+        let (dice, delay_ms) = (self.dice, self.dice.rarely(|| self.millis()).unwrap_or(0));
+        SendOptions {
+            delay_ms,
+            ttl_ms: dice.rarely(|| self.millis()).unwrap_or(0),
+            deliver_at: (delay_ms == 0 && dice.one_in(8)).then(|| self.instant()),
+            deadline: dice.one_in(10).then(|| later(self.model.now.elapsed, self.millis())),
+            priority: dice.pick(&[0, 0, 0, 1, 3]),
+            mandatory: dice.one_in(8),
+            ..SendOptions::default()
+        }
+    }
+
+    fn send_with_options(&self) -> Option<Bytes> {
+        let ((producer, sequence, confirmed), dice) = (self.numbering()?, self.dice);
+        let (address, clients, mut options) = (self.address(), dice.some(|| self.client()), self.options());
+        let to =
+            if dice.one_in(8) { Target::Clients(clients.iter().map(Name::as_str).collect()) } else { address.target() };
+        options.last_value = self.last_value().filter(|_| matches!(to, Target::Topic(_)));
+        options.idempotency_key = dice.rarely(|| dice.below(12).into());
+        options.receipt = options.last_value.is_none() && options.idempotency_key.is_none() && self.flag();
+        options.packet_id = dice.rarely(|| self.packet_id());
+        encode(Command::SendWithOptions { producer, sequence, confirmed, to, options }, &[self.content()])
+    }
+
+    fn send_plain(&self) -> Option<Bytes> {
+        let ((producer, sequence, confirmed), address) = (self.numbering()?, self.address());
+        let contents = self.dice.some(|| self.content());
+        let sizes = contents.iter().map(|content| content.len() as u32).collect();
+        match address.target() {
+            Target::Client(to) if self.flag() => {
+                encode(Command::Send { producer, sequence, confirmed, to }, &[self.content()])
+            }
+            to => encode(Command::SendBatch { producer, sequence, confirmed, to, sizes }, &contents),
+        }
+    }
+
+    fn ack_and_send(&self) -> Option<Bytes> {
+        let (producer, sequence, confirmed) = self.numbering()?;
+        let ack = match self.dice.below(3) {
+            0 => self.lease().map(|(consumer, tag)| Delivered::Lease { consumer, tag })?,
+            1 => self.open_cursor().map(|(cursor, offset)| Delivered::Cursor { cursor, offset })?,
+            _ => self.inbox().map(|it| Delivered::Inbox {
+                client: it.name.clone(),
+                registration: it.id,
+                epoch: self.epoch(it),
+                offset: self.offset(it),
+            })?,
+        };
+        let contents = self.dice.some(|| self.content());
+        let result = |content: &Bytes| ResultHeader {
+            to: self.address(),
+            options: self.options(),
+            content_bytes: content.len() as u32,
+        };
+        let to = Target::AckAndSend(Arc::new(AckAndSend { ack, results: contents.iter().map(result).collect() }));
+        let options = SendOptions { idempotency_key: self.dice.rarely(|| 0), ..SendOptions::default() };
+        encode(Command::SendWithOptions { producer, sequence, confirmed, to, options }, &contents)
+    }
+
+    fn producer_command(&self) -> Option<Bytes> {
+        let (producer, sequence, confirmed) = self.numbering()?;
+        let command = match self.dice.below(6) {
+            0 => Command::Confirm { producer, confirmed },
+            1 => Command::DenySends { producer, sequence, confirmed, count: self.dice.below(3) as u32 },
+            2 => Command::Tick,
+            3 => {
+                // The same send every time, so that its idempotency key finds a duplicate.
+                let options = SendOptions { idempotency_key: Some(99), ..SendOptions::default() };
+                let send = Command::SendWithOptions { producer, sequence, confirmed, to: Target::Broadcast, options };
+                return encode(send, &[self.content()]);
+            }
+            _ => Command::CollectReceipts {
+                producer,
+                up_to: self.dice.near(self.model.producers[&producer].last_receipt),
+            },
+        };
+        encode(command, &[])
+    }
+
+    fn ack(&self) -> Option<Bytes> {
+        let client = self.inbox()?;
+        let (registration, epoch, first) = (client.id, self.epoch(client), self.offset(client));
+        let (up_to, ranges) = self.dice.pick(&[(first, vec![]), (Offset(0), vec![(first, Offset(first.0 + 1))])]);
+        let (request_id, name) = (self.dice.maybe(|| self.request_id()), self.dice.maybe(|| client.name.as_str()));
+        encode(Command::Ack { registration, epoch, up_to, ranges, request_id, name }, &[])
+    }
+
+    fn settle(&self) -> Option<Bytes> {
+        let ((consumer, mut first), mut settlements) = (self.lease()?, Vec::new());
+        let started = Tag(self.dice.near(first.0));
+        for _ in 0..self.dice.pick(&[1, 1, 2]) {
+            let last = Tag(first.0 + self.dice.pick(&[0, 0, 2]));
+            let (extend, nack) =
+                (Settlement::Extend { lease_ms: self.dice.maybe(|| self.millis()) }, Settlement::Nack(self.nack()));
+            settlements.push((Tags { first, last }, self.dice.pick(&[Settlement::Ack, nack.clone(), nack, extend])));
+            first = Tag(last.0 + 1);
+        }
+        encode(Command::Settle { request_id: self.request_id(), consumer, started, settlements }, &[])
+    }
+
+    fn receive(&self) -> Option<Bytes> {
+        let (request_id, queue, lease_ms) = (self.request_id(), &self.queue(), self.dice.maybe(|| self.millis()));
+        let (max_messages, max_bytes) = (self.limit(), self.dice.pick(&[0, 18, 1000]));
+        encode(Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms }, &[])
+    }
+
+    fn queue_source(&self) -> ConsumerSource {
+        ConsumerSource::Queue { lease_ms: self.dice.maybe(|| self.millis()), reports_starts: self.flag() }
+    }
+
+    fn transport(&self) -> Transport<'static> {
+        let server = self.server();
+        self.dice.pick(&[Transport::Push(server), Transport::Push(server), Transport::Poll, Transport::Stream(server)])
+    }
+
+    fn attach(&self) -> Option<Bytes> {
+        let (name, source, transport, epoch) = match self.dice.below(3) {
+            0 => (self.queue(), self.queue_source(), Transport::Push(self.server()), Epoch(0)),
+            1 => {
+                let client = self.inbox()?;
+                let source = ConsumerSource::Inbox { registration: self.dice.maybe(|| client.id) };
+                (client.name.clone(), source, self.transport(), self.epoch(client))
+            }
+            _ => {
+                let (log, cursor) = (self.existing(Role::Topic)?, self.cursor());
+                let epoch = log.topic.cursors.get(&cursor).map_or(Epoch(0), |cursor| cursor.epoch);
+                (log.name.clone(), ConsumerSource::Cursor { cursor, start: self.start() }, Transport::Poll, epoch)
+            }
+        };
+        encode(Attach::new(self.request_id(), &name, source, transport, self.dice.below(4) as u32).at(epoch), &[])
+    }
+
+    /// Loses, detaches or resumes a consumer.
+    fn change_link(&self) -> Option<Bytes> {
+        let (consumer, progress, source) = match self.flag() {
+            true => self.lease().map(|(consumer, tag)| (consumer, tag.0, self.queue_source()))?,
+            false => self.inbox().map(|it| (it.id, self.offset(it).0, ConsumerSource::Inbox { registration: None }))?,
+        };
+        let (place, link, attachment) = self.model.link(consumer)?;
+        let command = match self.dice.below(3) {
+            0 => Command::ConsumerLost { link, server: attachment.server.as_ref()?, closed_by_client: self.flag() },
+            1 => Command::Detach {
+                request_id: self.request_id(),
+                consumer,
+                epoch: link.epoch,
+                delivered: self.dice.maybe(|| progress),
+            },
+            _ => Command::Attach(Attach {
+                expected: link.epoch,
+                resumes: self.dice.maybe(|| consumer),
+                connection: self.dice.near(link.connection.into()) as u32,
+                ..Attach::new(attachment.request.as_ref()?.id, place.address.name()?, source, self.transport(), 2)
+            }),
+        };
+        encode(command, &[])
+    }
+
+    fn open_session(&self) -> Option<Bytes> {
+        let (name, expiry_ms) = (self.client(), self.dice.maybe(|| self.millis()));
+        let session = self.model.inbox(self.actor.namespace, &name).and_then(|it| self.model.sessions.get(&it.id));
+        let will =
+            Will { topic: self.topic(), last_value: self.last_value(), ttl_ms: self.millis(), delay_ms: self.millis() };
+        let (will, content) = self.dice.maybe(|| (Box::new(will), self.content())).unzip();
+        let source = ConsumerSource::Session { is_clean: self.dice.one_in(4), expiry_ms, will };
+        let attach = Attach::new(self.request_id(), &name, source, Transport::Push(self.server()), self.limit());
+        encode(attach.at(Epoch(session.map_or(0, |session| session.producer.0))), content.as_slice())
+    }
+
+    fn packet_id(&self) -> u16 {
+        self.dice.below(3) as u16
+    }
+
+    fn update_session(&self) -> Option<Bytes> {
+        let (dice, client) = (self.dice, self.inbox()?);
+        let session = self.model.sessions.get(&client.id)?;
+        let source = match dice.below(6) {
+            0 => Source::Queue(self.queue()),
+            1 | 2 => Source::Group { name: valid_name("g"), filter: dice.name(&["a", "a.>"]) },
+            _ => Source::Topics(self.filter()),
+        };
+        let change = match dice.below(10) {
+            0 => SessionChange::Unsubscribe(dice.choose(session.subscriptions.keys().cloned()).unwrap_or(source)),
+            1 => SessionChange::ContinueReplay {
+                filter: valid_name("a.>"),
+                includes_parent: self.flag(),
+                from: self.topic(),
+            },
+            2 => SessionChange::Progress {
+                released: dice.some(|| self.packet_id()),
+                delivered: dice.some(|| (self.offset(client), self.packet_id())),
+                completed: dice.some(|| self.packet_id()),
+            },
+            3 => SessionChange::Close {
+                expiry_ms: dice.maybe(|| self.millis()),
+                publishes_will: self.flag(),
+                delivered: self.offset(client),
+            },
+            4 | 5 => self.lease().map(|(consumer, tag)| SessionChange::Claim { source, consumer, tag })?,
+            _ => SessionChange::Subscribe {
+                source,
+                subscription: SessionSubscription {
+                    includes_parent: self.flag(),
+                    when_full: self.when_full(),
+                    options: dice.below(3),
+                },
+                replay: dice.pick(&[Replay::Always, Replay::IfNew, Replay::Never]),
+            },
+        };
+        encode(Command::UpdateSession { request_id: self.request_id(), producer: session.producer, change }, &[])
+    }
+
+    fn server_command(&self) -> Option<Bytes> {
+        let (level, until) = (FeatureLevel(self.dice.pick(&[1, 2])), Time(self.dice.near(self.model.now.elapsed.0)));
+        let command = match self.dice.below(6) {
+            0 => Command::DeclareFeatureLevel { supported: level },
+            1 => Command::RaiseFeatureLevel { level },
+            2 | 3 => Command::Join {
+                server: self.server(),
+                address: self.dice.pick(&["a:1", "b:1", ""]),
+                disk: self.dice.below(3).into(),
+            },
+            _ => Command::ReassignClients { from: self.server(), to: self.dice.some(|| self.server()), until },
+        };
+        encode(command, &[])
+    }
+}

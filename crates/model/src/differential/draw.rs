@@ -1,0 +1,279 @@
+//! Random choices among a few names, so that they collide, and among the objects that exist.
+
+use std::cell::Cell;
+
+use bytes::Bytes;
+use restante_proto::auth::{Actor, Login, Proof, Subject, TokenHash};
+use restante_proto::internal::ANONYMOUS;
+use restante_proto::permission::{Action, Kind, Permission};
+use restante_proto::queue::Nack;
+use restante_proto::retention::{Bookmark, OpenCursor, Start};
+use restante_proto::sharing::{Address, WhenFull};
+use restante_proto::{ConsumerId, Epoch, Name, NamespaceId, Offset, ProducerId, RequestId, Tag, Timestamp, frame};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::logins::stored_user;
+use crate::state::valid_name;
+use crate::{Consumer, Destination, Model, Owner, Producer, Role};
+
+/// Random numbers that depend only on a seed.
+pub(super) struct Dice {
+    seed: u64,
+    rolls: Cell<u64>,
+}
+
+impl Dice {
+    pub fn new(seed: u64) -> Self {
+        Self { seed, rolls: Cell::new(0) }
+    }
+
+    pub fn below(&self, bound: u64) -> u64 {
+        xxh3_64_with_seed(&self.rolls.replace(self.rolls.get() + 1).to_le_bytes(), self.seed) % bound
+    }
+
+    pub fn one_in(&self, count: u64) -> bool {
+        self.below(count) == 0
+    }
+
+    pub fn pick<T: Clone>(&self, items: &[T]) -> T {
+        items[self.below(items.len() as u64) as usize].clone()
+    }
+
+    pub fn choose<T>(&self, items: impl IntoIterator<Item = T>) -> Option<T> {
+        let mut items = Vec::from_iter(items);
+        (!items.is_empty()).then(|| items.swap_remove(self.below(items.len() as u64) as usize))
+    }
+
+    pub fn maybe<T>(&self, draw: impl FnOnce() -> T) -> Option<T> {
+        self.one_in(2).then(draw)
+    }
+
+    pub fn rarely<T>(&self, draw: impl FnOnce() -> T) -> Option<T> {
+        self.one_in(5).then(draw)
+    }
+
+    /// Up to three values.
+    pub fn some<T>(&self, draw: impl Fn() -> T) -> Vec<T> {
+        (0..self.pick(&[0, 1, 1, 2, 2, 3])).map(|_| draw()).collect()
+    }
+
+    /// `value` or one of its neighbours.
+    pub fn near(&self, value: u64) -> u64 {
+        value.saturating_add_signed(self.pick(&[-1, 0, 1]))
+    }
+
+    /// Usually `value`.
+    pub fn mostly(&self, value: u64) -> u64 {
+        if self.one_in(8) { self.near(value) } else { value }
+    }
+
+    pub fn name(&self, names: &[&str]) -> Name {
+        valid_name(self.pick(names))
+    }
+}
+
+/// Replaces one of the varints in `bytes`, other than the first, by an extreme number.
+pub(super) fn distort(bytes: &[u8], dice: &Dice) -> Bytes {
+    let extreme =
+        frame::encode(&dice.pick(&[0, 1, 2, 5, 255, 65_535, u32::MAX.into(), 1 << 63, u64::MAX - 1, u64::MAX]));
+    let mut varints = Vec::from_iter(bytes.split_inclusive(|byte| *byte < 0x80));
+    if let Some(varint) = dice.choose(varints.iter_mut().skip(1)) {
+        *varint = &extreme;
+    }
+    varints.concat().into()
+}
+
+/// The actors of a history. The first one makes most of the commands.
+pub(super) fn actors(dice: &Dice) -> Vec<Actor> {
+    let draw = |namespace| {
+        let home = if dice.one_in(6) { NamespaceId::DEFAULT } else { namespace };
+        let claimed_roles = dice.rarely(|| vec![valid_name("custom")]);
+        let subject = Subject { namespace: home, name: dice.name(&["alice", "alice", "b.b"]), claimed_roles };
+        Actor { namespace, subject: (!dice.one_in(3)).then(|| subject.into()) }
+    };
+    let main = NamespaceId(dice.pick(&[0, 1]));
+    [vec![draw(main); dice.pick(&[4, 20])], vec![draw(main), draw(NamespaceId(0)), draw(NamespaceId(1))]].concat()
+}
+
+/// Draws what `actor` might ask for in the state `model`.
+pub(super) struct Draw<'a> {
+    pub dice: &'a Dice,
+    pub model: &'a Model,
+    pub actor: &'a Actor,
+}
+
+impl Draw<'_> {
+    pub fn flag(&self) -> bool {
+        self.dice.one_in(2)
+    }
+
+    pub fn request_id(&self) -> RequestId {
+        self.dice.below(if self.dice.one_in(30) { 2 } else { u64::MAX }).into()
+    }
+
+    pub fn millis(&self) -> u64 {
+        self.dice.pick(&[0, 1, 10, 10, 20, 20, 50, 100, 3000])
+    }
+
+    pub fn instant(&self) -> Timestamp {
+        Timestamp(self.model.now.utc.plus_ms(self.millis()).0.saturating_sub(15))
+    }
+
+    pub fn limit(&self) -> u32 {
+        self.dice.pick(&[0, 2, 3, 100])
+    }
+
+    pub fn max_messages(&self) -> Option<u64> {
+        self.dice.maybe(|| self.dice.below(8))
+    }
+
+    pub fn max_bytes(&self) -> Option<u64> {
+        self.dice.maybe(|| self.dice.pick(&[0, 270, 516, 800, 800, 2000, 2000]))
+    }
+
+    pub fn client(&self) -> Name {
+        self.dice.name(if self.dice.one_in(6) {
+            &[ANONYMOUS, "$auto-1", "alice.replies-0123456789abcdef"]
+        } else {
+            &["alice", "alice", "b.b", "carol"]
+        })
+    }
+
+    pub fn queue(&self) -> Name {
+        match self.existing(Role::Queue) {
+            Some(queue) if self.flag() => queue.name.clone(),
+            _ if self.flag() => valid_name("jobs"),
+            _ => self.dice.name(&["alice", "jobs.dlq", "alice.inbox", "alice.inbox.dlq", "$share/g/a/#"]),
+        }
+    }
+
+    pub fn topic(&self) -> Name {
+        self.dice.name(&["a", "a", "a", "a.b", "a.alice", "b.b%2Eb"])
+    }
+
+    pub fn filter(&self) -> Name {
+        self.dice.name(&["a", "a.b", "a.>", "a.>", "*.b", "*", ">"])
+    }
+
+    pub fn cursor(&self) -> Name {
+        self.dice.name(&["first", "second"])
+    }
+
+    pub fn server(&self) -> &'static str {
+        self.dice.pick(&["a", "b", "c"])
+    }
+
+    pub fn user(&self) -> Name {
+        self.dice.name(&["alice", "alice", "b.b", "admin"])
+    }
+
+    pub fn role(&self) -> Name {
+        self.dice.name(&["custom", "custom", "custom", "extra", "app", "admin", "monitor"])
+    }
+
+    pub fn namespace(&self) -> Name {
+        self.dice.name(&["default", "other", "other", "third", "not/valid"])
+    }
+
+    pub fn token(&self) -> TokenHash {
+        TokenHash([self.dice.below(4) as u8; 32])
+    }
+
+    pub fn login(&self) -> Login {
+        let subject = stored_user(self.actor.namespace, &self.user());
+        let password = self.model.user(subject.namespace, &subject.name).and_then(|user| user.password.as_ref());
+        let password = Proof::Password { generation: password.map_or(0, |(_, set_by)| set_by.0) };
+        let proof = self.dice.pick(&[password, Proof::Token(self.token().id()), Proof::Certificate, Proof::Jwt]);
+        Login { subject, proof, expires_at: self.dice.rarely(|| self.instant()) }
+    }
+
+    pub fn permission(&self) -> Permission {
+        let action = self.dice.pick(&Action::ALL);
+        let kind = self.dice.pick(action.kinds());
+        let pattern = self.dice.pick(match kind {
+            Kind::Topic => &["a", "a.>", "a.*", "*", ">", "*.${user}", "b.b%2Eb"],
+            _ => &["*", "a*", "alice", "${user}", "jobs", "jobs.dlq", "alice.inbox.dlq"],
+        });
+        let rule = format!("{} {}:{pattern}", action.name(), kind.name()).parse().expect("a valid permission");
+        if self.dice.one_in(12) { self.dice.pick(&[Permission::Admin, Permission::MonitorCluster]) } else { rule }
+    }
+
+    pub fn address(&self) -> Address {
+        match self.dice.below(13) {
+            0..4 => Address::Inbox(self.client()),
+            4..8 => Address::Queue(self.queue()),
+            8..12 => Address::Topic(self.topic()),
+            _ => Address::Broadcast,
+        }
+    }
+
+    pub fn when_full(&self) -> WhenFull {
+        self.dice.pick(&[WhenFull::Skip, WhenFull::Reject])
+    }
+
+    pub fn existing(&self, role: Role) -> Option<&Destination> {
+        self.dice.choose(self.model.all(self.actor.namespace, role))
+    }
+
+    pub fn inbox(&self) -> Option<&Destination> {
+        self.model.inbox(self.actor.namespace, &self.client())
+    }
+
+    /// Usually the offset of one of the first pending messages.
+    pub fn offset(&self, of: &Destination) -> Offset {
+        Offset(self.dice.mostly(self.dice.choose(of.messages.keys().take(5)).unwrap_or(&of.end).0))
+    }
+
+    pub fn epoch(&self, of: &Destination) -> Epoch {
+        Epoch(self.dice.mostly(of.inbox.epoch.0))
+    }
+
+    pub fn producer(&self) -> Option<(ProducerId, &Producer)> {
+        self.dice
+            .choose(self.model.producers.iter().filter(|(_, it)| it.owner == Owner::of(self.actor)))
+            .map(|(id, it)| (*id, it))
+    }
+
+    /// Usually a consumer that holds leases.
+    pub fn consumer(&self) -> Option<(ConsumerId, &Consumer)> {
+        let own = || self.model.consumers.iter().filter(|(_, it)| it.owner == Owner::of(self.actor));
+        let busy = self.dice.choose(own().filter(|(_, it)| !it.leases.is_empty() && !self.dice.one_in(4)));
+        busy.or_else(|| self.dice.choose(own())).map(|(id, it)| (*id, it))
+    }
+
+    pub fn lease(&self) -> Option<(ConsumerId, Tag)> {
+        let (id, consumer) = self.consumer()?;
+        Some((id, Tag(self.dice.mostly(self.dice.choose(consumer.leases.keys()).unwrap_or(&consumer.last_tag).0))))
+    }
+
+    /// A cursor, and an offset to commit.
+    pub fn open_cursor(&self) -> Option<(OpenCursor, Offset)> {
+        let log = self.existing(Role::Topic)?;
+        let (name, cursor) = self.dice.choose(log.topic.cursors.iter())?;
+        let open =
+            OpenCursor { topic: log.name.clone(), name: name.clone(), epoch: Epoch(self.dice.mostly(cursor.epoch.0)) };
+        Some((open, Offset(self.dice.near(cursor.position.0 + 1))))
+    }
+
+    pub fn start(&self) -> Start {
+        let (log, after) = self.existing(Role::Topic).map(|log| (log.id, self.offset(log))).unwrap_or_default();
+        let time = Start::Time(self.model.now.minus_ms(self.millis()).utc);
+        self.dice.pick(&[
+            Start::Earliest,
+            Start::Latest,
+            Start::Offset(after),
+            Start::Bookmark(Bookmark { log, after }),
+            time,
+        ])
+    }
+
+    pub fn nack(&self) -> Nack {
+        match self.dice.below(4) {
+            0 => Nack::Release,
+            1 => Nack::DeadLetter { reason: "€".repeat(self.dice.pick(&[1, 90])) },
+            _ => {
+                Nack::Retry { delay_ms: self.dice.maybe(|| self.millis()), error: self.dice.maybe(|| "failed".into()) }
+            }
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! Runs generated histories on both the state machine and the model. The tests and the fuzzer call [`check`].
+//!
+//! A history is a list of seeds. Each becomes a log entry, a flush, a restart or a restore, drawn to suit the state at
+//! that point, so any part of a history is one too.
+
+mod commands;
+mod draw;
+mod operations;
+mod queries;
+mod reads;
+mod replica;
+
+use std::fmt;
+
+use bytes::{Bytes, BytesMut};
+use restante_proto::auth::Actor;
+use restante_proto::batch::{Batch, BatchHeader, encode_entry};
+use restante_proto::command::Command;
+use restante_proto::operation::Operation;
+use restante_proto::permission::Grants;
+use restante_proto::sharing::Address;
+use restante_proto::{FeatureLevel, IdBase, Origin, ReplicaId, Scope, Stamp, Time, Timestamp, frame};
+
+use self::commands::KINDS;
+use self::draw::{Dice, Draw, distort};
+use self::replica::Replica;
+use crate::conformance::{check_counts, follow};
+use crate::state::valid_name;
+use crate::{Destination, Event, Message, Model, Place, Step};
+
+/// A command's payload, and on whose behalf it is applied.
+type Submitted = (Actor, Bytes);
+
+/// Runs a history, and returns what the model did. `mix` decides how often each kind of command is drawn.
+///
+/// # Panics
+/// If the state machine differs from the model, loses state in a restart, panics on a corrupt checkpoint, or keeps data
+/// after everything was deleted.
+pub fn check(mix: u64, history: &[u64]) -> Vec<Step> {
+    let dice = Dice::new(mix);
+    let mut run = Run::new(&dice);
+    history.iter().for_each(|seed| run.step(&Dice::new(*seed)));
+    run.use_corrupt_checkpoints(&dice);
+    run.delete_everything(&dice);
+    run.steps
+}
+
+struct Run {
+    replica: Replica,
+    model: Model,
+    /// Earlier states, from which commands with stale ids are drawn.
+    earlier: Vec<Model>,
+    /// Earlier commands, which are repeated.
+    submitted: Vec<Submitted>,
+    actors: Vec<Actor>,
+    /// Indexes into [`KINDS`], each as often as its weight.
+    kinds: Vec<usize>,
+    steps: Vec<Step>,
+}
+
+impl Run {
+    fn new(dice: &Dice) -> Self {
+        let (id_base, actors) = (IdBase(dice.below(1 << 48)), draw::actors(dice));
+        let weighted =
+            KINDS.iter().enumerate().flat_map(|(kind, (weight, _))| vec![kind; weight * dice.pick(&[0, 1, 1, 3])]);
+        let (earlier, submitted, steps) = Default::default();
+        let (replica, model, kinds) = (Replica::new(id_base), Model::new(id_base), weighted.chain([0]).collect());
+        let mut run = Self { replica, model, earlier, submitted, actors, kinds, steps };
+        run.bootstrap();
+        for actor in [Actor::default(), run.actors[0].clone()] {
+            let opening = Draw { dice, model: &run.model, actor: &actor }.opening();
+            run.operate(dice, &actor, opening);
+        }
+        run
+    }
+
+    fn bootstrap(&mut self) {
+        let members = [(1, valid_name("a"), "a:1".to_owned())];
+        self.model.bootstrap(members.clone(), None);
+        self.replica.state.bootstrap(members.into_iter(), None);
+        let level = FeatureLevel::SUPPORTED;
+        let commands = [Command::DeclareFeatureLevel { supported: level }, Command::RaiseFeatureLevel { level }];
+        self.submit(&commands.map(|command| (Actor::default(), frame::encode(&command))));
+        // The bootstrap is not in the log, so a restart would lose it.
+        self.replica.flush();
+    }
+
+    fn step(&mut self, dice: &Dice) {
+        match dice.below(50) {
+            0 if dice.one_in(4) => {
+                let (id_base, applied) = (IdBase(dice.below(1 << 48)), self.model.applied + 10);
+                self.replica.restore(id_base, applied);
+                self.model.restore(id_base, applied);
+                self.bootstrap();
+            }
+            1 => self.replica.restart(),
+            2 => self.replica.start_flush(),
+            3 => self.replica.finish_flush(dice.one_in(2), dice.one_in(2)),
+            4 | 5 => self.replica.flush(),
+            6 => self.replica.failing_read = 1 + dice.below(4) as i64,
+            _ => {
+                let entry = self.draw_entry(dice);
+                self.apply(&entry);
+            }
+        }
+        let actor = dice.pick(&self.actors);
+        reads::compare(&self.replica, &Draw { dice, model: &self.model, actor: &actor });
+    }
+
+    fn draw_stamp(&self, dice: &Dice) -> Stamp {
+        let now = self.model.now;
+        match dice.below(60) {
+            0 => now.plus_ms(dice.pick(&[2000, 10_000, 30_000, 1_000_000, 3_000_000])),
+            1 => Stamp { utc: Timestamp(now.utc.0.saturating_add_signed(dice.pick(&[-40, 40]))), ..now },
+            2 => now.minus_ms(1),
+            3..=6 => {
+                now.plus_ms(self.model.next_timer().map_or(0, |due| due.0.saturating_sub(now.elapsed.0)).min(2000))
+            }
+            _ => now.plus_ms(dice.pick(&[0, 0, 1, 4, 10])),
+        }
+    }
+
+    fn draw_entry(&mut self, dice: &Dice) -> Bytes {
+        let (stamp, mut batches) = (self.draw_stamp(dice), Vec::new());
+        for _ in 0..dice.pick(&[1, 1, 2, 4]) {
+            // A batch can refer to what the earlier ones of its entry create.
+            let mut preview = self.model.clone();
+            preview.apply(preview.applied + 1, &encode_entry(stamp, &batches));
+            let commands = Vec::from_iter((0..dice.pick(&[1, 1, 2])).filter_map(|_| self.draw_command(dice, &preview)));
+            let mut batch = next_batch(&preview, dice.pick(&[1, 2]), &commands);
+            match (dice.below(100), &mut batch.header) {
+                (0, header) => header.sequence -= 1,
+                (1, header) => header.sequence += 1,
+                (2, header) => (header.origin.boot, header.sequence) = (dice.near(header.origin.boot), 1),
+                (3, header) => header.formed_at = dice.maybe(|| Time(0)),
+                (4, header) => header.commands = header.commands.saturating_sub(1),
+                _ => {}
+            }
+            batches.push(batch);
+            self.submitted.extend(commands);
+        }
+        encode_entry(stamp, &batches)
+    }
+
+    /// Most commands suit `model`. The others are retries, use stale or foreign ids, or have an extreme argument.
+    fn draw_command(&self, dice: &Dice, model: &Model) -> Option<Submitted> {
+        let actor = dice.pick(&self.actors);
+        let draw = |model| (0..4).find_map(|_| KINDS[dice.pick(&self.kinds)].1(&Draw { dice, model, actor: &actor }));
+        let (by, payload) = match dice.below(30) {
+            0 | 1 => dice.choose(self.submitted.iter().rev().take(dice.pick(&[3, 100])))?.clone(),
+            2 => (actor.clone(), draw(dice.choose(&self.earlier)?)?),
+            3 => (actor.clone(), distort(&draw(model)?, dice)),
+            _ => (actor.clone(), draw(model)?),
+        };
+        // A leader admits no command that would halt the state machine. Long runs would only be slow.
+        let is_admitted = match Command::decode(&payload).ok()?.0 {
+            Command::RaiseFeatureLevel { level } => level <= FeatureLevel::SUPPORTED,
+            command => command.id_count() < 100,
+        };
+        is_admitted.then(|| (if dice.one_in(20) { dice.pick(&self.actors) } else { by }, payload))
+    }
+
+    fn operate(&mut self, dice: &Dice, actor: &Actor, operations: Vec<Operation>) {
+        let commands =
+            operations.into_iter().map(|it| (actor.clone(), frame::encode(&it.command(dice.below(u64::MAX).into()))));
+        self.submit(&Vec::from_iter(commands));
+    }
+
+    fn submit(&mut self, commands: &[Submitted]) {
+        self.apply(&encode_entry(self.model.now, &[next_batch(&self.model, 1, commands)]));
+    }
+
+    fn apply(&mut self, entry: &Bytes) {
+        self.earlier.push(self.model.clone());
+        let index = self.model.applied + 1;
+        let effects = self.replica.apply(index, entry);
+        let steps = follow(&mut self.model, index, entry, &effects)
+            .unwrap_or_else(|it| self.fail(&it, it.message.as_deref(), &it.steps));
+        let next_timer_ms = self.replica.state.next_due().map(|due| due.0);
+        check_counts(&self.model, self.replica.counts(), next_timer_ms)
+            .unwrap_or_else(|it| self.fail(&it, None, &steps));
+        self.steps.extend(steps);
+    }
+
+    /// Panics with the earlier events of the message concerned, and the steps of the last entry.
+    fn fail(&self, reason: &dyn fmt::Display, message: Option<&Message>, last: &[Step]) -> ! {
+        let concerns = |event: &&Event| event.message().zip(message).is_some_and(|(a, b)| a.id == b.id);
+        let earlier = self.steps.iter().flat_map(|step| &step.events).filter(concerns);
+        let mut lines = Vec::from_iter(earlier.map(|event| format!("earlier: {event}")));
+        for step in last {
+            lines.push(step.cause.to_string());
+            lines.extend(step.events.iter().map(|event| format!("  {event}")));
+        }
+        panic!("{reason}\n{}", lines.join("\n"))
+    }
+
+    /// The model cannot follow a corrupt checkpoint, but whatever loads from one must not panic.
+    fn use_corrupt_checkpoints(&mut self, dice: &Dice) {
+        self.replica.flush();
+        let (intact, actor) = (self.model.clone(), Actor::default());
+        for _ in 0..2 {
+            let Some(mut state) = self.replica.load_corrupt(dice) else { continue };
+            for index in (intact.applied + 1..).take(6) {
+                let (query, entry) = (Draw { dice, model: &self.model, actor: &actor }.query(), self.draw_entry(dice));
+                let _ = state.answer(&Grants::unrestricted(actor.namespace), &query, Time(0), usize::MAX);
+                let _ = state.apply_entry(index, &entry, &mut |_| {});
+                self.model.apply(index, &entry);
+            }
+            let _ = state.take_changes();
+            self.model = intact.clone();
+        }
+    }
+
+    /// Deletes all destinations and lets all timers fire. Only last values, which belong to none, may remain.
+    fn delete_everything(&mut self, dice: &Dice) {
+        for Place { namespace, address, .. } in self.model.destinations.clone().values().map(Destination::place) {
+            let operation = match address {
+                Address::Inbox(name) => Operation::Deregister { name, registration: None },
+                Address::Queue(queue) => Operation::DeleteQueue { queue },
+                Address::Topic(topic) => Operation::DeleteTopic { topic },
+                Address::Broadcast => continue,
+            };
+            self.operate(dice, &Actor { namespace, subject: None }, vec![operation]);
+        }
+        self.apply(&encode_entry(self.model.now.plus_ms(1 << 40), &[]));
+        self.replica.flush();
+        self.replica.restart();
+        if self.model.kept().next().is_none() && self.model.scheduled.is_empty() && self.model.keys.is_empty() {
+            self.replica.assert_no_message_state();
+        }
+    }
+}
+
+/// The batch that a replica would forward next.
+fn next_batch(model: &Model, replica_id: ReplicaId, submitted: &[Submitted]) -> Batch {
+    let (mut frames, mut commands) = (BytesMut::new(), 0);
+    for (actor, payload) in submitted {
+        let (command, content) = Command::decode(payload).expect("the command was admitted");
+        Command::ActAs(actor.clone()).put(&mut frames, &[]);
+        command.put(&mut frames, &content);
+        commands += command.id_count();
+    }
+    let (boot, last) = model.servers.batches.get(&replica_id).copied().unwrap_or((1, 0));
+    let (origin, bytes, formed_at) = (Origin { replica_id, boot }, frames.len() as u32, Some(model.now.elapsed));
+    let header = BatchHeader { scope: Scope::DEFAULT, origin, sequence: last + 1, bytes, commands, formed_at };
+    Batch { header, frames: frames.freeze() }
+}

@@ -1,0 +1,188 @@
+//! Draws operations. Limits are small, so that they are reached.
+
+use restante_proto::Offset;
+use restante_proto::access::{AccessChange, ListChange, NamespaceQuota, TokenKind};
+use restante_proto::internal::ANONYMOUS;
+use restante_proto::operation::Operation::*;
+use restante_proto::operation::{MembershipChange, Operation};
+use restante_proto::queue::{QueueSetting, RetrySetting};
+use restante_proto::quota::ClusterQuota;
+use restante_proto::retention::Retention;
+use restante_proto::sharing::{InboxSettings, Overflow};
+
+use super::draw::Draw;
+use crate::Delayed;
+use crate::state::valid_name;
+
+impl Draw<'_> {
+    /// The operations with which a history starts, so that its first commands have something to work on.
+    pub(super) fn opening(&self) -> Vec<Operation> {
+        let [alice, jobs, custom, a] = ["alice", "jobs", "custom", "a"].map(valid_name);
+        let permissions = (0..12).map(|_| self.permission()).collect();
+        vec![
+            Access(AccessChange::CreateNamespace { namespace: valid_name("other"), quotas: vec![] }),
+            Access(AccessChange::CreateRole { role: custom.clone(), permissions }),
+            Access(AccessChange::CreateUser { user: alice.clone(), roles: vec![custom, self.role()] }),
+            Register { name: alice.clone(), server: a.clone() },
+            Register { name: self.client(), server: a.clone() },
+            OpenProducer { name: alice },
+            OpenProducer { name: valid_name(ANONYMOUS) },
+            CreateQueue { queue: jobs, settings: self.dice.some(|| self.queue_setting()) },
+            SetRetention { topic: a, retention: Some(self.retention()) },
+        ]
+    }
+
+    fn overflow(&self) -> Overflow {
+        self.dice.pick(&[Overflow::Reject, Overflow::DropOldest, Overflow::DropOldest])
+    }
+
+    fn retry_setting(&self) -> RetrySetting {
+        match self.dice.below(4) {
+            0 => RetrySetting::MaxAttempts(self.dice.pick(&[None, Some(0), Some(1), Some(2), Some(2)])),
+            1 => RetrySetting::BackoffMs(self.millis()),
+            2 => RetrySetting::MaxBackoffMs(self.millis()),
+            _ => RetrySetting::DeadLetterQueue(self.dice.maybe(|| self.queue())),
+        }
+    }
+
+    fn queue_setting(&self) -> QueueSetting {
+        match self.dice.below(10) {
+            0 => QueueSetting::LeaseMs(self.millis()),
+            1 => QueueSetting::GraceMs(self.millis()),
+            2 => QueueSetting::TtlMs(self.dice.maybe(|| self.millis())),
+            3 => QueueSetting::MaxMessages(self.max_messages()),
+            4 => QueueSetting::MaxBytes(self.max_bytes()),
+            5 => QueueSetting::Overflow(self.overflow()),
+            6 => QueueSetting::Paused(self.dice.one_in(3)),
+            _ => QueueSetting::Retry(self.retry_setting()),
+        }
+    }
+
+    fn retention(&self) -> Retention {
+        Retention {
+            max_age_ms: self.dice.rarely(|| self.millis()),
+            max_messages: self.max_messages(),
+            max_bytes: self.max_bytes(),
+            last_per_key: self.flag(),
+        }
+    }
+
+    pub(super) fn client_operation(&self) -> Option<Operation> {
+        let (dice, name, server) = (self.dice, self.client(), valid_name(self.server()));
+        Some(match dice.below(13) {
+            0..3 => Register { name, server },
+            3 => Deregister { name, registration: self.inbox().map(|client| client.id).filter(|_| self.flag()) },
+            4 => AssignServer { name, server, instead_of: dice.maybe(|| valid_name(self.server())) },
+            5 => UpdateInboxRetry { client: name, settings: dice.some(|| self.retry_setting()) },
+            6 => CloseProducer { producer: self.producer()?.0 },
+            7..10 => OpenProducer { name },
+            _ => {
+                let (overflow, max_bytes) = (self.overflow(), self.max_bytes());
+                let settings =
+                    InboxSettings { overflow, retain_messages: self.limit(), retain_ms: self.millis(), max_bytes };
+                SetInbox { client: name, settings }
+            }
+        })
+    }
+
+    pub(super) fn nack_inbox(&self) -> Option<Operation> {
+        let client = self.inbox()?;
+        let (epoch, offset) = (self.epoch(client), self.offset(client));
+        Some(NackInbox { client: client.name.clone(), registration: client.id, epoch, offset, nack: self.nack() })
+    }
+
+    pub(super) fn queue_operation(&self) -> Option<Operation> {
+        let (dice, queue) = (self.dice, self.queue());
+        let (id, offset) =
+            self.model.queue(self.actor.namespace, &queue).map(|it| (it.id, self.offset(it))).unwrap_or_default();
+        Some(match dice.below(14) {
+            0..3 => CreateQueue { queue, settings: dice.some(|| self.queue_setting()) },
+            3..7 => UpdateQueue { queue, settings: dice.some(|| self.queue_setting()) },
+            7 => DeleteQueue { queue },
+            8 => DeleteMessage { queue, id: dice.maybe(|| id), offset },
+            9 => Purge(self.address()),
+            10 => {
+                let Delayed { to, stored, .. } = dice.choose(self.model.scheduled.values())?;
+                CancelScheduled { to: to.clone(), id: dice.maybe(|| self.model.id_base.apply(stored.message.id)) }
+            }
+            _ => Redrive {
+                queue,
+                to: dice.maybe(|| self.queue()),
+                from: Offset(dice.below(3)),
+                up_to: dice.rarely(|| offset),
+            },
+        })
+    }
+
+    pub(super) fn topic_operation(&self) -> Option<Operation> {
+        let topic = if self.dice.one_in(20) { self.filter() } else { self.topic() };
+        Some(match self.dice.below(18) {
+            0 => CreateTopic { topic },
+            1 => DeleteTopic { topic },
+            2..5 => SetRetention { topic, retention: (!self.dice.one_in(6)).then(|| self.retention()) },
+            5 => MoveCursor { topic, name: self.cursor(), to: self.start() },
+            6 => DeleteCursor { topic, name: self.cursor() },
+            7..10 => self.open_cursor().map(|(cursor, up_to)| CommitCursor { cursor, up_to, close: self.flag() })?,
+            10 | 11 => Unsubscribe { subscriber: self.address(), filter: self.filter() },
+            _ => Subscribe { subscriber: self.address(), filter: self.filter(), when_full: self.when_full() },
+        })
+    }
+
+    pub(super) fn cluster_operation(&self) -> Operation {
+        let (dice, server) = (self.dice, valid_name(self.server()));
+        let quota = || match dice.below(7) {
+            0 => ClusterQuota::InboxBytes(self.max_bytes().unwrap_or(1 << 20)),
+            1 => ClusterQuota::InboxMessages(self.max_messages()),
+            2 => ClusterQuota::Clients(self.limit().into()),
+            3 => ClusterQuota::ProducersPerClient(self.limit()),
+            4 => ClusterQuota::ProducerMaxInFlight(self.limit()),
+            5 => ClusterQuota::ProducerIdleMs(self.millis()),
+            _ => ClusterQuota::IdempotencyWindowMs(self.millis()),
+        };
+        match dice.below(9) {
+            0 => ReadClock,
+            1 | 2 => Membership(MembershipChange::AddServer { server, address: format!("{}:1", self.server()) }),
+            3 => Membership(MembershipChange::RemoveServer { server, force: self.flag() }),
+            4 => Membership(MembershipChange::SetDrained { server, drained: self.flag() }),
+            _ => UpdateQuotas(dice.some(quota)),
+        }
+    }
+
+    fn list_change<T>(&self, draw: impl Fn() -> T) -> ListChange<T> {
+        self.dice.pick(&[ListChange::Replace, ListChange::Add, ListChange::Remove])(self.dice.some(draw))
+    }
+
+    pub(super) fn access_change(&self) -> AccessChange {
+        let (dice, user, role, namespace) = (self.dice, self.user(), self.role(), self.namespace());
+        let quota = || match dice.below(4) {
+            0 => NamespaceQuota::Connections(self.max_messages()),
+            1 => NamespaceQuota::MessagesPerSecond(self.max_messages()),
+            _ => NamespaceQuota::StorageBytes(
+                dice.maybe(|| self.model.stored_bytes(self.actor.namespace) + 258 * dice.below(12)),
+            ),
+        };
+        match dice.below(17) {
+            0 => AccessChange::CreateUser { user, roles: dice.some(|| self.role()) },
+            1 => AccessChange::UpdateUser {
+                user,
+                roles: dice.maybe(|| self.list_change(|| self.role())),
+                disabled: dice.maybe(|| self.flag()),
+            },
+            2 => AccessChange::DeleteUser { user },
+            3 => AccessChange::SetPasswordHash { user, hash: dice.maybe(|| "hash".into()) },
+            4 => AccessChange::CreateRole { role, permissions: dice.some(|| self.permission()) },
+            5 => AccessChange::UpdateRole { role, permissions: self.list_change(|| self.permission()) },
+            6 => AccessChange::DeleteRole { role },
+            7 => AccessChange::RevokeToken { token: self.token().id() },
+            8 => AccessChange::InstallAdminToken { hash: self.token() },
+            9 => AccessChange::CreateNamespace { namespace, quotas: dice.some(quota) },
+            10 => AccessChange::DeleteNamespace { namespace },
+            11..14 => AccessChange::UpdateNamespace { namespace, quotas: dice.some(quota) },
+            _ => {
+                let api = TokenKind::Api { user, description: "note".into() };
+                let kind = dice.pick(&[api, TokenKind::Session(self.login()), TokenKind::Ticket(self.login())]);
+                AccessChange::AddToken { hash: self.token(), kind, expires_at: dice.maybe(|| self.instant()) }
+            }
+        }
+    }
+}

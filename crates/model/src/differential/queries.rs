@@ -1,0 +1,70 @@
+//! Draws the queries that the state machine answers. Histories and presence changes are the broker's.
+
+use restante_proto::Offset;
+use restante_proto::access::AccessQuery;
+use restante_proto::overview::{Listing, OverviewQuery, Sort};
+use restante_proto::query::Query;
+
+use super::draw::Draw;
+
+impl Draw<'_> {
+    pub(super) fn query(&self) -> Query {
+        let (dice, limit, after, topic) = (self.dice, self.limit(), Offset(self.dice.below(3)), self.topic());
+        let client = self.inbox().map(|client| client.id).filter(|_| dice.one_in(3));
+        match dice.below(24) {
+            0 => Query::Queues { after: dice.rarely(|| self.queue()), limit },
+            1 => Query::Queue(self.queue()),
+            2 => Query::Consumers {
+                queue: self.queue(),
+                after: self.consumer().map(|(id, _)| id).filter(|_| self.flag()),
+                limit,
+            },
+            3 | 4 => Query::Peek { queue: self.queue(), after, limit },
+            5 => Query::Inbox(self.client()),
+            6 => Query::Topic(topic),
+            7 => Query::Subscriptions { of: self.address(), after: client.map(|id| (id, self.filter())), limit },
+            8 | 9 => Query::Read {
+                topic,
+                start: self.start(),
+                cursor: self.open_cursor().map(|(cursor, _)| cursor).filter(|_| self.flag()),
+                limit,
+            },
+            10 => Query::Cursors { topic, after: dice.rarely(|| self.cursor()), limit },
+            11 => Query::Cursor { topic, name: self.cursor() },
+            12 => Query::Scheduled {
+                to: dice.maybe(|| self.address()),
+                after: client.map(|id| (self.model.id_base.strip(id).0, 0)),
+                limit,
+            },
+            13 => dice.pick(&[Query::Totals, Query::Totals, Query::Quotas]),
+            14 => Query::Clients { after: dice.rarely(|| self.client()), limit },
+            15 => Query::Topics { after: dice.rarely(|| topic), limit },
+            16 => Query::Subscribers { topic, after: client, limit },
+            17 => Query::Retained { client: self.client(), after, limit },
+            18 => Query::Overview(OverviewQuery::new(
+                dice.pick(&[Listing::Queues, Listing::Topics, Listing::Clients]),
+                Sort::Name,
+            )),
+            _ => Query::Access(self.access_query()),
+        }
+    }
+
+    fn access_query(&self) -> AccessQuery {
+        let (dice, limit) = (self.dice, self.limit());
+        match dice.below(12) {
+            0 => AccessQuery::Users { after: dice.rarely(|| self.user()), limit },
+            1 => AccessQuery::User(self.user()),
+            2 => AccessQuery::Roles { after: dice.rarely(|| self.role()), limit },
+            3 => AccessQuery::Role(self.role()),
+            4 => AccessQuery::Tokens {
+                user: dice.maybe(|| self.user()),
+                after: dice.rarely(|| (self.user(), self.token().id())),
+                limit,
+            },
+            5 | 6 => AccessQuery::Namespaces { after: dice.rarely(|| self.namespace()), limit },
+            7 => AccessQuery::Namespace(self.namespace()),
+            8 => AccessQuery::Identity,
+            _ => AccessQuery::Check { user: dice.rarely(|| self.user()), permission: self.permission() },
+        }
+    }
+}

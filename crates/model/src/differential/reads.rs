@@ -1,0 +1,96 @@
+//! Compares what the broker reads from the state machine with the model.
+
+use restante_proto::access::AccessQuery;
+use restante_proto::auth::{Login, Proof};
+use restante_proto::overview::{Item, Overview};
+use restante_proto::permission::Grants;
+use restante_proto::query::{Answer, Query};
+use restante_proto::{ErrorCode, Offset, Sequence, Tag, Time};
+use restante_state::RequestError;
+
+use super::draw::Draw;
+use super::replica::Replica;
+use crate::answers::normalize::Normalizer;
+use crate::{Attachment, Messages, Model};
+
+/// Compares a random sample of reads.
+pub(super) fn compare(replica: &Replica, draw: &Draw<'_>) {
+    let (state, model, now) = (&replica.state, draw.model, draw.model.now.utc);
+    let (hash, login, namespace) = (draw.token(), draw.login(), draw.actor.namespace);
+    assert_eq!(state.login_with_token(hash, now).map(|(login, _)| login), model.login_with_token(hash, now));
+    assert_eq!(state.grants(&login, namespace, now).map(|it| it.actor().clone()), model.act_as(&login, namespace, now));
+    let name = draw.dice.pick(&["alice", "other/alice", "admin"]);
+    let login = state.login_with_password(name).map(|(_, login)| login).filter(|it| state.check_login(it, now).is_ok());
+    assert_eq!(login, model.login_with_password(name, |_| true).ok());
+    let servers = model.servers.members.iter().map(|(name, it)| (name, &it.address, it.replica_id, it.drained));
+    assert!(state.servers().map(|(name, it)| (name, &it.address, it.replica_id, it.drained)).eq(servers));
+    assert_eq!((state.feature_level(), state.request_results()), (model.feature_level, model.requests.count()));
+    compare_inbox(replica, draw);
+    compare_leases(replica, draw);
+    compare_producer(replica, draw);
+    let grants = match draw.actor.subject.clone() {
+        Some(subject) => state.grants(&Login { subject, proof: Proof::Jwt, expires_at: None }, namespace, now).ok(),
+        None => Some(Grants::unrestricted(namespace)),
+    };
+    if let Some(grants) = grants {
+        (0..4).for_each(|_| compare_query(replica, model, &grants, &draw.query()));
+    }
+}
+
+fn compare_query(replica: &Replica, model: &Model, grants: &Grants, query: &Query) {
+    let (state, normalizer) = (&replica.state, Normalizer { keeps_ages: true });
+    let expected = model.answer_with_messages(grants.actor(), query);
+    let actual = match (query, &expected) {
+        // The broker checks permissions, and limits the listing of tokens to the caller.
+        (_, Err(ErrorCode::PermissionDenied { .. } | ErrorCode::Unauthenticated(_))) => return,
+        (Query::Access(AccessQuery::Tokens { user: None, .. }), _) if !grants.is_admin() => return,
+        // The broker also chooses the items of an overview.
+        (Query::Overview(query), Ok((Answer::Overview(overview), _))) => {
+            let read = |item: &Item| state.overview_item(grants, query.listing, &item.name, Time(0)).ok()?;
+            let items = overview.items.iter().filter_map(read).collect();
+            Ok((Answer::Overview(Overview { items, ..*overview }), Messages::new()))
+        }
+        _ => match state.answer(grants, query, Time(0), usize::MAX) {
+            Ok((answer, runs)) => Ok((answer, replica.messages(&runs))),
+            Err(RequestError::Rejected(code)) => Err(code),
+            Err(RequestError::Read(error)) => panic!("{query:?}: {error}"),
+        },
+    };
+    let has_order = !matches!(query, Query::Scheduled { to: None, .. });
+    let comparable = |(answer, messages)| (normalizer.answer(answer), has_order.then_some(messages));
+    assert_eq!(actual.map(comparable), expected.map(comparable), "{query:?}: the model's answer is on the right");
+}
+
+fn compare_inbox(replica: &Replica, draw: &Draw<'_>) {
+    let Some(client) = draw.inbox() else { return };
+    let view = replica.state.consumer(client.id).expect("the client is registered");
+    assert_eq!((view.epoch, view.acked, view.end), (client.inbox.epoch, client.floor(), client.end));
+    assert_eq!(view.attached, client.inbox.consumer.as_ref().is_some_and(Attachment::is_receiving));
+    let (after, limit) = (Offset(draw.offset(client).0.saturating_sub(2)), draw.limit());
+    let (first, last) = (Offset(after.0 + 1), Offset(after.0 + 3));
+    let runs = replica.state.backlog(client.id, first, limit as usize, usize::MAX).expect("a readable checkpoint");
+    assert_eq!(replica.messages(&runs), client.backlog(after, limit).1, "{}", client.place());
+    assert_eq!(
+        replica.state.unacked(client.id, first, last).ok(),
+        Some(client.messages.range(first..=last).count() as u64)
+    );
+}
+
+fn compare_leases(replica: &Replica, draw: &Draw<'_>) {
+    let Some((id, consumer)) = draw.consumer() else { return };
+    let runs = replica.state.leased(id, Tag(0), usize::MAX, usize::MAX).expect("a readable checkpoint");
+    let actual = runs.iter().flat_map(|run| (run.tag.0..).zip(run.deliveries.iter().map(Some)));
+    let expected = consumer
+        .leases
+        .iter()
+        .map(|(tag, it)| (tag.0, draw.model.destinations[&consumer.queue.id].delivery(it.offset)));
+    assert_eq!(Vec::from_iter(actual), Vec::from_iter(expected), "consumer {id}");
+}
+
+fn compare_producer(replica: &Replica, draw: &Draw<'_>) {
+    let Some((id, producer)) = draw.producer() else { return };
+    let view = replica.state.producer(id).expect("the producer is open");
+    assert_eq!((view.registration, view.last, view.confirmed), (producer.sender, producer.last, producer.confirmed));
+    let sequence = Sequence(draw.dice.near(producer.last.0));
+    assert_eq!(replica.state.outcome(id, sequence), producer.sends.get(&sequence).map(|send| send.outcome));
+}

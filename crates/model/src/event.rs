@@ -1,0 +1,314 @@
+//! What happens while an entry is applied, and why.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use restante_proto::auth::Actor;
+use restante_proto::batch::BatchHeader;
+use restante_proto::client::{PresenceEvent, SendFailure};
+use restante_proto::command::Command;
+use restante_proto::consumer::{Attached, Link};
+use restante_proto::operation::Outcome;
+use restante_proto::queue::{LeaseStatus, Tags};
+use restante_proto::session::Copied;
+use restante_proto::sharing::Address;
+use restante_proto::{
+    ConsumerId, Epoch, ErrorCode, Id, Name, NamespaceId, Offset, Origin, ProducerId, RegistrationId, ReplicaId,
+    RequestId, SendOutcome, Sequence, Tag,
+};
+
+use crate::{Cursor, Delayed, Lease, Message, Owner, Stored, Tracked};
+
+/// One part of applying an entry.
+#[derive(Debug, Clone)]
+pub struct Step {
+    /// What was applied.
+    pub cause: Cause,
+    /// What it did, in order.
+    pub events: Vec<Event>,
+}
+
+/// What a [`Step`] applies. Timers and the end of an entry have a step only if something happens.
+#[derive(Debug, Clone)]
+pub enum Cause {
+    /// The timers that were due at the start of the entry.
+    Timers,
+    /// A batch was deduplicated. If it is applied, its commands follow.
+    Batch(BatchHeader, BatchOutcome),
+    /// A command other than `ActAs`.
+    Command(Applied),
+    /// A malformed command, which is skipped.
+    Malformed(Origin),
+    /// Sessions expire, limits are enforced and messages are leased.
+    EndOfEntry,
+}
+
+/// The result of deduplicating a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BatchOutcome {
+    /// It is the next one of its origin.
+    Applied,
+    /// It was already applied, or comes from an earlier boot.
+    Duplicate,
+    /// The batch with this sequence must come first.
+    Gap(u64),
+}
+
+/// A command in the log.
+#[derive(Debug, Clone)]
+pub struct Applied {
+    /// The server process that admitted it.
+    pub origin: Origin,
+    /// On whose behalf it is applied.
+    pub actor: Actor,
+    /// Its id, which is that of its first message.
+    pub id: Id,
+    /// The payload of its frame.
+    pub payload: Bytes,
+    /// Whether its batch is [stale](BatchHeader::formed_at).
+    pub is_stale: bool,
+}
+
+impl Applied {
+    /// The command and its content.
+    ///
+    /// # Panics
+    /// If the payload is not that of a step.
+    pub fn command(&self) -> (Command<'_>, Bytes) {
+        Command::decode(&self.payload).expect("an applied command can be decoded")
+    }
+
+    pub(crate) fn namespace(&self) -> NamespaceId {
+        self.actor.namespace
+    }
+
+    pub(crate) fn owner(&self) -> Owner {
+        Owner::of(&self.actor)
+    }
+}
+
+/// Names an inbox, a queue or a retained topic, even after its deletion.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Place {
+    /// Its id.
+    pub id: Id,
+    /// Its namespace.
+    pub namespace: NamespaceId,
+    /// Its kind and name.
+    pub address: Address,
+}
+
+/// The successful result of a command with a request id.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Response {
+    /// Of `Attach` and `Receive`.
+    Attached(Attached),
+    /// Of `Detach`.
+    Detached,
+    /// Of `Join`.
+    Joined(ReplicaId),
+    /// Of `Ack`, with the new ack floor.
+    Acked(RegistrationId, Epoch, Offset),
+    /// Of `Operate`.
+    Operated(Outcome),
+    /// Of `Settle`: the duration of leases in milliseconds, and each tag's status.
+    Settled(u64, Vec<(Tags, LeaseStatus)>),
+    /// Of `UpdateSession`.
+    SessionUpdated(Copied),
+}
+
+/// Defines an enum of reasons. The text of each is both its documentation and its `Display`.
+macro_rules! reasons {
+    ($(#[$doc:meta])* $name:ident { $($variant:ident: $text:literal,)* }) => {
+        $(#[$doc])*
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum $name {
+            $(#[doc = $text] $variant,)*
+        }
+
+        impl $name {
+            /// Every variant, in order.
+            pub const ALL: &[Self] = &[$(Self::$variant),*];
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(match self { $(Self::$variant => $text,)* })
+            }
+        }
+    };
+}
+
+reasons! {
+    /// Why a copy entered a destination.
+    Arrival {
+        Sent: "it was sent",
+        Due: "it was due",
+        Returned: "it returned after a nack",
+        DeadLettered: "it was dead-lettered",
+        Redriven: "it was redriven",
+        Claimed: "the session claimed it from a queue",
+        Replayed: "it is the last value of its topic",
+        Receipt: "it is a receipt for a closed producer",
+    }
+}
+
+reasons! {
+    /// Why a copy left a destination or the schedule.
+    Removal {
+        Acked: "it was acked",
+        Nacked: "it was nacked and will return at a new offset",
+        Expired: "it expired",
+        Dropped: "it was dropped to stay within a limit",
+        DeadLettered: "it was dead-lettered",
+        Redriven: "it was redriven",
+        Purged: "it was purged",
+        Deleted: "its destination was deleted",
+        Cancelled: "it was cancelled",
+        Replaced: "a later message has its key",
+    }
+}
+
+reasons! {
+    /// Why a lease or a queue's consumer ended.
+    Ending {
+        Acked: "the consumer acked",
+        Nacked: "the consumer nacked",
+        Expired: "the lease expired",
+        Closed: "the consumer closed without an ack",
+        Died: "the consumer died or lost its connection",
+        QueueDeleted: "the queue was deleted",
+        Finished: "it holds no leases and gets no more",
+    }
+}
+
+reasons! {
+    /// A change in the life of a session or its will.
+    SessionEvent {
+        Started: "started",
+        Resumed: "was resumed",
+        Disconnected: "lost its connection",
+        Expired: "expired",
+        Replaced: "ended by a clean start",
+        Deregistered: "ended with its client",
+        WillDiscarded: "discarded its will",
+    }
+}
+
+/// Something that happened. It displays as one line.
+#[derive(Debug, Clone)]
+#[expect(missing_docs, reason = "each variant describes its fields")]
+pub enum Event {
+    /// One send has a result. A `duplicate` repeats a sequence or an idempotency key, and gets the first outcome.
+    Sent { producer: ProducerId, sequence: Sequence, result: Result<SendOutcome, SendFailure>, duplicate: bool },
+    /// A request has a result.
+    Responded { request_id: RequestId, result: Result<Response, ErrorCode> },
+    /// The request is a retry, so it gets its result from the request table.
+    Repeated,
+    /// A destination was created.
+    Created { place: Place },
+    /// A destination was deleted. The removals of its messages follow.
+    Deleted { place: Place },
+    /// A copy entered a destination.
+    Stored { place: Place, offset: Offset, stored: Stored, cause: Arrival },
+    /// A subscriber got no copy, because it is full or its subscription is suspended.
+    Skipped { place: Place, message: Arc<Message> },
+    /// A copy left a destination.
+    Removed { place: Place, offset: Offset, stored: Stored, cause: Removal },
+    /// An inbox's consumer is told to discard a removed message.
+    Withdrawn { place: Place, offset: Offset, cause: Removal },
+    /// A copy waits for its due time.
+    Scheduled { delayed: Delayed },
+    /// A scheduled copy will not be delivered.
+    Unscheduled { delayed: Delayed, cause: Removal },
+    /// A will is due. Its copies follow.
+    WillPublished { namespace: NamespaceId, message: Arc<Message> },
+    /// The last value of a topic was set, or was cleared or has expired.
+    LastValue { namespace: NamespaceId, topic: Name, message: Option<Arc<Message>> },
+    /// An attempt was counted. `stored` has the new count and the error.
+    AttemptFailed { place: Place, offset: Offset, stored: Stored },
+    /// A message in a queue is ready for its next attempt.
+    BackoffEnded { place: Place, offset: Offset, message: Arc<Message> },
+    /// A message was leased.
+    Leased { place: Place, consumer: ConsumerId, tag: Tag, lease: Lease, stored: Stored },
+    /// A lease has a new deadline.
+    LeaseExtended { place: Place, consumer: ConsumerId, tag: Tag, lease: Lease, message: Arc<Message> },
+    /// A lease ended. What becomes of the message follows.
+    LeaseEnded { place: Place, consumer: ConsumerId, tag: Tag, lease: Lease, message: Arc<Message>, cause: Ending },
+    /// The consumer of an inbox or a queue attached or resumed.
+    Attached { place: Place, link: Link, server: Option<Name>, resumed: bool },
+    /// A consumer left its connection: it was lost, has ended or is resuming on another.
+    Disconnected { place: Place, link: Link, server: Name },
+    /// The consumer of an inbox detached.
+    Detached { place: Place, epoch: Epoch },
+    /// An epoch of an inbox ended, `by` a new one or with the registration.
+    Fenced { place: Place, epoch: Epoch, by: Option<Epoch> },
+    /// An inbox's consumer is told the ack floor.
+    Acked { place: Place, epoch: Epoch, floor: Offset },
+    /// The consumer of a queue ended.
+    ConsumerEnded { place: Place, consumer: ConsumerId, cause: Ending },
+    /// A cursor was opened, moved or committed, or was deleted.
+    Cursor { place: Place, name: Name, cursor: Option<Cursor> },
+    /// The long polls on a queue or a retained topic must look again.
+    Woken { place: Place },
+    /// A producer was closed.
+    ProducerClosed { owner: Owner, producer: ProducerId, sender: Place },
+    /// A delivery receipt was issued to an open producer, or is resent.
+    Receipt { owner: Owner, index: u64, tracked: Tracked },
+    /// The session of a client changed.
+    Session { place: Place, change: SessionEvent },
+    /// The presence of a client changed.
+    Presence { namespace: NamespaceId, event: PresenceEvent },
+    /// A login may have ended, or permissions or quotas have changed.
+    AccessChanged,
+}
+
+impl Event {
+    /// The message that the event concerns.
+    pub fn message(&self) -> Option<&Arc<Message>> {
+        match self {
+            Self::Stored { stored, .. }
+            | Self::Removed { stored, .. }
+            | Self::AttemptFailed { stored, .. }
+            | Self::Leased { stored, .. } => Some(&stored.message),
+            Self::Scheduled { delayed } | Self::Unscheduled { delayed, .. } => Some(&delayed.stored.message),
+            Self::Skipped { message, .. }
+            | Self::WillPublished { message, .. }
+            | Self::BackoffEnded { message, .. }
+            | Self::LeaseExtended { message, .. }
+            | Self::LeaseEnded { message, .. } => Some(message),
+            Self::LastValue { message, .. } => message.as_ref(),
+            Self::Receipt { tracked, .. } => Some(&tracked.message),
+            _ => None,
+        }
+    }
+
+    /// The destination that the event concerns.
+    pub fn place(&self) -> Option<&Place> {
+        match self {
+            Self::Created { place }
+            | Self::Deleted { place }
+            | Self::Stored { place, .. }
+            | Self::Skipped { place, .. }
+            | Self::Removed { place, .. }
+            | Self::Withdrawn { place, .. }
+            | Self::AttemptFailed { place, .. }
+            | Self::BackoffEnded { place, .. }
+            | Self::Leased { place, .. }
+            | Self::LeaseExtended { place, .. }
+            | Self::LeaseEnded { place, .. }
+            | Self::Attached { place, .. }
+            | Self::Disconnected { place, .. }
+            | Self::Detached { place, .. }
+            | Self::Fenced { place, .. }
+            | Self::Acked { place, .. }
+            | Self::ConsumerEnded { place, .. }
+            | Self::Cursor { place, .. }
+            | Self::Woken { place }
+            | Self::ProducerClosed { sender: place, .. }
+            | Self::Session { place, .. } => Some(place),
+            _ => None,
+        }
+    }
+}

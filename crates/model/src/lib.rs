@@ -1,0 +1,48 @@
+//! The reference model: an executable specification of the replicated state and of the gate.
+//!
+//! [`Model::apply`] follows any log and explains each entry as [`Step`]s with [`Event`]s. [`Model::answer`] answers
+//! queries, and [`Model::meets`] decides what a user may do. The model handles one message at a time and finds
+//! everything by scanning. It takes types, encodings, the syntax of names and limits from `restante-proto`, and shares
+//! no code with the state machine. A clone takes constant time, so a checker can keep the state after every entry.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `state` | the data, all of it public |
+//! | `rules` | what commands and timers do, one file per concept; start at `entries` |
+//! | `answers` | what queries return |
+//! | `permissions`, `logins`, [`needs`] | the gate |
+//! | `event` | what the model reports |
+//! | [`conformance`] | compares the state machine with the model |
+//! | [`differential`] | generates histories for that comparison |
+//!
+//! # What is not modelled
+//!
+//! - **Work limits and large capacity limits.** The state machine spreads work on many objects over several entries
+//!   or steps: from 512 last values in a replay, 1,024 producers or clients, or 2,048 messages. The model does it at
+//!   once, and knows no fixed limit of 4,096 objects or more. A log that reaches one is reported as a mismatch.
+//!   `crates/state/tests` covers them by example.
+//! - **What a server measures or buffers**: rates, histories, the window of presence events, and the size of a page in
+//!   bytes. See [`normalize`].
+
+mod answers;
+#[cfg(feature = "conformance")]
+pub mod conformance;
+#[cfg(feature = "conformance")]
+pub mod differential;
+mod display;
+mod event;
+mod filters;
+mod logins;
+pub mod needs;
+mod permissions;
+mod rules;
+mod state;
+mod table;
+
+pub use answers::{Messages, normalize};
+pub use event::*;
+pub use filters::covers;
+pub use needs::Need;
+pub use permissions::Grant;
+pub use state::*;
+pub use table::Table;

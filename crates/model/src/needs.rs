@@ -1,0 +1,285 @@
+//! What each request needs: the tables of `docs/reference/permissions.md`. [`Model::meets`](crate::Model::meets)
+//! decides whether an actor has it.
+
+use bytes::Bytes;
+use restante_proto::access::{AccessChange, AccessQuery};
+use restante_proto::auth::{Proof, TokenId};
+use restante_proto::client::Request;
+use restante_proto::command::{Command, REPLY_TO, decode_content};
+use restante_proto::consumer::{Attach, ConsumerSource};
+use restante_proto::history::Subject;
+use restante_proto::internal::is_reply_name;
+use restante_proto::operation::Operation;
+use restante_proto::permission::Action::{Consume, Manage, Monitor, Publish, Send, Subscribe};
+use restante_proto::permission::Kind::{Client, Queue, Topic};
+use restante_proto::permission::{Action, Kind};
+use restante_proto::query::Query;
+use restante_proto::queue::{QueueSetting, RetrySetting};
+use restante_proto::session::{SessionChange, is_assigned_name};
+use restante_proto::sharing::{AckAndSend, Address, Delivered, Target, WhenFull};
+use restante_proto::{ConsumerId, Epoch, Name, ProducerId, RegistrationId};
+
+use crate::filters::with_parent;
+
+/// One thing that a caller must have.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Need {
+    /// A permission on a name or a topic filter.
+    On(Action, Kind, String),
+    /// A permission on all clients or all queues.
+    OnAll(Action, Kind),
+    /// The right to send under this name.
+    Sender(String),
+    /// The right to ask for replies to this name.
+    ReplyTo(String),
+    /// The right to send under the name of this producer, if it is the caller's.
+    Producer(ProducerId),
+    /// `consume` on this inbox, if it is in the caller's namespace.
+    Inbox(RegistrationId),
+    /// `consume` on the queue of this consumer, if it is the caller's.
+    Consumer(ConsumerId),
+    /// For a topic and a cursor: `manage`, or `subscribe` if no other user owns the cursor.
+    Cursor(Name, Name),
+    /// To be this user, or `admin`.
+    User(Name),
+    /// To be the user of this token if it exists, or `admin`.
+    Token(TokenId),
+    /// `admin`.
+    Admin,
+    /// `admin` in the default namespace.
+    ClusterAdmin,
+    /// `monitor cluster`.
+    MonitorCluster,
+    /// To be a server. No client is.
+    Server,
+}
+
+fn on(action: Action, kind: Kind, name: &str) -> Need {
+    Need::On(action, kind, name.to_owned())
+}
+
+/// `action` on an address. The messages of a topic need `subscribe` instead of `consume`.
+pub(crate) fn on_address(action: Action, address: &Address) -> Need {
+    match address {
+        Address::Inbox(name) => on(action, Client, name),
+        Address::Queue(name) => on(action, Queue, name),
+        Address::Topic(name) => on(if action == Consume { Subscribe } else { action }, Topic, name),
+        Address::Broadcast => Need::OnAll(action, Client),
+    }
+}
+
+/// What a client needs to submit a command with this content.
+pub fn command(command: &Command<'_>, content: &Bytes) -> Vec<Need> {
+    let through = |producer: &ProducerId, rest: Vec<Need>| [vec![Need::Producer(*producer)], rest].concat();
+    match command {
+        Command::Send { producer, to, .. } => through(producer, message(&Target::Client(to), content)),
+        Command::SendWithOptions { producer, to, .. } => through(producer, message(to, content)),
+        Command::SendBatch { producer, to, sizes, .. } => {
+            let mut rest = content.clone();
+            through(producer, sizes.iter().flat_map(|size| message(to, &rest.split_to(*size as usize))).collect())
+        }
+        Command::Attach(request) => attach(request, content),
+        Command::Receive { queue, .. } => vec![on(Consume, Queue, queue)],
+        Command::Settle { consumer, .. } => vec![Need::Consumer(*consumer)],
+        Command::Ack { name: Some(name), .. } => vec![on(Consume, Client, name)],
+        Command::Ack { registration, .. } => vec![Need::Inbox(*registration)],
+        Command::Operate { operation: requested, .. } => operation(requested),
+        Command::UpdateSession { change, .. } => session_change(change),
+        Command::Confirm { .. } | Command::CollectReceipts { .. } | Command::Detach { .. } => vec![],
+        Command::Join { .. }
+        | Command::Tick
+        | Command::ConsumerLost { .. }
+        | Command::ReassignClients { .. }
+        | Command::DeclareFeatureLevel { .. }
+        | Command::RaiseFeatureLevel { .. }
+        | Command::ActAs(_)
+        | Command::DenySends { .. } => vec![Need::Server],
+    }
+}
+
+/// What it takes to send `content` (headers and payload) under the name `sender`.
+pub fn send(sender: &str, to: &Target<'_>, content: &Bytes) -> Vec<Need> {
+    [vec![Need::Sender(sender.to_owned())], message(to, content)].concat()
+}
+
+/// What the recipients and the headers of a message need, whoever its sender is.
+pub fn message(to: &Target<'_>, content: &Bytes) -> Vec<Need> {
+    let mut needs = match to {
+        Target::Client(name) => vec![on(Send, Client, name)],
+        Target::Clients(names) => names.iter().map(|name| on(Send, Client, name)).collect(),
+        Target::Queue(name) => vec![on(Send, Queue, name)],
+        Target::Topic(name) => vec![on(Publish, Topic, name)],
+        Target::Broadcast => vec![Need::OnAll(Send, Client)],
+        Target::AckAndSend(request) => return ack_and_send(request, content.clone()),
+    };
+    let (headers, _) = decode_content(content).unwrap_or_default();
+    let replies = headers.into_iter().filter(|(name, _)| name.eq_ignore_ascii_case(REPLY_TO));
+    needs.extend(replies.map(|(_, client)| Need::ReplyTo(client)));
+    needs
+}
+
+fn ack_and_send(request: &AckAndSend, mut contents: Bytes) -> Vec<Need> {
+    let mut needs = vec![match &request.ack {
+        Delivered::Lease { consumer, .. } => Need::Consumer(*consumer),
+        Delivered::Inbox { client, .. } => on(Consume, Client, client),
+        Delivered::Cursor { cursor, .. } => on(Subscribe, Topic, &cursor.topic),
+    }];
+    for result in &request.results {
+        needs.extend(message(&result.to.target(), &contents.split_to(result.content_bytes as usize)));
+    }
+    needs
+}
+
+/// What a consumer or a session needs to attach. `content` is that of the will.
+pub fn attach(attach: &Attach<'_>, content: &Bytes) -> Vec<Need> {
+    let name = attach.name;
+    match &attach.source {
+        ConsumerSource::Inbox { .. } => vec![on(Consume, Client, name)],
+        ConsumerSource::Queue { .. } => vec![on(Consume, Queue, name)],
+        ConsumerSource::Cursor { .. } => vec![on(Subscribe, Topic, name)],
+        ConsumerSource::Session { expiry_ms, will, .. } => {
+            let has_no_id = is_assigned_name(name) && attach.expected == Epoch(0) && *expiry_ms == Some(0);
+            let mut needs = if has_no_id { vec![] } else { vec![on(Manage, Client, name), on(Consume, Client, name)] };
+            needs.extend(will.iter().flat_map(|will| message(&Target::Topic(&will.topic), content)));
+            needs
+        }
+    }
+}
+
+/// What a change to one's own session needs.
+pub fn session_change(change: &SessionChange) -> Vec<Need> {
+    match change {
+        SessionChange::Subscribe { source, subscription, .. } => {
+            let queue = source.queue().ok().flatten().map(|queue| on(Consume, Queue, &queue));
+            let filters = source.filter().into_iter().flat_map(|it| with_parent(it, subscription.includes_parent));
+            queue.into_iter().chain(filters.flat_map(|filter| subscribe(filter, subscription.when_full))).collect()
+        }
+        SessionChange::ContinueReplay { filter, includes_parent, .. } => {
+            with_parent(filter, *includes_parent).into_iter().map(|filter| on(Subscribe, Topic, filter)).collect()
+        }
+        SessionChange::Claim { consumer, .. } => vec![Need::Consumer(*consumer)],
+        SessionChange::Unsubscribe(_) | SessionChange::Progress { .. } | SessionChange::Close { .. } => vec![],
+    }
+}
+
+fn subscribe(filter: &str, when_full: WhenFull) -> Vec<Need> {
+    match when_full {
+        WhenFull::Skip => vec![on(Subscribe, Topic, filter)],
+        WhenFull::Reject => vec![on(Subscribe, Topic, filter), on(Manage, Topic, filter)],
+    }
+}
+
+/// What it takes to change an inbox or a queue so that its messages move to the queues `targets`.
+fn manage_and_move<'a>(kind: Kind, name: &str, targets: impl Iterator<Item = &'a Name>) -> Vec<Need> {
+    let moves = targets.flat_map(|target| [on(Consume, kind, name), on(Send, Queue, target)]);
+    [on(Manage, kind, name)].into_iter().chain(moves).collect()
+}
+
+fn chosen_queue(setting: &RetrySetting) -> Option<&Name> {
+    if let RetrySetting::DeadLetterQueue(queue) = setting { queue.as_ref() } else { None }
+}
+
+/// What an operation needs.
+pub fn operation(operation: &Operation) -> Vec<Need> {
+    match operation {
+        Operation::CreateQueue { queue, settings } | Operation::UpdateQueue { queue, settings } => {
+            let targets = settings.iter().filter_map(|setting| match setting {
+                QueueSetting::Retry(setting) => chosen_queue(setting),
+                _ => None,
+            });
+            manage_and_move(Queue, queue, targets)
+        }
+        Operation::UpdateInboxRetry { client, settings } => {
+            manage_and_move(Client, client, settings.iter().filter_map(chosen_queue))
+        }
+        Operation::Redrive { queue, to, .. } => manage_and_move(Queue, queue, to.iter()),
+        Operation::DeleteQueue { queue } | Operation::DeleteMessage { queue, .. } => vec![on(Manage, Queue, queue)],
+        Operation::Subscribe { subscriber, filter, when_full } => {
+            [vec![on_address(Manage, subscriber)], subscribe(filter, *when_full)].concat()
+        }
+        Operation::Purge(to)
+        | Operation::Unsubscribe { subscriber: to, .. }
+        | Operation::CancelScheduled { to, .. } => vec![on_address(Manage, to)],
+        Operation::NackInbox { client, .. } => vec![on(Consume, Client, client)],
+        Operation::CreateTopic { topic } | Operation::DeleteTopic { topic } | Operation::SetRetention { topic, .. } => {
+            vec![on(Manage, Topic, topic)]
+        }
+        Operation::CommitCursor { cursor, .. } => vec![on(Subscribe, Topic, &cursor.topic)],
+        Operation::MoveCursor { topic, name, .. } | Operation::DeleteCursor { topic, name } => {
+            vec![Need::Cursor(topic.clone(), name.clone())]
+        }
+        Operation::OpenProducer { name } => vec![Need::Sender(name.to_string())],
+        Operation::CloseProducer { .. } | Operation::ReadClock => vec![],
+        Operation::Deregister { name, .. } if is_reply_name(name) => vec![],
+        Operation::Register { name, .. }
+        | Operation::Deregister { name, .. }
+        | Operation::AssignServer { name, .. }
+        | Operation::SetInbox { client: name, .. } => vec![on(Manage, Client, name)],
+        Operation::UpdateQuotas(_) | Operation::Membership(_) => vec![Need::ClusterAdmin],
+        Operation::Access(change) => vec![access_change(change)],
+    }
+}
+
+fn access_change(change: &AccessChange) -> Need {
+    use AccessChange::*;
+    match change {
+        CreateUser { .. } | UpdateUser { .. } | DeleteUser { .. } => Need::Admin,
+        CreateRole { .. } | UpdateRole { .. } | DeleteRole { .. } => Need::Admin,
+        RevokeToken { token } => Need::Token(*token),
+        CreateNamespace { .. } | UpdateNamespace { .. } | DeleteNamespace { .. } => Need::ClusterAdmin,
+        SetPasswordHash { .. } | AddToken { .. } | InstallAdminToken { .. } => Need::Server,
+    }
+}
+
+/// What a query needs. A listing needs nothing, and shows only what the caller may see.
+pub fn query(query: &Query) -> Vec<Need> {
+    match query {
+        Query::Clients { .. } | Query::Topics { .. } | Query::Queues { .. } => vec![],
+        Query::Presence { .. } | Query::Overview(_) => vec![],
+        Query::Queue(queue) | Query::Consumers { queue, .. } => vec![on(Monitor, Queue, queue)],
+        Query::Peek { queue, .. } => vec![on(Consume, Queue, queue)],
+        Query::Inbox(client) => vec![on(Monitor, Client, client)],
+        Query::Backlog { client, .. } | Query::Retained { client, .. } => vec![on(Consume, Client, client)],
+        Query::Topic(topic)
+        | Query::Subscribers { topic, .. }
+        | Query::Cursors { topic, .. }
+        | Query::Cursor { topic, .. } => vec![on(Monitor, Topic, topic)],
+        Query::Read { topic, cursor, .. } => {
+            cursor.iter().map(|it| &it.topic).chain([topic]).map(|topic| on(Subscribe, Topic, topic)).collect()
+        }
+        Query::Subscriptions { of, .. } => vec![on_address(Monitor, of)],
+        Query::Scheduled { to, .. } => to.iter().map(|to| on_address(Consume, to)).collect(),
+        Query::Totals | Query::Quotas => vec![Need::MonitorCluster],
+        Query::History { subject, .. } => match subject {
+            Subject::Cluster => vec![Need::MonitorCluster],
+            Subject::Namespace => vec![Need::OnAll(Monitor, Queue), Need::OnAll(Monitor, Client)],
+            Subject::Queue(name) => vec![on(Monitor, Queue, name)],
+            Subject::Topic(name) => vec![on(Monitor, Topic, name)],
+            Subject::Client(name) => vec![on(Monitor, Client, name)],
+        },
+        Query::Access(query) => match query {
+            AccessQuery::Users { .. } | AccessQuery::Roles { .. } | AccessQuery::Role(_) => vec![Need::Admin],
+            AccessQuery::User(user) => vec![Need::User(user.clone())],
+            AccessQuery::Tokens { user, .. } | AccessQuery::Check { user, .. } => {
+                user.iter().cloned().map(Need::User).collect()
+            }
+            AccessQuery::Namespaces { .. } | AccessQuery::Namespace(_) | AccessQuery::Identity => vec![],
+        },
+    }
+}
+
+/// What a request needs from a caller that has presented `proof` itself, and not through a session or a ticket.
+pub fn request(request: &Request, proof: Option<Proof>) -> Vec<Need> {
+    match (request, proof) {
+        (Request::Hello { .. } | Request::Ping(_) | Request::Goodbye | Request::Flush, _) => vec![],
+        (Request::Status { .. } | Request::Cluster { .. }, _) => vec![Need::MonitorCluster],
+        (Request::ChangeMembership { .. } | Request::TransferLeadership { .. }, _) => vec![Need::ClusterAdmin],
+        (Request::Backup { .. } | Request::ReadBackup { .. }, _) => vec![Need::ClusterAdmin],
+        (Request::Query { query: asked, .. }, _) => query(asked),
+        (Request::SetPassword { user, .. }, Some(Proof::Password { .. }))
+        | (Request::CreateToken { user, .. }, Some(Proof::Password { .. } | Proof::Certificate)) => {
+            vec![Need::User(user.clone())]
+        }
+        (Request::SetPassword { .. } | Request::CreateToken { .. }, _) => vec![Need::Admin],
+    }
+}

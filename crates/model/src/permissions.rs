@@ -1,0 +1,263 @@
+//! What users may do. See `docs/reference/permissions.md`.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use restante_proto::auth::{Actor, Subject};
+use restante_proto::internal::{ANONYMOUS, requester_of};
+use restante_proto::permission::{Action, Kind, Permission};
+use restante_proto::session::is_assigned_name;
+use restante_proto::topic::escape_level;
+use restante_proto::{ErrorCode, Name, NamespaceId};
+
+use crate::state::{ensure, malformed, valid_name};
+use crate::{Destination, Model, Need, Owner, Role, Subscribed, Table, covers};
+
+/// One permission of a role.
+#[derive(Debug, Clone)]
+pub struct Grant {
+    /// The permission.
+    pub permission: Permission,
+    /// Its action, kind and pattern as they are written, unless it is `admin` or `monitor cluster`.
+    rule: Option<(Action, Kind, String)>,
+}
+
+impl Grant {
+    pub(crate) fn new(permission: Permission) -> Self {
+        let rule = permission.to_string().split_once(':').and_then(|(head, pattern)| {
+            let (action, kind) = head.split_once(' ')?;
+            let action = Action::ALL.into_iter().find(|it| it.name() == action)?;
+            let kind = [Kind::Client, Kind::Queue, Kind::Topic].into_iter().find(|it| it.name() == kind)?;
+            Some((action, kind, pattern.to_owned()))
+        });
+        Self { permission, rule }
+    }
+
+    /// The rule with the name of the actor's user filled in.
+    fn rule_for(&self, actor: &Actor) -> Option<Rule<'_>> {
+        let &(action, kind, ref pattern) = self.rule.as_ref()?;
+        let prefix = pattern.strip_suffix('*').filter(|_| kind != Kind::Topic);
+        let stem = prefix.unwrap_or(pattern);
+        let stem = match actor.subject.as_ref().filter(|_| stem.contains('$')) {
+            Some(user) if kind == Kind::Topic => stem.replace("${user}", &escape_level(&user.name)).into(),
+            Some(user) => stem.replace("${user}", &user.name).into(),
+            None => stem.into(),
+        };
+        Some(Rule { action, kind, stem, is_prefix: prefix.is_some() })
+    }
+}
+
+/// An action on a name, on all names with a prefix, or on the topics of a filter.
+struct Rule<'a> {
+    action: Action,
+    kind: Kind,
+    stem: Cow<'a, str>,
+    is_prefix: bool,
+}
+
+impl Rule<'_> {
+    fn includes(&self, other: &Rule<'_>) -> bool {
+        let includes_monitor = !matches!(self.action, Action::Send | Action::Publish);
+        let has_action = self.action == other.action || (other.action == Action::Monitor && includes_monitor);
+        match self.kind {
+            kind if kind != other.kind || !has_action => false,
+            Kind::Topic => covers(&self.stem, &other.stem),
+            _ if self.is_prefix => other.stem.starts_with(&*self.stem),
+            _ => !other.is_prefix && self.stem == other.stem,
+        }
+    }
+}
+
+const BUILT_IN_ROLES: [(&str, &[&str]); 3] = [
+    ("admin", &["admin"]),
+    (
+        "app",
+        &[
+            "send client:*",
+            "send queue:*",
+            "publish topic:>",
+            "consume client:*",
+            "consume queue:*",
+            "subscribe topic:>",
+            "manage client:*",
+            "manage queue:*",
+            "manage topic:>",
+        ],
+    ),
+    ("monitor", &["monitor cluster", "monitor client:*", "monitor queue:*", "monitor topic:>"]),
+];
+
+pub(crate) fn built_in_roles() -> Table<Name, Vec<Grant>> {
+    let mut roles = Table::default();
+    for (name, permissions) in BUILT_IN_ROLES {
+        let grants = permissions.iter().map(|text| Grant::new(text.parse().expect("a valid permission")));
+        roles.put(valid_name(name), grants.collect());
+    }
+    roles
+}
+
+pub(crate) fn is_built_in(role: &str) -> bool {
+    BUILT_IN_ROLES.iter().any(|(name, _)| *name == role)
+}
+
+impl Model {
+    /// The roles of a user. One that is disabled or deleted has none.
+    pub fn roles<'a>(&'a self, subject: &'a Subject) -> &'a [Name] {
+        match self.user(subject.namespace, &subject.name) {
+            Some(user) if user.disabled => &[],
+            user => subject.claimed_roles.as_deref().or(user.map(|user| &user.roles[..])).unwrap_or_default(),
+        }
+    }
+
+    /// The permissions of the actor's user, if that belongs to `namespace`.
+    fn grants<'a>(&'a self, actor: &'a Actor, namespace: NamespaceId) -> impl Iterator<Item = &'a Grant> {
+        let roles = actor.subject.iter().filter(move |it| it.namespace == namespace).flat_map(|it| self.roles(it));
+        roles.filter_map(move |role| self.namespaces.get(&namespace)?.roles.get(role)).flatten()
+    }
+
+    fn rules<'a>(&'a self, actor: &'a Actor) -> impl Iterator<Item = Rule<'a>> {
+        self.grants(actor, actor.namespace).filter_map(|grant| grant.rule_for(actor))
+    }
+
+    /// Without authentication, an actor has every permission.
+    fn has(&self, actor: &Actor, namespace: NamespaceId, permission: Permission) -> bool {
+        actor.subject.is_none() || self.grants(actor, namespace).any(|grant| grant.permission == permission)
+    }
+
+    /// Whether the actor may do everything in the namespace that it acts in.
+    pub fn is_admin(&self, actor: &Actor) -> bool {
+        [actor.namespace, NamespaceId::DEFAULT].into_iter().any(|home| self.has(actor, home, Permission::Admin))
+    }
+
+    fn has_rule(&self, actor: &Actor, wanted: &Rule<'_>) -> bool {
+        self.is_admin(actor) || self.rules(actor).any(|rule| rule.includes(wanted))
+    }
+
+    /// Whether the actor has `action` on a name, or on a whole topic filter.
+    pub fn permits(&self, actor: &Actor, action: Action, kind: Kind, name: &str) -> bool {
+        let wanted = Rule { action, kind, stem: name.into(), is_prefix: false };
+        let (Kind::Queue, Some(origin)) = (kind, name.strip_suffix(".dlq")) else {
+            return self.has_rule(actor, &wanted);
+        };
+        // A default dead-letter queue has the permissions of its origin, and those that name it without a wildcard.
+        let inherits = match origin.strip_suffix(".inbox") {
+            Some(client) => self.permits(actor, action, Kind::Client, client),
+            None => self.permits(actor, action, Kind::Queue, origin),
+        };
+        inherits || self.rules(actor).any(|rule| !rule.is_prefix && rule.includes(&wanted))
+    }
+
+    /// Whether the actor may do everything that `permission` allows.
+    pub fn includes(&self, actor: &Actor, permission: &Permission) -> bool {
+        match Grant::new(permission.clone()).rule_for(actor) {
+            Some(rule) if rule.is_prefix => self.has_rule(actor, &rule),
+            Some(rule) => self.permits(actor, rule.action, rule.kind, &rule.stem),
+            None if *permission == Permission::Admin => self.is_admin(actor),
+            None => self.meets(actor, &Need::MonitorCluster),
+        }
+    }
+
+    /// Whether the actor lacks a permission that it had in `earlier`. Its connections then end.
+    pub fn has_lost_permission(&self, earlier: &Self, actor: &Actor) -> bool {
+        [Need::Admin, Need::MonitorCluster].iter().any(|need| earlier.meets(actor, need) && !self.meets(actor, need))
+            || earlier.rules(actor).any(|rule| !self.has_rule(actor, &rule))
+    }
+
+    /// Whether the actor has one of the things that a request [needs](crate::needs).
+    pub fn meets(&self, actor: &Actor, need: &Need) -> bool {
+        let in_default = |permission| self.has(actor, NamespaceId::DEFAULT, permission);
+        let on_client = |action, name: &str| self.permits_on_client(actor, action, name);
+        let is_user =
+            |name: &Name| actor.subject.as_ref().is_some_and(|it| it.name == *name && it.claimed_roles.is_none());
+        let (namespace, owner) = (actor.namespace, Owner::of(actor));
+        match need {
+            Need::Server => false,
+            Need::ClusterAdmin => in_default(Permission::Admin),
+            Need::MonitorCluster => in_default(Permission::Admin) || in_default(Permission::MonitorCluster),
+            _ if self.is_admin(actor) => true,
+            Need::Admin => false,
+            Need::On(action, Kind::Client, name) => on_client(*action, name),
+            Need::On(action, kind, name) => self.permits(actor, *action, *kind, name),
+            &Need::OnAll(action, kind) => {
+                self.has_rule(actor, &Rule { action, kind, stem: "".into(), is_prefix: true })
+            }
+            Need::Sender(name) => self.may_send_as(actor, name),
+            Need::ReplyTo(name) => on_client(Action::Send, name) || on_client(Action::Manage, name),
+            Need::Producer(id) => self.own_producer(&owner, *id).is_none_or(|producer| {
+                let name = &self.destinations[&producer.sender].name;
+                is_assigned_name(name) || self.may_send_as(actor, name)
+            }),
+            Need::Inbox(id) => self
+                .registration(namespace, *id)
+                .is_none_or(|inbox| is_assigned_name(&inbox.name) || on_client(Action::Consume, &inbox.name)),
+            Need::Consumer(id) => {
+                let queue = self.own_consumer(&owner, *id).and_then(|it| self.destinations.get(&it.queue.id));
+                queue.is_none_or(|queue| self.permits(actor, Action::Consume, Kind::Queue, &queue.name))
+            }
+            Need::Cursor(topic, name) => {
+                let cursor = self.find(namespace, Role::Topic, topic).and_then(|log| log.topic.cursors.get(name));
+                let permits = |action| self.permits(actor, action, Kind::Topic, topic);
+                permits(Action::Manage)
+                    || (permits(Action::Subscribe) && cursor.is_none_or(|it| owner.may_use(&it.owner)))
+            }
+            Need::User(name) => is_user(name),
+            Need::Token(id) => {
+                self.tokens.get(id).is_none_or(|it| it.subject.namespace != namespace || is_user(&it.subject.name))
+            }
+        }
+    }
+
+    /// Checks everything that a request needs.
+    ///
+    /// # Errors
+    /// [`ErrorCode::PermissionDenied`] with the first need that is not met, in other words than a server's.
+    pub fn authorize(&self, actor: &Actor, needs: &[Need]) -> Result<(), ErrorCode> {
+        let Some(missing) = needs.iter().find(|need| !self.meets(actor, need)) else { return Ok(()) };
+        ensure(*missing != Need::Server, malformed("only servers may propose the command"))?;
+        let user = actor.subject.as_ref().map(|it| it.name.to_string()).unwrap_or_default();
+        Err(ErrorCode::PermissionDenied { user, permission: format!("{missing:?}") })
+    }
+
+    /// Anyone may send to a reply inbox. Whoever may send under its requester's name may open it.
+    fn permits_on_client(&self, actor: &Actor, action: Action, name: &str) -> bool {
+        match (requester_of(name), action) {
+            (Some(_), Action::Send) => true,
+            (Some(requester), Action::Manage | Action::Consume) => self.may_send_as(actor, requester),
+            _ => self.permits(actor, action, Kind::Client, name),
+        }
+    }
+
+    fn may_send_as(&self, actor: &Actor, name: &str) -> bool {
+        name == ANONYMOUS || self.permits(actor, Action::Manage, Kind::Client, name)
+    }
+
+    /// Whether listings show a destination to the actor.
+    pub fn is_visible(&self, actor: &Actor, destination: &Destination) -> bool {
+        destination.namespace == actor.namespace
+            && !matches!(destination.role, Role::ReplyInbox | Role::Anonymous)
+            && self.permits(actor, Action::Monitor, destination.kind(), &destination.name)
+    }
+
+    /// Whether a subscription would show the user who made it messages of `topic` that it may no longer read.
+    pub fn is_suspended(&self, subscription: &Subscribed, subscriber: &Destination, topic: &str) -> bool {
+        !self.permits(&subscription.by, Action::Subscribe, Kind::Topic, topic)
+            && self.permits(&subscription.by, Action::Consume, subscriber.kind(), &subscriber.name)
+    }
+
+    /// The actor's permissions as text, in alphabetical order.
+    pub(crate) fn describe_permissions(&self, actor: &Actor) -> Vec<String> {
+        let describe = |rule: Rule<'_>| {
+            format!(
+                "{} {}:{}{}",
+                rule.action.name(),
+                rule.kind.name(),
+                rule.stem,
+                if rule.is_prefix { "*" } else { "" }
+            )
+        };
+        let mut all: BTreeSet<String> = self.rules(actor).map(describe).collect();
+        all.extend(self.is_admin(actor).then(|| "admin".into()));
+        all.extend(self.has(actor, NamespaceId::DEFAULT, Permission::MonitorCluster).then(|| "monitor cluster".into()));
+        all.into_iter().collect()
+    }
+}

@@ -1,0 +1,209 @@
+//! The limits of destinations, and the quotas of namespaces and of the cluster.
+
+use std::collections::BTreeSet;
+use std::ops::Add;
+
+use restante_proto::quota::ClusterQuota;
+use restante_proto::sharing::Overflow;
+use restante_proto::{ErrorCode, ExceededQuota, Id, NamespaceId, Offset, RegistrationId, Time, limits};
+
+use crate::state::{ensure, invalid, later};
+use crate::{Destination, IdempotencyKey, Message, Model, Removal, Role};
+
+/// A number of messages, and their size in bytes including their overhead.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Load {
+    pub messages: u64,
+    pub bytes: u64,
+}
+
+impl Load {
+    pub fn of(message: &Message) -> Self {
+        Self { messages: 1, bytes: message.cost() }
+    }
+
+    pub fn receipts(count: u64) -> Self {
+        Self { messages: count, bytes: count * limits::MESSAGE_OVERHEAD_BYTES }
+    }
+
+    fn fits(self, limit: Self) -> bool {
+        self.messages <= limit.messages && self.bytes <= limit.bytes
+    }
+}
+
+impl Add for Load {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self { messages: self.messages + other.messages, bytes: self.bytes + other.bytes }
+    }
+}
+
+/// Checks a limit that may be unset, but not 0.
+pub(crate) fn positive(limit: Option<u64>) -> Result<Option<u64>, ErrorCode> {
+    ensure(limit != Some(0), invalid("a limit must be at least 1")).map(|()| limit)
+}
+
+impl Destination {
+    fn drops_oldest(&self) -> bool {
+        self.role == Role::Topic
+            || [self.queue.settings.overflow, self.inbox.settings.overflow].contains(&Overflow::DropOldest)
+    }
+
+    /// The offset of the oldest message that is not leased, and when it entered.
+    fn oldest(&self) -> Option<(Offset, Time)> {
+        self.messages.iter().find(|(_, it)| !it.is_leased()).map(|(offset, it)| (*offset, it.entered_at))
+    }
+
+    pub(super) fn retained_bytes(&self) -> u64 {
+        self.inbox.retained.values().map(|kept| kept.message.cost()).sum()
+    }
+}
+
+impl Model {
+    pub(crate) fn limit(&self, id: Id) -> Load {
+        let Destination { role, inbox, queue, topic, .. } = &self.destinations[&id];
+        let (messages, bytes) = match role {
+            Role::Queue => (queue.settings.max_messages, queue.settings.max_bytes),
+            Role::Topic => (topic.retention.max_messages, topic.retention.max_bytes),
+            _ => (None, inbox.settings.max_bytes),
+        };
+        Load {
+            messages: messages.unwrap_or(self.quotas.inbox_messages),
+            bytes: bytes.unwrap_or(self.quotas.inbox_bytes),
+        }
+    }
+
+    /// The capacity that is reserved for delayed messages and delivery receipts.
+    fn reserved(&self, id: Id) -> Load {
+        let receipts = Load::receipts(self.destinations[&id].inbox.receipt_slots);
+        self.scheduled_for(id).fold(receipts, |sum, delayed| sum + Load::of(&delayed.stored.message))
+    }
+
+    pub(crate) fn used(&self, id: Id) -> Load {
+        self.destinations[&id].messages.values().fold(self.reserved(id), |sum, stored| sum + Load::of(&stored.message))
+    }
+
+    pub(super) fn has_capacity(&self, id: Id, more: Load) -> bool {
+        (self.used(id) + more).fits(self.limit(id))
+    }
+
+    fn can_free_capacity(&self, id: Id, more: Load) -> bool {
+        self.destinations[&id].drops_oldest() && (self.reserved(id) + more).fits(self.limit(id))
+    }
+
+    pub(super) fn is_full(&self, id: Id, more: Load) -> bool {
+        !self.has_capacity(id, more) && !self.can_free_capacity(id, more)
+    }
+
+    /// Drops the oldest messages until `more` fits, if that is the policy. Leased messages are never dropped.
+    pub(super) fn free_capacity(&mut self, id: Id, more: Load) {
+        while self.can_free_capacity(id, more)
+            && !self.has_capacity(id, more)
+            && let Some((offset, _)) = self.destinations[&id].oldest()
+        {
+            self.withdraw(id, offset, Removal::Dropped);
+        }
+    }
+
+    /// Removes the messages of a queue or a topic that are replaced, too old or too many.
+    pub(super) fn enforce_limits(&mut self, id: Id) {
+        let before = self.destinations[&id].clone();
+        if before.is_inbox() {
+            return;
+        }
+        self.compact(&before);
+        let max_age_ms = before.queue.settings.ttl_ms.or(before.topic.retention.max_age_ms);
+        let mut next_check = before.age_check.filter(|_| max_age_ms.is_some());
+        while let Some((offset, entered_at)) = self.destinations[&id].oldest() {
+            let expires_at = max_age_ms.map(|age_ms| later(entered_at, age_ms));
+            if expires_at.is_some_and(|at| at <= self.now.elapsed) {
+                self.trim(id, offset, Removal::Expired);
+            } else if before.drops_oldest() && !self.has_capacity(id, Load::default()) {
+                self.trim(id, offset, Removal::Dropped);
+            } else {
+                next_check = next_check.into_iter().chain(expires_at).min();
+                break;
+            }
+        }
+        self.destinations[&id].age_check = next_check;
+        self.issue_receipts();
+    }
+
+    fn compact(&mut self, topic: &Destination) {
+        if !topic.topic.retention.last_per_key {
+            return;
+        }
+        let mut later_keys = BTreeSet::new();
+        for (offset, stored) in topic.messages.iter().rev() {
+            if stored.key.is_some() && !later_keys.insert(&stored.key) {
+                self.remove(topic.id, *offset, Removal::Replaced);
+            }
+        }
+    }
+
+    /// What a namespace counts against its storage quota, in bytes.
+    ///
+    /// Destinations are measured between entries. Within one, new messages count at once, but removed ones still count.
+    pub fn stored_bytes(&self, namespace: NamespaceId) -> u64 {
+        let measured = self.entry.before.as_deref().unwrap_or(self);
+        let destinations = self.destinations.values().filter(|it| it.namespace == namespace).map(|it| {
+            limits::DESTINATION_COST_BYTES
+                + measured.held_bytes(it.id)
+                + self.entry.added_bytes.get(&it.id).unwrap_or(&0)
+        });
+        let publishes = self.scheduled.values().filter(|it| it.namespace == namespace && it.destination.is_none());
+        destinations.chain(publishes.map(|delayed| delayed.stored.message.cost())).sum()
+    }
+
+    fn held_bytes(&self, id: Id) -> u64 {
+        let Some(destination) = self.destinations.get(&id) else { return 0 };
+        let kept = match destination.role {
+            Role::Anonymous => {
+                self.namespaces[&destination.namespace].last_values.values().map(|it| it.message.cost()).sum()
+            }
+            _ => destination.retained_bytes(),
+        };
+        self.used(id).bytes + kept + self.key_count(id) * limits::IDEMPOTENCY_KEY_COST_BYTES
+    }
+
+    pub(super) fn key_count(&self, sender: RegistrationId) -> u64 {
+        let first = IdempotencyKey { sender, owner: None, hash: 0 };
+        self.keys.range(first..).take_while(|(key, _)| key.sender == sender).count() as u64
+    }
+
+    pub(super) fn charge(&mut self, id: Id, message: &Message) {
+        *self.entry.added_bytes.entry(id).or_default() += message.cost();
+    }
+
+    /// The storage quota of a namespace, if it is reached.
+    pub(super) fn reached_quota(&self, namespace: NamespaceId) -> Option<u64> {
+        self.namespaces[&namespace].quotas.storage_bytes.filter(|limit| self.stored_bytes(namespace) >= *limit)
+    }
+
+    pub(super) fn check_storage(&self, namespace: NamespaceId) -> Result<(), ErrorCode> {
+        self.reached_quota(namespace)
+            .map_or(Ok(()), |limit| Err(ErrorCode::QuotaExceeded(ExceededQuota::StorageBytes(limit))))
+    }
+
+    pub(super) fn update_quotas(&mut self, changes: Vec<ClusterQuota>) -> Result<(), ErrorCode> {
+        use ClusterQuota::*;
+        let mut quotas = self.quotas;
+        for change in changes {
+            match change {
+                InboxBytes(bytes @ 1..) => quotas.inbox_bytes = bytes,
+                InboxMessages(count) => quotas.inbox_messages = positive(count)?.unwrap_or(u64::MAX),
+                Clients(count @ 1..) => quotas.clients = count,
+                ProducersPerClient(count @ 1..) => quotas.producers_per_client = count,
+                ProducerMaxInFlight(count @ 1..=limits::PRODUCER_IN_FLIGHT_MAX) => {
+                    quotas.producer_max_in_flight = count
+                }
+                ProducerIdleMs(millis @ 1..) => quotas.producer_idle_ms = millis,
+                IdempotencyWindowMs(millis @ 1..) => quotas.idempotency_window_ms = millis,
+                _ => return Err(invalid("the quota is out of range")),
+            }
+        }
+        self.quotas = quotas;
+        Ok(())
+    }
+}

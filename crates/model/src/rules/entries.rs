@@ -1,0 +1,165 @@
+//! Log entries: timers fire, then each batch is applied once, then queues lease their messages.
+
+use bytes::Bytes;
+use restante_proto::auth::Actor;
+use restante_proto::batch::{Batch, BatchHeader, decode_entry};
+use restante_proto::command::Command;
+use restante_proto::frame::Frame;
+use restante_proto::sharing::Target;
+use restante_proto::{Id, frame};
+
+use crate::rules::producers::Numbering;
+use crate::rules::validation::is_well_formed;
+use crate::state::CurrentEntry;
+use crate::{Applied, Attachment, BatchOutcome, Cause, Model, Response, Role, Step};
+
+impl Model {
+    /// Applies the log entry at `index`.
+    ///
+    /// # Panics
+    /// If the headers of the entry cannot be decoded.
+    pub fn apply(&mut self, index: u64, entry: &Bytes) -> Vec<Step> {
+        let (header, batches) = decode_entry(entry).expect("a committed entry can be decoded");
+        self.entry.before = Some(Box::new(self.clone()));
+        self.applied = index;
+        if header.time.elapsed >= self.now.elapsed {
+            self.now = header.time;
+        }
+        self.fire_timers();
+        let (mut steps, mut next_id) = (vec![self.step(Cause::Timers)], Id::at(index, 0).0);
+        for batch in batches {
+            let (header, outcome) = (batch.header, self.admit_batch(batch.header));
+            steps.push(self.step(Cause::Batch(header, outcome)));
+            if outcome == BatchOutcome::Applied {
+                self.apply_batch(batch, next_id, &mut steps);
+            }
+            next_id += u64::from(header.commands);
+        }
+        self.expire_sessions();
+        self.review();
+        steps.push(self.step(Cause::EndOfEntry));
+        steps.retain(|step| !step.events.is_empty() || !matches!(step.cause, Cause::Timers | Cause::EndOfEntry));
+        self.entry = CurrentEntry::default();
+        steps
+    }
+
+    fn step(&mut self, cause: Cause) -> Step {
+        Step { cause, events: std::mem::take(&mut self.entry.events) }
+    }
+
+    fn admit_batch(&mut self, BatchHeader { origin, sequence, .. }: BatchHeader) -> BatchOutcome {
+        let (boot, last) = self.servers.batches.get(&origin.replica_id).copied().unwrap_or_default();
+        let expected = if origin.boot == boot { last + 1 } else { 1 };
+        if origin.boot < boot || sequence < expected {
+            return BatchOutcome::Duplicate;
+        }
+        if sequence > expected {
+            return BatchOutcome::Gap(expected);
+        }
+        self.servers.batches.put(origin.replica_id, (origin.boot, sequence));
+        BatchOutcome::Applied
+    }
+
+    fn apply_batch(&mut self, Batch { header, mut frames }: Batch, mut next_id: u64, steps: &mut Vec<Step>) {
+        let (origin, end) = (header.origin, next_id + u64::from(header.commands));
+        let is_stale = header.formed_at.is_none_or(|time| time < self.stale_before);
+        let mut actor = Actor { namespace: header.scope.namespace, subject: None };
+        while !frames.is_empty() {
+            let Ok(Some(Frame { payload, .. })) = frame::split_bytes(&mut frames) else {
+                return steps.push(self.step(Cause::Malformed(origin)));
+            };
+            let decoded =
+                Command::decode(&payload).ok().filter(|(command, content)| is_well_formed(command, content.len()));
+            let id = Id(next_id);
+            next_id += decoded.as_ref().map_or(1, |(command, _)| command.id_count().into());
+            match decoded.filter(|_| next_id <= end) {
+                None => steps.push(self.step(Cause::Malformed(origin))),
+                Some((Command::ActAs(next), _)) => actor = next,
+                Some((command, content)) => {
+                    let call = Applied { origin, actor: actor.clone(), id, payload: payload.clone(), is_stale };
+                    self.apply_command(&call, command, content);
+                    steps.push(self.step(Cause::Command(call)));
+                }
+            }
+        }
+    }
+
+    fn apply_command(&mut self, call: &Applied, command: Command<'_>, content: Bytes) {
+        match command {
+            Command::Send { producer, sequence, confirmed, to } => {
+                let sizes = [content.len() as u32];
+                self.send_run(call, Numbering { producer, sequence, confirmed }, &Target::Client(to), &sizes, content);
+            }
+            Command::SendBatch { producer, sequence, confirmed, to, sizes } => {
+                self.send_run(call, Numbering { producer, sequence, confirmed }, &to, &sizes, content)
+            }
+            Command::SendWithOptions { producer, sequence, confirmed, to, options } => {
+                self.send_with_options(call, Numbering { producer, sequence, confirmed }, &to, options, content)
+            }
+            Command::DenySends { producer, sequence, confirmed, count } => {
+                self.deny_sends(call, Numbering { producer, sequence, confirmed }, count)
+            }
+            Command::Confirm { producer, confirmed } => _ = self.confirm(call, producer, confirmed),
+            Command::CollectReceipts { producer, up_to } => self.collect_receipts(call, producer, up_to),
+            Command::Ack { request_id: None, registration, epoch, up_to, ranges, name } => {
+                _ = self.ack(call, (registration, epoch, name), up_to, &ranges)
+            }
+            Command::Ack { request_id: Some(request_id), registration, epoch, up_to, ranges, name } => {
+                self.respond(call, request_id, |model| model.ack(call, (registration, epoch, name), up_to, &ranges))
+            }
+            Command::Attach(attach) => self
+                .respond(call, attach.request_id, |model| model.attach(call, &attach, content).map(Response::Attached)),
+            Command::Detach { request_id, consumer, epoch, delivered } => self.respond(call, request_id, |model| {
+                model.detach(call, consumer, epoch, delivered).map(|()| Response::Detached)
+            }),
+            Command::Receive { request_id, queue, max_messages, max_bytes, lease_ms } => {
+                let attachment = Attachment::polling(call, queue, request_id, max_messages);
+                self.respond(call, request_id, |model| model.receive(call, queue, attachment, max_bytes, lease_ms));
+            }
+            Command::Settle { request_id, consumer, started, settlements } => {
+                self.respond(call, request_id, |model| Ok(model.settle(call, consumer, started, &settlements)))
+            }
+            Command::UpdateSession { request_id, producer, change } => self.respond(call, request_id, |model| {
+                model.update_session(call, producer, change).map(Response::SessionUpdated)
+            }),
+            Command::Operate { request_id, operation } => self.respond(call, request_id, |model| {
+                model.operate_once(call, request_id, operation).map(Response::Operated)
+            }),
+            Command::Join { server, address, disk } => {
+                self.respond(call, disk, |model| model.servers.join(call, server, address, disk).map(Response::Joined))
+            }
+            Command::ConsumerLost { link, server, closed_by_client } => self.lose_link(link, server, closed_by_client),
+            Command::ReassignClients { from, to, until } => self.reassign_clients(from, &to, until),
+            Command::DeclareFeatureLevel { supported } => self.servers.declare(call.origin.replica_id, supported),
+            Command::RaiseFeatureLevel { level } => self.raise_level(level),
+            Command::Tick => self.close_idle_producers(),
+            Command::ActAs(_) => unreachable!("the batch keeps track of its actor"),
+        }
+    }
+
+    /// Enforces the limits of the destinations that the entry has changed, and leases their messages.
+    fn review(&mut self) {
+        if !self.entry.to_review.is_empty() {
+            // A message can arrive after its deadline, and must not be leased then.
+            self.expire_messages();
+        }
+        for id in std::mem::take(&mut self.entry.to_review) {
+            let Some(role) = self.destinations.get(&id).map(|it| it.role) else { continue };
+            self.enforce_limits(id);
+            if role == Role::Queue {
+                self.dispatch(id);
+            }
+        }
+    }
+
+    /// The id of what a command creates.
+    pub(super) fn new_id(&self, call: &Applied) -> Id {
+        self.id_base.apply(call.id)
+    }
+
+    /// The id of a destination that is created on demand. No command has such an ordinal.
+    pub(super) fn spare_id(&mut self) -> Id {
+        self.entry.spare_ids += 1;
+        self.id_base.apply(Id::at(self.applied, (1 << 15) + self.entry.spare_ids - 1))
+    }
+}

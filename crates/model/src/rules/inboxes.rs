@@ -1,0 +1,197 @@
+//! Inboxes: one consumer at a time, whose unacked messages are marked as redelivered for the next.
+
+use restante_proto::consumer::{Attach, Attached};
+use restante_proto::operation::Outcome;
+use restante_proto::queue::{Nack, RetrySetting};
+use restante_proto::sharing::InboxSettings;
+use restante_proto::{Epoch, ErrorCode, Name, NamespaceId, Offset, RegistrationId, limits};
+
+use crate::rules::retries::change_retry;
+use crate::state::{ensure, later, malformed};
+use crate::{Applied, Attachment, Destination, Event, Kept, Model, Removal, Response, Role};
+
+impl Destination {
+    /// Records that the consumer may have received its whole prefetch window.
+    fn assume_window_seen(&mut self) {
+        if self.inbox.consumer.as_ref().is_some_and(Attachment::is_receiving) {
+            self.inbox.possibly_seen_up_to =
+                self.window_end().max(self.inbox.possibly_seen_up_to).max(self.inbox.redelivered_up_to);
+        }
+    }
+
+    fn attached(&self) -> Attached {
+        let connection = self.inbox.consumer.as_ref().map_or(0, |consumer| consumer.connection);
+        Attached::exclusive(self.id, self.inbox.epoch, connection, self.floor())
+    }
+}
+
+impl Model {
+    pub(super) fn attach_inbox(
+        &mut self,
+        call: &Applied,
+        attach: &Attach<'_>,
+        new: Attachment,
+        registration: Option<RegistrationId>,
+    ) -> Result<Attached, ErrorCode> {
+        let client = self.inbox(call.namespace(), attach.name).filter(|it| it.role == Role::Client || new.is_pushed);
+        let &Destination { id, ref inbox, .. } = client.ok_or(ErrorCode::NotRegistered)?;
+        ensure(call.owner().may_use(&inbox.owner), ErrorCode::NotOwner)?;
+        ensure(attach.resumes.or(registration).is_none_or(|expected| expected == id), ErrorCode::RegistrationEnded)?;
+        let resumes = new.resumes(attach, inbox.epoch, inbox.consumer.as_ref())?;
+        Ok(self.connect_inbox(call, id, new, resumes))
+    }
+
+    pub(super) fn connect_inbox(
+        &mut self,
+        call: &Applied,
+        id: RegistrationId,
+        new: Attachment,
+        resumes: bool,
+    ) -> Attached {
+        self.with_presence(id, |model| {
+            let inbox = &mut model.destinations[&id].inbox;
+            inbox.last_seen = model.now.elapsed;
+            inbox.server = new.server.clone().or(inbox.server.take());
+            if resumes { model.resume(id, new) } else { model.start_epoch(call, id, new) }
+        });
+        self.destinations[&id].attached()
+    }
+
+    fn start_epoch(&mut self, call: &Applied, id: RegistrationId, new: Attachment) {
+        self.destinations[&id].assume_window_seen();
+        let inbox = &mut self.destinations[&id].inbox;
+        let (epoch, next) = (inbox.epoch, Epoch(inbox.epoch.0 + 1));
+        let seen = std::mem::take(&mut inbox.possibly_seen_up_to);
+        inbox.redelivered_up_to = inbox.redelivered_up_to.max(seen);
+        (inbox.epoch, inbox.consumer, inbox.attached_by) = (next, Some(new), call.owner());
+        if epoch > Epoch(0) {
+            self.emit(Event::Fenced { place: self.place(id), epoch, by: Some(next) });
+        }
+        self.report_attached(id, false);
+        self.count_abandoned(id, seen);
+        self.disconnect_session_of_consumer(id);
+    }
+
+    /// `delivered` is the last offset that the application got. Without it, the next attach counts the attempt.
+    pub(super) fn detach_inbox(&mut self, id: RegistrationId, delivered: Option<Offset>) {
+        self.with_presence(id, |model| {
+            let client = &mut model.destinations[&id];
+            client.inbox.last_seen = model.now.elapsed;
+            client.assume_window_seen();
+            if let Some(delivered) = delivered {
+                client.inbox.redelivered_up_to = client.inbox.redelivered_up_to.max(delivered.min(client.end));
+                client.inbox.possibly_seen_up_to = Offset(0);
+            }
+            let (place, epoch) = (client.place(), client.inbox.epoch);
+            model.disconnect(id);
+            if model.destinations[&id].inbox.consumer.take().is_some() {
+                model.emit(Event::Detached { place, epoch });
+                model.count_abandoned(id, delivered.unwrap_or_default());
+            }
+            model.disconnect_session_of_consumer(id);
+        });
+    }
+
+    /// The consumer keeps its epoch, and may resume.
+    pub(super) fn lose_inbox_consumer(&mut self, id: RegistrationId) {
+        self.destinations[&id].inbox.last_seen = self.now.elapsed;
+        self.destinations[&id].assume_window_seen();
+        self.disconnect(id);
+        self.disconnect_session_of_consumer(id);
+    }
+
+    /// Only the user who attached can ack, except by `name` while no consumer has the messages pushed to it.
+    pub(super) fn ack(
+        &mut self,
+        call: &Applied,
+        (id, epoch, name): (RegistrationId, Epoch, Option<&str>),
+        up_to: Offset,
+        ranges: &[(Offset, Offset)],
+    ) -> Result<Response, ErrorCode> {
+        let is_named =
+            |it: &&Destination| name.is_none_or(|name| *it.name == *name && call.owner().may_use(&it.inbox.owner));
+        let client = self.registration(call.namespace(), id).filter(is_named);
+        let Destination { inbox, messages, .. } = client.ok_or(ErrorCode::RegistrationEnded)?;
+        ensure(epoch == inbox.epoch, ErrorCode::EpochMismatch { current: inbox.epoch })?;
+        match name {
+            Some(_) => ensure(inbox.consumer.as_ref().is_none_or(|it| !it.is_pushed), ErrorCode::AttachedBySession)?,
+            None => ensure(epoch > Epoch(0) && inbox.attached_by == call.owner(), ErrorCode::NotOwner)?,
+        }
+        let is_acked =
+            |offset: &Offset| *offset <= up_to || ranges.iter().any(|(from, to)| from <= offset && offset <= to);
+        self.ack_offsets(id, &Vec::from_iter(messages.keys().copied().filter(is_acked)));
+        Ok(Response::Acked(id, epoch, self.destinations[&id].floor()))
+    }
+
+    /// Acks those of the offsets that are pending.
+    pub(super) fn ack_offsets(&mut self, id: RegistrationId, offsets: &[Offset]) {
+        let InboxSettings { retain_messages, retain_ms, .. } = self.destinations[&id].inbox.settings;
+        let until = (retain_ms > 0).then_some(later(self.now.elapsed, retain_ms));
+        for offset in offsets {
+            if self.destinations[&id].messages.contains_key(offset) {
+                let message = self.remove(id, *offset, Removal::Acked).message;
+                if retain_messages > 0 && message.receipt.is_none() {
+                    self.destinations[&id].inbox.retained.put(*offset, Kept { message, until });
+                }
+            }
+        }
+        self.destinations[&id].inbox.last_seen = self.now.elapsed;
+        self.report_floor(id);
+    }
+
+    pub(super) fn report_floor(&mut self, id: RegistrationId) {
+        self.trim_retained(id);
+        let client = &self.destinations[&id];
+        self.emit(Event::Acked { place: client.place(), epoch: client.inbox.epoch, floor: client.floor() });
+        self.issue_receipts();
+    }
+
+    fn trim_retained(&mut self, id: RegistrationId) {
+        let (max_bytes, client) = (self.limit(id).bytes, &mut self.destinations[&id]);
+        while let Some((&oldest, _)) = client.inbox.retained.first()
+            && (client.inbox.retained.count() > client.inbox.settings.retain_messages.into()
+                || client.retained_bytes() > max_bytes)
+        {
+            client.inbox.retained.take(&oldest);
+        }
+    }
+
+    pub(super) fn nack_inbox(
+        &mut self,
+        call: &Applied,
+        (name, id, epoch): (&Name, RegistrationId, Epoch),
+        offset: Offset,
+        nack: &Nack,
+    ) -> Result<Outcome, ErrorCode> {
+        let client = self.find(call.namespace(), Role::Client, name).filter(|client| client.id == id);
+        let Destination { inbox, messages, .. } = client.ok_or(ErrorCode::RegistrationEnded)?;
+        ensure(epoch == inbox.epoch, ErrorCode::EpochMismatch { current: inbox.epoch })?;
+        ensure(messages.contains_key(&offset), ErrorCode::NoSuchMessage)?;
+        let status = self.nack(id, offset, nack);
+        self.destinations[&id].inbox.last_seen = self.now.elapsed;
+        self.report_floor(id);
+        Ok(Outcome::Nacked(status))
+    }
+
+    pub(super) fn set_inbox(&mut self, id: RegistrationId, settings: InboxSettings) -> Result<(), ErrorCode> {
+        ensure(settings.retain_messages <= limits::RETAINED_MESSAGES_MAX, malformed("too many retained messages"))?;
+        self.destinations[&id].inbox.settings = settings;
+        self.trim_retained(id);
+        Ok(())
+    }
+
+    pub(super) fn update_inbox_retry(
+        &mut self,
+        namespace: NamespaceId,
+        name: &Name,
+        changes: Vec<RetrySetting>,
+    ) -> Result<(), ErrorCode> {
+        let client = self.client(namespace, name)?;
+        let (id, mut policy) = (client.id, client.inbox.retry.clone());
+        for change in changes {
+            change_retry(&mut policy, change, |queue| self.queue(namespace, queue).is_ok())?;
+        }
+        self.destinations[&id].inbox.retry = policy;
+        Ok(())
+    }
+}

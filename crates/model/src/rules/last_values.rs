@@ -1,0 +1,61 @@
+//! The last values of topics, which MQTT calls retained messages.
+
+use std::sync::Arc;
+
+use restante_proto::sharing::LastValue;
+use restante_proto::{Name, NamespaceId, RegistrationId};
+
+use crate::rules::capacity::Load;
+use crate::{Arrival, Event, Kept, Message, Model, Stored, covers};
+
+impl Model {
+    pub(super) fn change_last_value(
+        &mut self,
+        namespace: NamespaceId,
+        message: &Arc<Message>,
+        change: Option<LastValue>,
+    ) {
+        // A delayed publish can outlive its namespace.
+        let (Some(change), Some(topic), true) = (change, &message.topic, self.namespaces.contains_key(&namespace))
+        else {
+            return;
+        };
+        // The storage of last values is charged to the anonymous sender.
+        self.ensure_anonymous(namespace);
+        self.set_last_value(namespace, topic.clone(), (change == LastValue::Set).then(|| message.clone()));
+    }
+
+    fn set_last_value(&mut self, namespace: NamespaceId, topic: Name, message: Option<Arc<Message>>) {
+        let values = &mut self.namespaces[&namespace].last_values;
+        match message.clone() {
+            Some(message) => {
+                values.put(topic.clone(), Kept { until: message.expires.map(|it| it.elapsed(self.now)), message })
+            }
+            None => _ = values.take(&topic),
+        }
+        self.emit(Event::LastValue { namespace, topic, message });
+    }
+
+    pub(super) fn expire_last_values(&mut self) {
+        for (id, namespace) in self.namespaces.clone().iter() {
+            for topic in namespace.last_values.keys_where(|kept| kept.until.is_some_and(|at| at <= self.now.elapsed)) {
+                self.set_last_value(*id, topic, None);
+            }
+        }
+    }
+
+    /// Copies the last values that match into an inbox, in the order of their topics from `from` on. None is dropped
+    /// for
+    /// them.
+    pub(super) fn replay(&mut self, id: RegistrationId, filters: &[&str], from: &str) {
+        let values = self.namespaces[&self.destinations[&id].namespace].last_values.clone();
+        let matches = |topic: &str| topic >= from && filters.iter().any(|filter| covers(filter, topic));
+        for (_, Kept { message, .. }) in values.iter().filter(|(topic, _)| matches(topic)) {
+            if self.has_capacity(id, Load::of(message)) {
+                self.append(id, Stored::new(message.clone()), Arrival::Replayed);
+            } else {
+                self.skip(id, message);
+            }
+        }
+    }
+}

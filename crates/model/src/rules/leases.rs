@@ -1,0 +1,368 @@
+//! The consumers of queues. A message is leased to one at a time, and each lease ends once.
+
+use restante_proto::consumer::{Attach, Attached};
+use restante_proto::queue::{LeaseStatus, Nack, Settlement, Tags};
+use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Offset, Tag, Time, limits};
+
+use crate::rules::queues::valid_lease;
+use crate::rules::timers::due_in_order;
+use crate::state::{ensure, later};
+use crate::{
+    Applied, Attachment, Consumer, Ending, Event, Lease, Life, Model, Owner, Removal, Response, Status, Table,
+};
+
+/// How long an ended consumer is remembered at least, in milliseconds.
+const REMEMBERED_MS: u64 = 15 * 60 * 1000;
+
+/// Number of older consumers that are forgotten whenever one ends.
+const FORGOTTEN_AT_ONCE: usize = 16;
+
+/// Ranges of equal endings that a consumer remembers, in addition to two per unit of prefetch while it runs.
+const ENDINGS_MIN: usize = 64;
+
+impl Consumer {
+    pub(super) fn next_check(&self) -> Option<Time> {
+        match self.life {
+            Life::Lost(until) => Some(self.check_at.unwrap_or(until).min(until)),
+            _ => self.check_at,
+        }
+    }
+
+    fn ended_at(&self) -> Option<Time> {
+        if let Life::Ended(at) = self.life { Some(at) } else { None }
+    }
+
+    fn set_lease(&mut self, tag: Tag, lease: Lease) {
+        self.leases.put(tag, lease);
+        self.check_at = Some(self.check_at.unwrap_or(lease.deadline).min(lease.deadline));
+    }
+
+    fn report_started(&mut self, tag: Tag) {
+        self.started = tag.clamp(self.started, self.last_tag);
+    }
+
+    /// The statuses of some tags, as the longest ranges that have one status.
+    fn statuses(&self, Tags { first, last }: Tags) -> Vec<(Tags, LeaseStatus)> {
+        let mut ranges: Vec<(Tags, LeaseStatus)> = Vec::new();
+        for tag in (first.0..=last.min(self.last_tag).0).map(Tag) {
+            match ranges.last_mut() {
+                Some((tags, status)) if *status == self.status(tag) => tags.last = tag,
+                _ => ranges.push((tag.into(), self.status(tag))),
+            }
+        }
+        if last > self.last_tag {
+            ranges.push((Tags { first: first.max(Tag(self.last_tag.0 + 1)), last }, LeaseStatus::NotGranted));
+        }
+        ranges
+    }
+
+    fn forget_old_endings(&mut self) {
+        let limit = ENDINGS_MIN + if self.has_ended() { 0 } else { 2 * self.attachment.prefetch as usize };
+        let endings = Vec::from_iter(self.endings.iter().map(|(tag, status)| (tag.0, *status)));
+        let ranges = endings.chunk_by(|(tag, status), next| (tag + 1, *status) == *next);
+        for (tag, _) in ranges.rev().skip(limit).flatten() {
+            self.endings.take(&Tag(*tag));
+            self.forgotten = self.forgotten.max(Tag(*tag));
+        }
+    }
+}
+
+impl Model {
+    /// A queue's consumer. To anyone but its owner, it does not exist.
+    pub fn own_consumer(&self, owner: &Owner, id: ConsumerId) -> Option<&Consumer> {
+        self.consumers.get(&id).filter(|consumer| consumer.owner == *owner)
+    }
+
+    /// The consumers of a queue that have not ended, oldest first.
+    pub fn consumers_of(&self, queue: Id) -> Vec<ConsumerId> {
+        self.consumers.keys_where(|consumer| consumer.queue.id == queue && !consumer.has_ended())
+    }
+
+    /// Whether a lease of `owner` is running, or how it ended.
+    pub fn lease_status(&self, owner: &Owner, id: ConsumerId, tag: Tag) -> LeaseStatus {
+        match self.own_consumer(owner, id) {
+            Some(consumer) => consumer.status(tag),
+            None if self.id_base.strip(id).index() > self.applied => LeaseStatus::NotGranted,
+            None => LeaseStatus::Forgotten,
+        }
+    }
+
+    /// The duration of a consumer's new leases in milliseconds, or 0 if it has ended.
+    pub fn lease_ms(&self, id: ConsumerId) -> u64 {
+        let consumer = self.consumers.get(&id).filter(|consumer| !consumer.has_ended());
+        consumer.map_or(0, |it| it.lease_ms.unwrap_or(self.destinations[&it.queue.id].queue.settings.lease_ms))
+    }
+
+    fn consumer_with_request(&self, new: &Attachment) -> Option<ConsumerId> {
+        self.consumers.keys_where(|consumer| consumer.attachment.request == new.request).pop()
+    }
+
+    fn consuming(&self, id: ConsumerId) -> Attached {
+        Attached::queue(id, self.consumers[&id].attachment.connection, self.lease_ms(id))
+    }
+
+    pub(super) fn attach_queue(
+        &mut self,
+        call: &Applied,
+        attach: &Attach<'_>,
+        new: Attachment,
+        lease_ms: Option<u64>,
+        reports_starts: bool,
+    ) -> Result<Attached, ErrorCode> {
+        let known = self.consumer_with_request(&new);
+        let current = known.filter(|id| attach.resumes.unwrap_or(*id) == *id && !self.consumers[id].has_ended());
+        let resumes = new.resumes(attach, Epoch(0), current.map(|id| &self.consumers[&id].attachment))?;
+        let id = match known {
+            None => self.add_consumer(call, attach.name, new, lease_ms, reports_starts)?,
+            Some(id) => {
+                ensure(resumes, ErrorCode::ConsumerEnded)?;
+                self.consumers[&id].life = Life::Running;
+                self.resume(id, new);
+                id
+            }
+        };
+        self.consumer_changed(id);
+        Ok(self.consuming(id))
+    }
+
+    fn add_consumer(
+        &mut self,
+        call: &Applied,
+        queue: &str,
+        attachment: Attachment,
+        lease_ms: Option<u64>,
+        reports_starts: bool,
+    ) -> Result<ConsumerId, ErrorCode> {
+        let consumer = Consumer {
+            queue: self.queue(call.namespace(), queue)?.place(),
+            owner: call.owner(),
+            attachment,
+            life: Life::Running,
+            lease_ms: lease_ms.map(valid_lease).transpose()?,
+            reports_starts,
+            last_tag: Tag(0),
+            started: Tag(0),
+            leases: Table::default(),
+            endings: Table::default(),
+            forgotten: Tag(0),
+            check_at: None,
+            progress_at: self.now.elapsed,
+        };
+        let id = self.new_id(call);
+        self.consumers.put(id, consumer);
+        self.report_attached(id, false);
+        Ok(id)
+    }
+
+    /// Leases what is ready now to a new consumer that gets nothing more. The first message may exceed `max_bytes`.
+    pub(super) fn receive(
+        &mut self,
+        call: &Applied,
+        queue: &str,
+        new: Attachment,
+        max_bytes: u32,
+        lease_ms: Option<u64>,
+    ) -> Result<Response, ErrorCode> {
+        if let Some(id) = self.consumer_with_request(&new) {
+            return Ok(Response::Attached(self.consuming(id)));
+        }
+        let (max_messages, id) = (new.prefetch, self.add_consumer(call, queue, new, lease_ms, false)?);
+        let (queue, mut bytes) = (self.consumers[&id].queue.id, 0);
+        for (index, offset) in (0..max_messages).zip(self.leasable(queue)) {
+            bytes += self.destinations[&queue].messages[&offset].message.content.len();
+            if index == 0 || bytes <= max_bytes as usize {
+                self.lease(id, offset);
+            }
+        }
+        self.consumer_changed(id);
+        Ok(Response::Attached(self.consuming(id)))
+    }
+
+    fn leasable(&self, id: Id) -> Vec<Offset> {
+        let queue = &self.destinations[&id];
+        if queue.queue.settings.paused { Vec::new() } else { queue.ready() }
+    }
+
+    /// Shares the ready messages equally among the consumers that have credit, in turn.
+    pub(super) fn dispatch(&mut self, queue: Id) {
+        let mut ready = self.leasable(queue).into_iter();
+        while ready.len() > 0 {
+            let mut takers = self.consumers.keys_where(|consumer| consumer.queue.id == queue && consumer.credit() > 0);
+            takers.sort_by_key(|id| Some(*id) <= self.destinations[&queue].queue.last_served);
+            takers.truncate(ready.len());
+            let Some(share) = ready.len().checked_div(takers.len()) else {
+                return self.emit(Event::Woken { place: self.place(queue) });
+            };
+            for id in takers {
+                ready.by_ref().take(share.min(self.consumers[&id].credit())).for_each(|offset| self.lease(id, offset));
+                self.destinations[&queue].queue.last_served = Some(id);
+            }
+        }
+    }
+
+    fn lease(&mut self, id: ConsumerId, offset: Offset) {
+        let lease = Lease { offset, deadline: later(self.now.elapsed, self.lease_ms(id)) };
+        let consumer = &mut self.consumers[&id];
+        if consumer.leases.is_empty() {
+            consumer.progress_at = self.now.elapsed;
+        }
+        consumer.last_tag.0 += 1;
+        let (place, tag) = (consumer.queue.clone(), consumer.last_tag);
+        consumer.set_lease(tag, lease);
+        if !consumer.reports_starts {
+            consumer.started = tag;
+        }
+        self.destinations[&place.id].messages[&offset].status = Status::Leased(id, tag);
+        let stored = self.destinations[&place.id].messages[&offset].clone();
+        self.emit(Event::Leased { place, consumer: id, tag, lease, stored });
+    }
+
+    /// Acks, nacks or extends the leases that are running, and leaves the others as they are.
+    pub(super) fn settle(
+        &mut self,
+        call: &Applied,
+        id: ConsumerId,
+        started: Tag,
+        settlements: &[(Tags, Settlement)],
+    ) -> Response {
+        if self.own_consumer(&call.owner(), id).is_none() {
+            let status = self.lease_status(&call.owner(), id, started);
+            return Response::Settled(0, settlements.iter().map(|(tags, _)| (*tags, status)).collect());
+        }
+        self.consumers[&id].report_started(started);
+        let (lease_ms, mut statuses) = (self.lease_ms(id), Vec::new());
+        for (tags, settlement) in settlements {
+            for (tag, _) in self.consumers[&id].leases.clone().range(tags.first..=tags.last) {
+                self.settle_lease(id, *tag, settlement);
+            }
+            statuses.extend(self.consumers[&id].statuses(*tags));
+        }
+        self.consumer_changed(id);
+        Response::Settled(lease_ms, statuses)
+    }
+
+    pub(super) fn ack_lease(&mut self, id: ConsumerId, tag: Tag) {
+        self.settle_lease(id, tag, &Settlement::Ack);
+        self.consumer_changed(id);
+    }
+
+    fn settle_lease(&mut self, id: ConsumerId, tag: Tag, settlement: &Settlement) {
+        let status = match settlement {
+            Settlement::Extend { lease_ms } => return self.extend(id, tag, lease_ms.unwrap_or(self.lease_ms(id))),
+            Settlement::Ack => {
+                let (queue, offset) = self.end_lease(id, tag, Ending::Acked);
+                self.remove(queue, offset, Removal::Acked);
+                LeaseStatus::Acked
+            }
+            Settlement::Nack(nack) => {
+                let (queue, offset) = self.end_lease(id, tag, Ending::Nacked);
+                self.nack(queue, offset, nack)
+            }
+        };
+        let consumer = &mut self.consumers[&id];
+        consumer.progress_at = self.now.elapsed;
+        if consumer.status(tag) != status {
+            consumer.endings.put(tag, status);
+        }
+        self.issue_receipts();
+    }
+
+    fn extend(&mut self, id: ConsumerId, tag: Tag, lease_ms: u64) {
+        let (consumer, deadline) =
+            (&mut self.consumers[&id], later(self.now.elapsed, lease_ms.min(limits::LEASE_MS_MAX)));
+        let (place, lease) = (consumer.queue.clone(), Lease { deadline, ..consumer.leases[&tag] });
+        consumer.set_lease(tag, lease);
+        let message = self.destinations[&place.id].messages[&lease.offset].message.clone();
+        self.emit(Event::LeaseExtended { place, consumer: id, tag, lease, message });
+    }
+
+    /// Returns the queue and the offset of the message.
+    fn end_lease(&mut self, id: ConsumerId, tag: Tag, cause: Ending) -> (Id, Offset) {
+        let consumer = &mut self.consumers[&id];
+        let (place, lease) = (consumer.queue.clone(), consumer.leases.take(&tag).expect("the lease is running"));
+        let stored = &mut self.destinations[&place.id].messages[&lease.offset];
+        stored.status = Status::Waiting;
+        let (queue, message) = (place.id, stored.message.clone());
+        self.entry.to_review.extend((cause != Ending::QueueDeleted).then_some(queue));
+        self.emit(Event::LeaseEnded { place, consumer: id, tag, lease, message, cause });
+        (queue, lease.offset)
+    }
+
+    /// Ends a lease that was not settled. Only a message that was started counts an attempt.
+    fn lapse(&mut self, id: ConsumerId, tag: Tag, cause: Ending) {
+        let (queue, offset) = self.end_lease(id, tag, cause);
+        self.consumers[&id].endings.put(tag, LeaseStatus::Expired);
+        match cause {
+            Ending::QueueDeleted => {}
+            _ if tag <= self.consumers[&id].started => {
+                _ = self.nack(queue, offset, &Nack::Retry { delay_ms: None, error: Some(cause.to_string()) })
+            }
+            Ending::Closed => self.give_back(queue, offset, 0),
+            // The consumer may have started the message without reporting it, so it counts as a delivery.
+            _ => _ = self.nack(queue, offset, &Nack::Release),
+        }
+        self.issue_receipts();
+    }
+
+    pub(super) fn expire_leases(&mut self) {
+        let now = self.now.elapsed;
+        for id in due_in_order(&self.consumers, now, Consumer::next_check) {
+            if matches!(self.consumers[&id].life, Life::Lost(until) if until <= now) {
+                self.end_consumer(id, Ending::Died);
+                continue;
+            }
+            for tag in self.consumers[&id].leases.keys_where(|lease| lease.deadline <= now) {
+                self.lapse(id, tag, Ending::Expired);
+            }
+            self.consumers[&id].check_at = self.consumers[&id].leases.values().map(|lease| lease.deadline).min();
+            self.consumer_changed(id);
+        }
+    }
+
+    /// Starts the grace period, in which the consumer keeps its leases.
+    pub(super) fn lose_consumer(&mut self, id: ConsumerId, closed_by_client: bool) {
+        let grace_ms = self.destinations[&self.consumers[&id].queue.id].queue.settings.grace_ms;
+        let grace_ms = if closed_by_client { grace_ms.min(limits::CLOSED_GRACE_MS) } else { grace_ms };
+        self.consumers[&id].life = Life::Lost(later(self.now.elapsed, grace_ms));
+        self.disconnect(id);
+    }
+
+    pub(super) fn close_consumer(&mut self, call: &Applied, id: ConsumerId, started: Tag) {
+        match self.own_consumer(&call.owner(), id) {
+            Some(consumer) if consumer.has_ended() => self.consumer_changed(id),
+            Some(_) => {
+                self.consumers[&id].report_started(started);
+                self.end_consumer(id, Ending::Closed);
+            }
+            None => {}
+        }
+    }
+
+    pub(super) fn end_consumer(&mut self, id: ConsumerId, cause: Ending) {
+        self.consumers[&id].leases.clone().keys().for_each(|tag| self.lapse(id, *tag, cause));
+        self.disconnect(id);
+        self.consumers[&id].life = Life::Ended(self.now.elapsed);
+        self.emit(Event::ConsumerEnded { place: self.consumers[&id].queue.clone(), consumer: id, cause });
+        self.consumer_changed(id);
+    }
+
+    /// A consumer that polled ends with its last lease, and one with credit is served at the end of the entry.
+    fn consumer_changed(&mut self, id: ConsumerId) {
+        let consumer = &mut self.consumers[&id];
+        if consumer.leases.is_empty() {
+            consumer.check_at = None;
+            if consumer.life == Life::Running && !consumer.attachment.is_pushed {
+                return self.end_consumer(id, Ending::Finished);
+            }
+        }
+        self.entry.to_review.extend((consumer.credit() > 0).then_some(consumer.queue.id));
+        consumer.forget_old_endings();
+        if consumer.has_ended()
+            && let Some(cutoff) = self.now.elapsed.0.checked_sub(REMEMBERED_MS)
+        {
+            for old in due_in_order(&self.consumers, Time(cutoff), Consumer::ended_at).iter().take(FORGOTTEN_AT_ONCE) {
+                self.consumers.take(old);
+            }
+        }
+    }
+}

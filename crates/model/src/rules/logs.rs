@@ -1,0 +1,162 @@
+//! How destinations are created and deleted, and how messages enter and leave them.
+
+use std::sync::Arc;
+
+use restante_proto::operation::Outcome;
+use restante_proto::query::Counters;
+use restante_proto::{Id, Name, NamespaceId, Offset};
+
+use crate::{Arrival, Destination, Event, Message, Model, Removal, Role, Stored};
+
+impl Removal {
+    pub(super) fn count_in(self, counters: &mut Counters) {
+        match self {
+            Self::Acked => counters.acked += 1,
+            Self::Expired => counters.expired += 1,
+            Self::Dropped => counters.dropped += 1,
+            Self::DeadLettered => counters.dead_lettered += 1,
+            Self::Redriven => counters.redriven += 1,
+            Self::Purged | Self::Deleted => counters.purged += 1,
+            Self::Cancelled => counters.cancelled += 1,
+            Self::Replaced => counters.replaced += 1,
+            Self::Nacked => {}
+        }
+    }
+}
+
+impl Model {
+    pub(super) fn create(&mut self, id: Id, namespace: NamespaceId, role: Role, name: Name) -> &mut Destination {
+        let (messages, end, counters, subscriptions, age_check, inbox, queue, topic) = Default::default();
+        self.destinations.put(
+            id,
+            Destination {
+                id,
+                namespace,
+                role,
+                name,
+                messages,
+                end,
+                counters,
+                subscriptions,
+                age_check,
+                inbox,
+                queue,
+                topic,
+            },
+        );
+        self.emit(Event::Created { place: self.place(id) });
+        &mut self.destinations[&id]
+    }
+
+    /// Deletes a destination with its subscriptions and its pending and delayed messages.
+    pub(super) fn delete(&mut self, id: Id) {
+        let deleted = self.destinations[&id].clone();
+        self.emit(Event::Deleted { place: deleted.place() });
+        for offset in deleted.messages.keys() {
+            self.remove(id, *offset, Removal::Deleted);
+        }
+        self.destinations.take(&id);
+        self.emit(match deleted.is_inbox() {
+            true => Event::Fenced { place: deleted.place(), epoch: deleted.inbox.epoch, by: None },
+            false => Event::Woken { place: deleted.place() },
+        });
+        self.issue_receipts();
+        self.unschedule(Removal::Deleted, |delayed| delayed.destination == Some(id));
+    }
+
+    /// Changes the counters of a destination, and those of the cluster if it is a client or a queue.
+    pub(super) fn count(&mut self, id: Id, change: impl Fn(&mut Counters)) {
+        let destination = &mut self.destinations[&id];
+        change(&mut destination.counters);
+        if matches!(destination.role, Role::Client | Role::Queue) {
+            change(&mut self.counters);
+        }
+    }
+
+    /// Gives a copy the next offset of a destination, whatever its limits.
+    pub(super) fn append(&mut self, id: Id, mut stored: Stored, cause: Arrival) -> Offset {
+        self.count(id, |counters| counters.received += u64::from(cause != Arrival::Returned));
+        self.charge(id, &stored.message);
+        let destination = &mut self.destinations[&id];
+        if destination.is_inbox() {
+            stored.key = None;
+        } else {
+            self.entry.to_review.insert(id);
+        }
+        destination.end.0 += 1;
+        let (place, offset) = (destination.place(), destination.end);
+        destination.messages.put(offset, stored.clone());
+        let is_compacted = destination.topic.retention.last_per_key && stored.key.is_some();
+        let previous = destination
+            .messages
+            .range(..offset)
+            .rev()
+            .take_while(|_| is_compacted)
+            .find(|(_, it)| it.key == stored.key);
+        let replaced = previous.map(|(offset, _)| *offset);
+        self.emit(Event::Stored { place, offset, stored, cause });
+        if let Some(replaced) = replaced {
+            self.remove(id, replaced, Removal::Replaced);
+        }
+        offset
+    }
+
+    pub(super) fn skip(&mut self, id: Id, message: &Arc<Message>) {
+        self.count(id, |counters| counters.received += 1);
+        self.count(id, |counters| counters.skipped += 1);
+        self.emit(Event::Skipped { place: self.place(id), message: message.clone() });
+    }
+
+    /// Removes a pending message. Call [`Self::issue_receipts`] afterwards.
+    pub(super) fn remove(&mut self, id: Id, offset: Offset, cause: Removal) -> Stored {
+        self.count(id, |counters| cause.count_in(counters));
+        let destination = &mut self.destinations[&id];
+        let stored = destination.messages.take(&offset).expect("the message is pending");
+        let first_of_key =
+            stored.key.as_ref().and_then(|_| destination.messages.iter().find(|(_, it)| it.key == stored.key));
+        let unblocks = first_of_key.is_some_and(|(next, _)| *next > offset) && cause != Removal::Deleted;
+        if destination.role == Role::Queue && unblocks {
+            self.entry.to_review.insert(id);
+        }
+        if destination.role != Role::Topic {
+            self.record_outcome(&stored, cause);
+        }
+        self.emit(Event::Removed { place: self.place(id), offset, stored: stored.clone(), cause });
+        stored
+    }
+
+    /// Removes a message that an inbox's consumer may already have received.
+    pub(super) fn withdraw(&mut self, id: Id, offset: Offset, cause: Removal) {
+        self.remove(id, offset, cause);
+        if self.destinations[&id].is_inbox() {
+            self.emit(Event::Withdrawn { place: self.place(id), offset, cause });
+        }
+        self.issue_receipts();
+    }
+
+    /// Removes the oldest message. The readers of a topic that have not passed it learn that they missed it.
+    pub(super) fn trim(&mut self, id: Id, offset: Offset, cause: Removal) {
+        self.remove(id, offset, cause);
+        if self.destinations[&id].role == Role::Topic {
+            self.destinations[&id].topic.trimmed = offset;
+        }
+    }
+
+    /// Removes all messages that are not leased or scheduled.
+    pub(super) fn purge(&mut self, id: Id) -> Outcome {
+        let window_end = self.destinations[&id].window_end();
+        let offsets = self.destinations[&id].messages.keys_where(|stored| !stored.is_leased());
+        for &offset in &offsets {
+            self.trim(id, offset, Removal::Purged);
+            if offset <= window_end {
+                self.emit(Event::Withdrawn { place: self.place(id), offset, cause: Removal::Purged });
+            }
+        }
+        if self.destinations[&id].is_inbox() {
+            self.report_floor(id);
+        }
+        self.enforce_limits(id);
+        self.entry.to_review.insert(id);
+        Outcome::Removed { messages: offsets.len() as u64, more: false }
+    }
+}

@@ -1,0 +1,161 @@
+//! Producers: each sequence is consumed once, in order, and a resend gets the first outcome.
+
+use bytes::Bytes;
+use restante_proto::client::SendFailure;
+use restante_proto::internal::{ANONYMOUS, is_internal_request_id};
+use restante_proto::operation::Outcome;
+use restante_proto::{
+    ErrorCode, Id, NamespaceId, ProducerId, RequestId, SendOutcome, SendRejection, Sequence, Time, limits,
+};
+
+use crate::state::{ensure, later, valid_name};
+use crate::{Applied, Event, Model, Owner, Producer, Role, SendRecord};
+
+/// The place of a send in its producer.
+#[derive(Clone, Copy)]
+pub(crate) struct Numbering {
+    pub producer: ProducerId,
+    pub sequence: Sequence,
+    pub confirmed: Sequence,
+}
+
+impl Numbering {
+    pub fn nth(self, index: u64) -> Self {
+        Self { sequence: Sequence(self.sequence.0.saturating_add(index)), ..self }
+    }
+}
+
+impl Model {
+    /// An open producer. To anyone but its owner, it does not exist.
+    pub fn own_producer(&self, owner: &Owner, id: ProducerId) -> Option<&Producer> {
+        self.producers.get(&id).filter(|producer| producer.owner == *owner)
+    }
+
+    pub(super) fn open_producer(
+        &mut self,
+        call: &Applied,
+        request_id: RequestId,
+        name: &str,
+    ) -> Result<Outcome, ErrorCode> {
+        let registration = match name {
+            ANONYMOUS => self.ensure_anonymous(call.namespace()),
+            _ => self.client(call.namespace(), name)?.id,
+        };
+        let open = || self.producers.iter().filter(|(_, producer)| producer.sender == registration);
+        if let Some((&producer, _)) =
+            open().find(|(_, it)| it.request_id == Some(request_id) && it.owner == call.owner())
+        {
+            return Ok(Outcome::ProducerOpened { producer, registration });
+        }
+        let is_internal = is_internal_request_id(request_id);
+        let quota = match name {
+            ANONYMOUS => limits::ANONYMOUS_PRODUCERS_MAX,
+            _ if is_internal => self.quotas.producers_per_client.max(limits::PRODUCERS_PER_CLIENT_DEFAULT),
+            _ => self.quotas.producers_per_client,
+        };
+        let count = open().filter(|(_, producer)| producer.is_internal() == is_internal).count();
+        ensure(count < quota as usize, ErrorCode::TooManyProducers { quota })?;
+        Ok(Outcome::ProducerOpened { producer: self.add_producer(call, registration, Some(request_id)), registration })
+    }
+
+    pub(super) fn add_producer(&mut self, call: &Applied, sender: Id, request_id: Option<RequestId>) -> ProducerId {
+        let (id, owner, last_used) = (self.new_id(call), call.owner(), self.now.elapsed);
+        self.producers.put(id, Producer { sender, owner, request_id, last_used, ..Producer::default() });
+        id
+    }
+
+    pub(super) fn ensure_anonymous(&mut self, namespace: NamespaceId) -> Id {
+        if let Some(sender) = self.find(namespace, Role::Anonymous, ANONYMOUS) {
+            return sender.id;
+        }
+        let id = self.spare_id();
+        self.create(id, namespace, Role::Anonymous, valid_name(ANONYMOUS)).id
+    }
+
+    /// Closes a producer if it is open. Its uncollected receipts move to the sender's inbox.
+    pub(super) fn close_producer(&mut self, producer: ProducerId) {
+        let Some(Producer { owner, sender, receipts, .. }) = self.producers.take(&producer) else { return };
+        self.emit(Event::ProducerClosed { owner, producer, sender: self.place(sender) });
+        receipts.values().for_each(|tracked| self.store_receipt(tracked, producer));
+    }
+
+    /// The producer of a session has no idle timeout.
+    pub(super) fn idle_deadline(&self, producer: &Producer) -> Option<Time> {
+        producer.request_id.map(|_| later(producer.last_used, self.quotas.producer_idle_ms))
+    }
+
+    pub(super) fn close_idle_producers(&mut self) {
+        for id in self.producers.keys_where(|it| self.idle_deadline(it).is_some_and(|at| at <= self.now.elapsed)) {
+            self.close_producer(id);
+        }
+    }
+
+    /// Returns the caller's producer, and restarts its idle timeout.
+    pub(super) fn use_producer(&mut self, call: &Applied, id: ProducerId) -> Result<&mut Producer, SendFailure> {
+        self.own_producer(&call.owner(), id).ok_or(SendFailure::ProducerClosed)?;
+        self.producers[&id].last_used = self.now.elapsed;
+        Ok(&mut self.producers[&id])
+    }
+
+    /// Discards the outcomes that the client has.
+    pub(super) fn confirm(&mut self, call: &Applied, id: ProducerId, confirmed: Sequence) -> Result<(), SendFailure> {
+        let producer = self.use_producer(call, id)?;
+        while producer.confirmed < confirmed.min(producer.last) {
+            producer.confirmed.0 += 1;
+            producer.sends.take(&producer.confirmed);
+        }
+        Ok(())
+    }
+
+    /// Calls `send` if the sequence is the next one. It returns the outcome, and whether that repeats an earlier one.
+    pub(super) fn send_once(
+        &mut self,
+        call: &Applied,
+        numbering: Numbering,
+        fingerprint: Option<Bytes>,
+        send: impl FnOnce(&mut Self) -> (SendOutcome, bool),
+    ) {
+        let Numbering { producer, sequence, .. } = numbering;
+        let (result, duplicate) = match self.earlier_outcome(call, numbering, fingerprint.as_ref()) {
+            Err(failure) => (Err(failure), false),
+            Ok(Some(outcome)) => (Ok(outcome), true),
+            Ok(None) => {
+                let (outcome, duplicate) = send(self);
+                self.producers[&producer].last = sequence;
+                self.producers[&producer].sends.put(sequence, SendRecord { fingerprint, outcome });
+                (Ok(outcome), duplicate)
+            }
+        };
+        self.emit(Event::Sent { producer, sequence, result, duplicate });
+        self.issue_receipts();
+    }
+
+    /// The outcome of a resend, or `None` for the next send. Even a send that fails confirms, and counts as activity.
+    fn earlier_outcome(
+        &mut self,
+        call: &Applied,
+        numbering: Numbering,
+        fingerprint: Option<&Bytes>,
+    ) -> Result<Option<SendOutcome>, SendFailure> {
+        self.confirm(call, numbering.producer, numbering.confirmed)?;
+        let producer = &self.producers[&numbering.producer];
+        self.destinations[&producer.sender].inbox.last_seen = self.now.elapsed;
+        if numbering.sequence <= producer.last {
+            let first = producer.sends.get(&numbering.sequence).ok_or(SendFailure::AlreadyConfirmed)?;
+            let is_same = first.fingerprint.as_ref().zip(fingerprint).is_none_or(|(first, again)| first == again);
+            return ensure(is_same, SendFailure::ContentMismatch).map(|()| Some(first.outcome));
+        }
+        let (expected, max_in_flight) = (Sequence(producer.last.0 + 1), self.quotas.producer_max_in_flight);
+        ensure(numbering.sequence == expected, SendFailure::Gap { expected })?;
+        ensure(producer.sends.count() < max_in_flight.into(), SendFailure::TooManyInFlight { max_in_flight })?;
+        Ok(None)
+    }
+
+    pub(super) fn deny_sends(&mut self, call: &Applied, first: Numbering, count: u32) {
+        for index in 0..count.into() {
+            self.send_once(call, first.nth(index), None, |_| {
+                (SendOutcome::Rejected(SendRejection::PermissionDenied), false)
+            });
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Queues and their settings.
+
+use restante_proto::operation::Outcome;
+use restante_proto::queue::{QueueSetting, QueueSettings, default_dead_letter_queue};
+use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, limits};
+
+use crate::rules::capacity::positive;
+use crate::rules::retries::change_retry;
+use crate::state::{ensure, invalid};
+use crate::{Applied, Destination, Ending, Model, Removal, Role};
+
+/// Length of the longest cycle of dead-letter queues that is rejected.
+const CYCLE_LENGTH_MAX: usize = 64;
+
+pub(crate) fn valid_lease(millis: u64) -> Result<u64, ErrorCode> {
+    ensure((1..=limits::LEASE_MS_MAX).contains(&millis), invalid("the lease is out of range")).map(|()| millis)
+}
+
+impl Model {
+    /// Also succeeds if the queue exists and the changes would not change it.
+    pub(super) fn create_queue(
+        &mut self,
+        call: &Applied,
+        name: &Name,
+        changes: Vec<QueueSetting>,
+    ) -> Result<Outcome, ErrorCode> {
+        let namespace = call.namespace();
+        if let Ok(Destination { queue, .. }) = self.queue(namespace, name) {
+            let settings = self.changed_settings(namespace, name, queue.settings.clone(), changes)?;
+            return ensure(settings == queue.settings, ErrorCode::QueueExists).map(|()| Outcome::Done);
+        }
+        ensure(!name.ends_with(".inbox"), invalid("a queue's name must not end in .inbox"))?;
+        let settings = self.changed_settings(namespace, name, QueueSettings::default(), changes)?;
+        self.check_storage(namespace)?;
+        self.create(self.new_id(call), namespace, Role::Queue, name.clone()).queue.settings = settings;
+        Ok(Outcome::Created)
+    }
+
+    pub(super) fn update_queue(&mut self, id: Id, changes: Vec<QueueSetting>) -> Result<(), ErrorCode> {
+        let Destination { namespace, name, queue, .. } = &self.destinations[&id];
+        self.destinations[&id].queue.settings =
+            self.changed_settings(*namespace, name, queue.settings.clone(), changes)?;
+        self.entry.to_review.insert(id);
+        Ok(())
+    }
+
+    fn changed_settings(
+        &self,
+        namespace: NamespaceId,
+        name: &Name,
+        mut settings: QueueSettings,
+        changes: Vec<QueueSetting>,
+    ) -> Result<QueueSettings, ErrorCode> {
+        let is_queue = |other: &Name| other == name || self.queue(namespace, other).is_ok();
+        for change in changes {
+            match change {
+                QueueSetting::LeaseMs(millis) => settings.lease_ms = valid_lease(millis)?,
+                QueueSetting::GraceMs(millis) => settings.grace_ms = millis,
+                QueueSetting::Retry(change) => change_retry(&mut settings.retry, change, is_queue)?,
+                QueueSetting::TtlMs(millis) => settings.ttl_ms = positive(millis)?,
+                QueueSetting::MaxMessages(count) => settings.max_messages = positive(count)?,
+                QueueSetting::MaxBytes(bytes) => settings.max_bytes = positive(bytes)?,
+                QueueSetting::Overflow(overflow) => settings.overflow = overflow,
+                QueueSetting::Paused(paused) => settings.paused = paused,
+            }
+        }
+        // Dead letters must not come back, even through default queues that do not exist yet.
+        let (mut through, mut chosen) = (name.clone(), settings.retry.dead_letter_queue.clone());
+        for _ in 0..CYCLE_LENGTH_MAX {
+            let next = chosen.unwrap_or_else(|| default_dead_letter_queue(&through, false));
+            ensure(next != *name, ErrorCode::DeadLetterCycle { through })?;
+            chosen = self.queue(namespace, &next).ok().and_then(|queue| queue.retry().dead_letter_queue.clone());
+            through = next;
+        }
+        Ok(settings)
+    }
+
+    pub(super) fn delete_queue(&mut self, id: Id) -> Outcome {
+        let messages = self.used(id).messages;
+        for consumer in self.consumers_of(id) {
+            self.end_consumer(consumer, Ending::QueueDeleted);
+        }
+        self.delete(id);
+        Outcome::Removed { messages, more: false }
+    }
+
+    pub(super) fn delete_message(
+        &mut self,
+        namespace: NamespaceId,
+        name: &Name,
+        id: Option<Id>,
+        offset: Offset,
+    ) -> Result<(), ErrorCode> {
+        let queue = self.queue(namespace, name)?;
+        ensure(id.is_none_or(|id| id == queue.id), ErrorCode::LogReplaced)?;
+        ensure(!queue.messages.get(&offset).ok_or(ErrorCode::NoSuchMessage)?.is_leased(), ErrorCode::MessageLeased)?;
+        self.withdraw(queue.id, offset, Removal::Purged);
+        Ok(())
+    }
+}

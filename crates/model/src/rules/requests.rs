@@ -1,0 +1,122 @@
+//! Requests and the request table: an operation takes effect at most once per owner and request id.
+
+use restante_proto::access::AccessChange;
+use restante_proto::command::Command;
+use restante_proto::internal::is_reply_name;
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::{AccessKind, ErrorCode, RequestId, limits};
+
+use crate::state::{later, not_found};
+use crate::{Applied, Event, Model, RequestKey, Response};
+
+/// Whether a late copy of the operation could do harm, so that its result must be remembered.
+fn is_remembered(operation: &Operation) -> bool {
+    match operation {
+        Operation::OpenProducer { .. } | Operation::CloseProducer { .. } => false,
+        Operation::CommitCursor { .. } | Operation::ReadClock => false,
+        Operation::Access(AccessChange::InstallAdminToken { .. }) => false,
+        Operation::Deregister { name, registration } => registration.is_none() && !is_reply_name(name),
+        _ => true,
+    }
+}
+
+/// Whether the command is rejected in a stale batch.
+fn expires(command: &Command<'_>) -> bool {
+    match command {
+        Command::Operate { operation, .. } => is_remembered(operation),
+        Command::Attach(attach) => attach.resumes.is_none(),
+        _ => matches!(command, Command::Receive { .. } | Command::Join { .. }),
+    }
+}
+
+impl Model {
+    pub(super) fn respond(
+        &mut self,
+        call: &Applied,
+        request_id: RequestId,
+        apply: impl FnOnce(&mut Self) -> Result<Response, ErrorCode>,
+    ) {
+        let result = if call.is_stale && expires(&call.command().0) {
+            Err(ErrorCode::NoLeader)
+        } else if self.namespaces.contains_key(&call.namespace()) {
+            apply(self)
+        } else {
+            Err(not_found(AccessKind::Namespace, call.namespace().0))
+        };
+        self.emit(Event::Responded { request_id, result });
+    }
+
+    /// A rejection is remembered too, because its caller was told that nothing was done.
+    pub(super) fn operate_once(
+        &mut self,
+        call: &Applied,
+        id: RequestId,
+        operation: Operation,
+    ) -> Result<Outcome, ErrorCode> {
+        if !is_remembered(&operation) {
+            return self.operate(call, id, operation);
+        }
+        let key = RequestKey { owner: call.owner(), source: None, id };
+        if self.requests.contains_key(&key) {
+            self.emit(Event::Repeated);
+        } else {
+            let result = self.operate(call, id, operation);
+            self.requests.put(key.clone(), (self.now.elapsed, result));
+        }
+        self.requests[&key].1.clone()
+    }
+
+    /// Forgets the results whose window has passed. The batches that could still repeat them become stale.
+    pub(super) fn forget_results(&mut self) {
+        if let Some(cutoff) = self.now.elapsed.0.checked_sub(limits::REQUEST_WINDOW_MS) {
+            for key in self.requests.keys_where(|(at, _)| at.0 <= cutoff) {
+                self.stale_before = self.stale_before.max(later(self.requests[&key].0, limits::REQUEST_RETRY_MS));
+                self.requests.take(&key);
+            }
+        }
+        if let Some(cutoff) = self.now.elapsed.0.checked_sub(self.quotas.idempotency_window_ms) {
+            self.keys.remove_where(|(at, _)| at.0 <= cutoff);
+        }
+    }
+
+    fn operate(&mut self, call: &Applied, request_id: RequestId, operation: Operation) -> Result<Outcome, ErrorCode> {
+        use Operation::*;
+        let namespace = call.namespace();
+        match operation {
+            Register { name, server } => return self.register(call, &name, &server),
+            OpenProducer { name } => return self.open_producer(call, request_id, &name),
+            NackInbox { client, registration, epoch, offset, nack } => {
+                return self.nack_inbox(call, (&client, registration, epoch), offset, &nack);
+            }
+            CreateQueue { queue, settings } => return self.create_queue(call, &queue, settings),
+            DeleteQueue { queue } => return Ok(self.delete_queue(self.queue(namespace, &queue)?.id)),
+            Redrive { queue, to, from, up_to } => return self.redrive(namespace, &queue, to, from, up_to),
+            Purge(address) => return Ok(self.purge(self.resolve(namespace, &address)?.id)),
+            CancelScheduled { to, id } => return self.cancel_scheduled(namespace, &to, id),
+            MoveCursor { topic, name, to } => return self.move_cursor(call, &topic, &name, to),
+            ReadClock => return Ok(Outcome::Clock(self.now.elapsed)),
+
+            Deregister { name, registration } => self.deregister(call, &name, registration)?,
+            AssignServer { name, server, instead_of } => self.assign_server(namespace, &name, server, instead_of)?,
+            SetInbox { client, settings } => self.set_inbox(self.client(namespace, &client)?.id, settings)?,
+            UpdateInboxRetry { client, settings } => self.update_inbox_retry(namespace, &client, settings)?,
+            CloseProducer { producer } if self.own_producer(&call.owner(), producer).is_none() => {}
+            CloseProducer { producer } => self.close_producer(producer),
+            UpdateQueue { queue, settings } => self.update_queue(self.queue(namespace, &queue)?.id, settings)?,
+            DeleteMessage { queue, id, offset } => self.delete_message(namespace, &queue, id, offset)?,
+            CreateTopic { topic } if self.topic_id(namespace, &topic).is_ok() => return Err(ErrorCode::TopicExists),
+            CreateTopic { topic } => self.ensure_topic(call, &topic)?,
+            DeleteTopic { topic } => self.delete_topic(namespace, &topic)?,
+            SetRetention { topic, retention: Some(retention) } => self.retain_topic(call, &topic, retention)?,
+            SetRetention { topic, retention: None } => self.stop_retaining(namespace, &topic)?,
+            Subscribe { subscriber, filter, when_full } => self.subscribe(call, &subscriber, filter, when_full)?,
+            Unsubscribe { subscriber, filter } => self.unsubscribe(namespace, &subscriber, filter)?,
+            CommitCursor { cursor, up_to, close } => self.commit_cursor(call, &cursor, up_to, close)?,
+            DeleteCursor { topic, name } => self.delete_cursor(self.topic_log(namespace, &topic)?.id, name)?,
+            UpdateQuotas(changes) => self.update_quotas(changes)?,
+            Access(change) => self.change_access(call, change)?,
+            Membership(change) => self.servers.change(change)?,
+        }
+        Ok(Outcome::Done)
+    }
+}

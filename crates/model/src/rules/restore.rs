@@ -1,0 +1,56 @@
+//! Restoring a backup: the data stays, but every id that a client holds becomes invalid, and all connections end.
+
+use restante_proto::{Id, IdBase, Offset, Tag, Time};
+
+use crate::{Destination, Life, Model, Servers, Status, Tracked};
+
+impl Model {
+    /// Turns the state into that of a new cluster that is restored from it, and whose log continues after `applied`. It
+    /// has
+    /// no servers until [`Self::bootstrap`].
+    pub fn restore(&mut self, id_base: IdBase, applied: u64) {
+        self.renew_ids(id_base);
+        (self.applied, self.servers) = (applied, Servers::default());
+        self.destinations.rewrite(|_, Destination { inbox, topic, end, .. }| {
+            // The old cluster may have delivered any message since the backup.
+            (inbox.consumer, inbox.redelivered_up_to, inbox.possibly_seen_up_to) = (None, *end, Offset(0));
+            topic.cursors.rewrite(|_, cursor| cursor.consumer = None);
+        });
+        for id in self.consumers.keys_where(|consumer| !consumer.has_ended()) {
+            let consumer = &mut self.consumers[&id];
+            (consumer.attachment.server, consumer.life, consumer.started) = (None, Life::Lost(Time(0)), Tag(0));
+        }
+        self.sessions.rewrite(|_, session| {
+            (session.received, session.releasing) = Default::default();
+            if session.is_connected {
+                session.due = Some(Time(0));
+            }
+        });
+    }
+
+    fn renew_ids(&mut self, new: IdBase) {
+        let old = std::mem::replace(&mut self.id_base, new);
+        let renewed = |id: Id| new.apply(old.strip(id));
+        let renew = |id: &mut Id| *id = renewed(*id);
+        let renew_receipt = |it: &mut Tracked| (it.sender, it.producer) = (renewed(it.sender), renewed(it.producer));
+        self.destinations.rewrite(|id, destination| {
+            [id, &mut destination.id].into_iter().chain(&mut destination.queue.last_served).for_each(renew);
+            destination.topic.cursors.rewrite(|_, cursor| cursor.epoch.0 = renewed(Id(cursor.epoch.0)).0);
+            destination.messages.rewrite(|_, stored| {
+                if let Status::Leased(consumer, _) = &mut stored.status {
+                    renew(consumer);
+                }
+            });
+        });
+        self.producers.rewrite(|id, producer| {
+            [id, &mut producer.sender].into_iter().for_each(renew);
+            producer.receipts.rewrite(|_, tracked| renew_receipt(tracked));
+        });
+        self.namespaces.rewrite(|_, namespace| namespace.topics.rewrite(|_, id| renew(id)));
+        self.consumers.rewrite(|id, consumer| [id, &mut consumer.queue.id].into_iter().for_each(renew));
+        self.sessions.rewrite(|id, session| [id, &mut session.producer].into_iter().for_each(renew));
+        self.scheduled.rewrite(|_, delayed| delayed.destination = delayed.destination.map(renewed));
+        self.tracked.rewrite(|_, tracked| renew_receipt(tracked));
+        self.keys.rewrite(|key, _| renew(&mut key.sender));
+    }
+}

@@ -1,0 +1,342 @@
+//! Sends: idempotency keys, routing, fan-out and ack-and-send. A send is routed before anything is stored.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use restante_proto::command::{MESSAGE_KEY, TRACE_HEADERS, decode_content};
+use restante_proto::queue::LeaseStatus;
+use restante_proto::sharing::{AckAndSend, Address, Delivered, LastValue, SendOptions, Target, Unreached, WhenFull};
+use restante_proto::{
+    Id, MessageId, NamespaceId, Offset, ProducerId, RegistrationId, SendOutcome, SendRejection, Sequence, frame, limits,
+};
+
+use crate::rules::capacity::Load;
+use crate::rules::producers::Numbering;
+use crate::state::{ensure, later, valid_name};
+use crate::{
+    Applied, Arrival, Deadline, Delayed, Destination, IdempotencyKey, Message, Model, Owner, Producer, Role,
+    SendRecord, Stored, covers,
+};
+
+/// A message that is being sent.
+struct Outgoing<'a> {
+    namespace: NamespaceId,
+    sender: RegistrationId,
+    to: Target<'a>,
+    options: SendOptions,
+    /// `None` unless it is delayed.
+    due: Option<Deadline>,
+    stored: Stored,
+}
+
+impl Outgoing<'_> {
+    /// The capacity that it takes in a recipient. The sender's own inbox must also hold the receipt.
+    fn load(&self, recipient: Id) -> Load {
+        Load::of(&self.stored.message) + Load::receipts((self.options.receipt && recipient == self.sender).into())
+    }
+}
+
+/// Where the copies of a message go.
+#[derive(Default)]
+pub(crate) struct Route {
+    /// The inboxes and queues that get one.
+    pub recipients: BTreeSet<Id>,
+    /// The subscribers that are full or suspended.
+    pub skipped: Vec<Id>,
+    /// The log of the topic, if it is retained.
+    pub log: Option<Id>,
+    /// Whether a recipient is full and has chosen to reject publishes.
+    pub is_overfull: bool,
+}
+
+/// What a retry must repeat: the recipients, the options if the command has any, and all but the trace headers.
+fn fingerprint(to: &Target<'_>, options: Option<SendOptions>, content: &Bytes) -> Bytes {
+    let (mut headers, payload) = decode_content(content).unwrap_or((Vec::new(), content.clone()));
+    headers.retain(|(name, _)| !TRACE_HEADERS.contains(&name.as_str()));
+    frame::encode(&(to, options, headers, payload))
+}
+
+impl Model {
+    /// A run is the same as its messages one by one.
+    pub(super) fn send_run(
+        &mut self,
+        call: &Applied,
+        first: Numbering,
+        to: &Target<'_>,
+        sizes: &[u32],
+        mut contents: Bytes,
+    ) {
+        let run = call.id..Id(call.id.0 + sizes.len() as u64);
+        for (index, size) in (0..).zip(sizes) {
+            let (numbering, content) = (first.nth(index), contents.split_to(*size as usize));
+            self.send_once(call, numbering, Some(fingerprint(to, None, &content)), |model| {
+                let message = Message { run: run.clone(), ..model.compose(Id(call.id.0 + index), numbering, content) };
+                (model.send(message, to, SendOptions::default()).unwrap_or_else(SendOutcome::Rejected), false)
+            });
+        }
+    }
+
+    pub(super) fn send_with_options(
+        &mut self,
+        call: &Applied,
+        numbering: Numbering,
+        to: &Target<'_>,
+        options: SendOptions,
+        content: Bytes,
+    ) {
+        if options == SendOptions::default() && matches!(to, Target::Queue(_) | Target::Topic(_)) {
+            return self.send_run(call, numbering, to, &[content.len() as u32], content);
+        }
+        let fingerprint = Some(fingerprint(to, Some(options), &content));
+        self.send_once(call, numbering, fingerprint.clone(), |model| {
+            let result =
+                model.once_per_key(numbering.producer, options.idempotency_key, fingerprint, |model| match to {
+                    Target::AckAndSend(request) => model.ack_and_send(call, numbering, request, content),
+                    _ => model.send(model.compose(call.id, numbering, content), to, options),
+                });
+            result.unwrap_or_else(|rejection| (SendOutcome::Rejected(rejection), false))
+        });
+    }
+
+    /// Calls `send` unless the sender has used the idempotency key. A rejected send leaves its key unused.
+    fn once_per_key(
+        &mut self,
+        producer: ProducerId,
+        hash: Option<u128>,
+        fingerprint: Option<Bytes>,
+        send: impl FnOnce(&mut Self) -> Result<SendOutcome, SendRejection>,
+    ) -> Result<(SendOutcome, bool), SendRejection> {
+        let Some(hash) = hash else { return Ok((send(self)?, false)) };
+        let Producer { sender, owner, .. } = self.producers[&producer].clone();
+        let key = IdempotencyKey {
+            sender,
+            owner: (self.destinations[&sender].role == Role::Anonymous).then_some(owner),
+            hash,
+        };
+        if let Some((_, first)) = self.keys.get(&key) {
+            return ensure(first.fingerprint == fingerprint, SendRejection::KeyReused).map(|()| (first.outcome, true));
+        }
+        let limit = (self.quotas.inbox_bytes / limits::IDEMPOTENCY_KEY_COST_BYTES).max(1);
+        ensure(self.key_count(sender) < limit, SendRejection::TooManyKeys { limit })?;
+        let outcome = send(self)?;
+        self.keys.put(key, (self.now.elapsed, SendRecord { fingerprint, outcome }));
+        Ok((outcome, false))
+    }
+
+    fn compose(&self, id: MessageId, Numbering { producer, sequence, .. }: Numbering, content: Bytes) -> Message {
+        Message { sequence, content, ..self.new_message(id, self.producers[&producer].sender, producer) }
+    }
+
+    /// An empty message without options that is accepted now.
+    pub(super) fn new_message(&self, id: MessageId, sender: RegistrationId, producer: ProducerId) -> Message {
+        Message {
+            id,
+            run: id..Id(id.0 + 1),
+            from: self.destinations[&sender].name.clone(),
+            producer,
+            sequence: Sequence(0),
+            content: Bytes::new(),
+            topic: None,
+            priority: 0,
+            timestamp: self.now.utc,
+            due: self.now.utc,
+            visible_at: self.now.elapsed,
+            expires: None,
+            receipt: None,
+        }
+    }
+
+    fn send(&mut self, message: Message, to: &Target<'_>, options: SendOptions) -> Result<SendOutcome, SendRejection> {
+        let outgoing = self.address(message, to.clone(), options);
+        let route = self.route(&outgoing, &[])?;
+        Ok(self.store(&outgoing, &route))
+    }
+
+    /// Applies the options to a message. Its TTL counts from when it is due.
+    fn address<'a>(&self, mut message: Message, to: Target<'a>, options: SendOptions) -> Outgoing<'a> {
+        let instant = options.deliver_at.filter(|instant| *instant > self.now.utc);
+        let due = instant.map_or(Deadline::Elapsed(later(self.now.elapsed, options.delay_ms)), Deadline::Utc);
+        let deadlines = options.deadline.map(Deadline::Elapsed).into_iter().chain(due.end_of_ttl(options.ttl_ms));
+        message.expires = deadlines.min_by_key(|deadline| deadline.remaining_ms(self.now));
+        (message.due, message.priority) = (due.utc(self.now), options.priority);
+        if let Target::Topic(topic) = to {
+            message.topic = Some(valid_name(topic));
+        }
+        let (headers, _) = decode_content(&message.content).unwrap_or_default();
+        let key = headers.into_iter().find(|(name, _)| name == MESSAGE_KEY).map(|(_, key)| key.into());
+        let Producer { sender, ref owner, .. } = self.producers[&message.producer];
+        let (due, stored) = (Some(due).filter(|due| !due.is_due(self.now)), Stored { key, ..Stored::new(message) });
+        Outgoing { namespace: owner.namespace, sender, to, options, due, stored }
+    }
+
+    /// Decides where a message goes. The `earlier` results of its ack-and-send take capacity too.
+    fn route(&self, outgoing: &Outgoing<'_>, earlier: &[(Outgoing<'_>, Route)]) -> Result<Route, SendRejection> {
+        use SendRejection::*;
+        let (namespace, options, topic) = (outgoing.namespace, outgoing.options, &outgoing.stored.message.topic);
+        let frees_storage = options.last_value == Some(LastValue::Clear)
+            && topic.as_ref().is_some_and(|topic| self.namespaces[&namespace].last_values.contains_key(topic));
+        if let Some(limit) = self.reached_quota(namespace) {
+            ensure(frees_storage, StorageQuota { limit })?;
+        }
+        ensure(!options.receipt || self.has_capacity(outgoing.sender, Load::receipts(1)), NoCapacityForReceipt)?;
+        let is_full = |id: Id| {
+            let earlier = earlier.iter().filter(|(_, route)| route.recipients.contains(&id));
+            self.is_full(id, earlier.fold(outgoing.load(id), |sum, (result, _)| sum + result.load(id)))
+        };
+        let only =
+            |id, full| ensure(!is_full(id), full).map(|()| Route { recipients: [id].into(), ..Route::default() });
+        match &outgoing.to {
+            Target::Client(name) => only(self.inbox(namespace, name).ok_or(NoSuchClient)?.id, InboxFull),
+            Target::Queue(name) => only(self.queue(namespace, name).or(Err(NoSuchQueue))?.id, QueueFull),
+            Target::Clients(names) => {
+                let (mut route, mut unreached) = (Route::default(), Unreached::default());
+                for (index, name) in names.iter().enumerate() {
+                    match self.inbox(namespace, name) {
+                        None => unreached.unknown |= 1 << index,
+                        Some(inbox) if is_full(inbox.id) => unreached.full |= 1 << index,
+                        Some(inbox) => _ = route.recipients.insert(inbox.id),
+                    }
+                }
+                ensure(unreached == Unreached::default(), Recipients(unreached)).map(|()| route)
+            }
+            Target::Topic(_) | Target::Broadcast => {
+                let route = self.fan_out(namespace, topic.as_deref(), is_full);
+                let is_unheard = route.recipients.is_empty() && route.skipped.is_empty() && route.log.is_none();
+                ensure(!(options.mandatory && is_unheard), NoSubscribers)?;
+                ensure(!route.is_overfull, SubscriberFull)?;
+                // A delayed publish goes to those who subscribe when it is due.
+                Ok(if outgoing.due.is_some() { Route::default() } else { route })
+            }
+            Target::AckAndSend(_) => unreachable!("each result is routed by itself"),
+        }
+    }
+
+    /// The route of a publish, or of a broadcast if there is no topic. Each subscriber gets at most one copy.
+    pub(super) fn fan_out(&self, namespace: NamespaceId, topic: Option<&str>, is_full: impl Fn(Id) -> bool) -> Route {
+        let log = topic.and_then(|topic| self.find(namespace, Role::Topic, topic)).map(|log| log.id);
+        let mut route = Route { log, ..Route::default() };
+        for subscriber in self.destinations.values().filter(|it| it.namespace == namespace) {
+            let policies = match topic {
+                Some(topic) => self.policies(subscriber, topic),
+                None => Vec::from_iter((subscriber.role == Role::Client).then_some(Some(WhenFull::Skip))),
+            };
+            if policies.contains(&Some(WhenFull::Reject)) {
+                route.is_overfull |= is_full(subscriber.id);
+                route.recipients.insert(subscriber.id);
+            } else if policies.contains(&Some(WhenFull::Skip)) && !is_full(subscriber.id) {
+                route.recipients.insert(subscriber.id);
+            } else if !policies.is_empty() {
+                route.skipped.push(subscriber.id);
+            }
+        }
+        route
+    }
+
+    /// The policy of each subscription that matches `topic`, or `None` for one that is suspended.
+    fn policies(&self, subscriber: &Destination, topic: &str) -> Vec<Option<WhenFull>> {
+        let matching = subscriber.subscriptions.iter().filter(|((filter, _), _)| covers(filter, topic));
+        matching.map(|(_, it)| (!self.is_suspended(it, subscriber, topic)).then_some(it.when_full)).collect()
+    }
+
+    fn store(&mut self, outgoing: &Outgoing<'_>, route: &Route) -> SendOutcome {
+        let &Outgoing { namespace, sender, options, ref stored, .. } = outgoing;
+        route.recipients.iter().for_each(|id| self.free_capacity(*id, outgoing.load(*id)));
+        if options.receipt {
+            self.track(sender, &stored.message);
+        }
+        if let Some(session) = self.sessions.get_mut(&sender).filter(|it| it.producer == stored.message.producer) {
+            session.received.extend(options.packet_id);
+        }
+        if let Some(due) = outgoing.due {
+            let targets = match outgoing.to {
+                Target::Topic(topic) => vec![(Address::Topic(valid_name(topic)), None)],
+                Target::Broadcast => vec![(Address::Broadcast, None)],
+                _ => route.recipients.iter().map(|id| (self.place(*id).address, Some(*id))).collect(),
+            };
+            for (to, destination) in targets {
+                self.schedule(Delayed {
+                    namespace,
+                    to,
+                    destination,
+                    due,
+                    stored: stored.clone(),
+                    last_value: options.last_value,
+                });
+            }
+            return SendOutcome::Scheduled(stored.message.due);
+        }
+        let offset = self.distribute(stored, route, Arrival::Sent);
+        self.change_last_value(namespace, &stored.message, options.last_value);
+        let (inboxes, full) = (route.recipients.len() as u32, route.skipped.len() as u32);
+        match outgoing.to {
+            Target::Client(_) | Target::Queue(_) => SendOutcome::Accepted(offset),
+            _ if route.log.is_some() => SendOutcome::Retained { offset, inboxes, full },
+            _ => SendOutcome::Reached { inboxes, full },
+        }
+    }
+
+    /// Appends a message along its route. Returns its offset in the topic, or else in the last recipient.
+    pub(super) fn distribute(&mut self, stored: &Stored, route: &Route, cause: Arrival) -> Offset {
+        route.skipped.iter().for_each(|id| self.skip(*id, &stored.message));
+        let mut offset = Offset(0);
+        for id in route.recipients.iter().chain(&route.log) {
+            offset = self.append(*id, stored.clone(), cause);
+        }
+        self.complete_receipt(stored.message.id);
+        offset
+    }
+
+    /// Acks a delivery and sends its results: both, or neither.
+    fn ack_and_send(
+        &mut self,
+        call: &Applied,
+        numbering: Numbering,
+        request: &AckAndSend,
+        mut contents: Bytes,
+    ) -> Result<SendOutcome, SendRejection> {
+        let status = self.delivery_status(&call.owner(), &request.ack);
+        ensure(status == LeaseStatus::Leased, SendRejection::DeliveryEnded(status))?;
+        let mut results = Vec::new();
+        for (id, result) in (call.id.0..).zip(&request.results) {
+            let message = self.compose(Id(id), numbering, contents.split_to(result.content_bytes as usize));
+            let outgoing = self.address(message, result.to.target(), result.options);
+            let route = self.route(&outgoing, &results)?;
+            results.push((outgoing, route));
+        }
+        match &request.ack {
+            Delivered::Lease { consumer, tag } => self.ack_lease(*consumer, *tag),
+            Delivered::Inbox { registration, offset, .. } => self.ack_offsets(*registration, &[*offset]),
+            Delivered::Cursor { cursor, offset } => {
+                self.commit_cursor(call, cursor, *offset, false).expect("the cursor is open")
+            }
+        }
+        let (mut inboxes, mut full) = (0, 0);
+        for (outgoing, route) in results {
+            self.store(&outgoing, &route);
+            (inboxes, full) = (inboxes + route.recipients.len() as u32, full + route.skipped.len() as u32);
+        }
+        Ok(SendOutcome::Reached { inboxes, full })
+    }
+
+    /// [`LeaseStatus::Leased`] if `owner` can ack a delivery, or else why not.
+    pub fn delivery_status(&self, owner: &Owner, delivered: &Delivered) -> LeaseStatus {
+        match delivered {
+            Delivered::Lease { consumer, tag } => self.lease_status(owner, *consumer, *tag),
+            Delivered::Inbox { client, registration, epoch, offset } => {
+                let inbox = self.inbox(owner.namespace, client).filter(|it| owner.may_use(&it.inbox.owner));
+                match inbox.filter(|it| it.id == *registration && it.inbox.epoch == *epoch) {
+                    None => LeaseStatus::Expired,
+                    Some(inbox) if inbox.messages.contains_key(offset) => LeaseStatus::Leased,
+                    Some(inbox) if (Offset(1)..=inbox.end).contains(offset) => LeaseStatus::Forgotten,
+                    Some(_) => LeaseStatus::NotGranted,
+                }
+            }
+            Delivered::Cursor { cursor, offset } => match self.open_cursor(owner, cursor) {
+                Err(_) => LeaseStatus::Expired,
+                Ok((_, cursor)) if *offset <= cursor.position => LeaseStatus::Acked,
+                Ok((log, _)) if *offset <= log.end => LeaseStatus::Leased,
+                Ok(_) => LeaseStatus::NotGranted,
+            },
+        }
+    }
+}

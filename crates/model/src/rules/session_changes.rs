@@ -1,0 +1,198 @@
+//! What a connection does with its session: subscriptions, shared groups and exactly-once exchanges.
+
+use restante_proto::queue::{QueueSetting, RetrySetting};
+use restante_proto::session::{Copied, Copies, Replay, SessionChange, SessionSubscription, Source};
+use restante_proto::sharing::WhenFull;
+use restante_proto::{ConsumerId, ErrorCode, Id, NamespaceId, Offset, ProducerId, RegistrationId, Tag, limits};
+
+use crate::filters::with_parent;
+use crate::state::{ensure, malformed, valid_name};
+use crate::{Applied, Arrival, Binding, Destination, Model, Session, Stored, Subscribed};
+
+impl Session {
+    /// The strictest policy among the subscriptions that feed the inbox through `filter`, if there are any.
+    fn policy(&self, filter: &str) -> Option<WhenFull> {
+        let policies = self.subscriptions.iter().filter_map(|(source, it)| match source {
+            Source::Topics(own) => with_parent(own, it.includes_parent).contains(&filter).then_some(it.when_full),
+            Source::Group { .. } | Source::Queue(_) => None,
+        });
+        policies.max_by_key(|policy| *policy == WhenFull::Reject)
+    }
+}
+
+impl Model {
+    /// Only the session's current connection can change it.
+    pub(super) fn update_session(
+        &mut self,
+        call: &Applied,
+        producer: ProducerId,
+        change: SessionChange,
+    ) -> Result<Copied, ErrorCode> {
+        let connection = self.own_producer(&call.owner(), producer).filter(|it| it.request_id.is_none());
+        let id = connection.ok_or(ErrorCode::AttachedElsewhere)?.sender;
+        let first = Offset(self.destinations[&id].end.0 + 1);
+        let source = self.change_session(call, id, change)?;
+        let last = self.destinations[&id].end;
+        let copies = source.filter(|_| first <= last).map(|source| Copies { first, last, source });
+        self.sessions[&id].copies.extend(copies.clone());
+        Ok(Copied { copies, next: None })
+    }
+
+    /// Returns the subscription for which messages may have been copied into the inbox.
+    fn change_session(
+        &mut self,
+        call: &Applied,
+        id: RegistrationId,
+        change: SessionChange,
+    ) -> Result<Option<Source>, ErrorCode> {
+        match change {
+            SessionChange::Subscribe { source, subscription, replay } => {
+                let is_new = !self.sessions[&id].subscriptions.contains_key(&source);
+                self.subscribe_session(call, id, &source, subscription)?;
+                if let (Source::Topics(filter), (Replay::Always, _) | (Replay::IfNew, true)) =
+                    (&source, (replay, is_new))
+                {
+                    self.replay(id, &with_parent(filter, subscription.includes_parent), "");
+                }
+                return Ok(Some(source));
+            }
+            SessionChange::ContinueReplay { filter, includes_parent, from } => {
+                let source = Source::Topics(filter.clone());
+                if self.sessions[&id].subscriptions.contains_key(&source) {
+                    self.replay(id, &with_parent(&filter, includes_parent), &from);
+                }
+                return Ok(Some(source));
+            }
+            SessionChange::Claim { source, consumer, tag } => {
+                self.claim(call, id, consumer, tag);
+                return Ok(Some(source));
+            }
+            SessionChange::Unsubscribe(source) => self.unsubscribe_session(id, &source),
+            SessionChange::Progress { released, delivered, completed } => {
+                self.record_progress(id, &released, delivered, &completed)
+            }
+            SessionChange::Close { expiry_ms, publishes_will, delivered } => {
+                if self.sessions[&id].expiry_ms != Some(0) {
+                    self.sessions[&id].expiry_ms = expiry_ms;
+                }
+                if !publishes_will {
+                    self.discard_will(id);
+                }
+                // A session that was just restored has no consumer.
+                if self.sessions[&id].due.is_none() {
+                    self.detach_inbox(id, Some(delivered));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// The first member of a group creates its queue.
+    fn subscribe_session(
+        &mut self,
+        call: &Applied,
+        id: RegistrationId,
+        source: &Source,
+        subscription: SessionSubscription,
+    ) -> Result<(), ErrorCode> {
+        let (subscriptions, limit) = (&self.sessions[&id].subscriptions, limits::SESSION_SUBSCRIPTIONS_MAX as u64);
+        let previous = subscriptions.get(source).copied();
+        ensure(previous.is_some() || subscriptions.count() < limit, ErrorCode::TooManySubscriptions { limit })?;
+        let mut subscriber = id;
+        if let Some(queue) = source.queue().map_err(malformed)? {
+            if matches!(source, Source::Group { .. }) && self.queue(call.namespace(), &queue).is_err() {
+                self.create_queue(
+                    call,
+                    &queue,
+                    vec![QueueSetting::GraceMs(0), QueueSetting::Retry(RetrySetting::MaxAttempts(None))],
+                )?;
+            }
+            subscriber = self.queue(call.namespace(), &queue)?.id;
+        }
+        self.destinations[&subscriber].check_subscriptions(2)?;
+        self.sessions[&id].subscriptions.put(source.clone(), subscription);
+        let had_parent = subscriber == id && previous.is_some_and(|previous| previous.includes_parent);
+        for filter in
+            source.filter().into_iter().flat_map(|it| with_parent(it, subscription.includes_parent || had_parent))
+        {
+            let policy =
+                if subscriber == id { self.sessions[&id].policy(filter) } else { Some(subscription.when_full) };
+            self.set_filter(
+                subscriber,
+                filter,
+                policy.map(|when_full| Subscribed { when_full, by: call.actor.clone() }),
+            );
+        }
+        Ok(())
+    }
+
+    fn set_filter(&mut self, id: Id, filter: &str, subscribed: Option<Subscribed>) {
+        let (subscriptions, key) = (&mut self.destinations[&id].subscriptions, (valid_name(filter), Binding::Filter));
+        match subscribed {
+            Some(subscribed) => subscriptions.put(key, subscribed),
+            None => _ = subscriptions.take(&key),
+        }
+    }
+
+    pub(super) fn unsubscribe_session(&mut self, id: RegistrationId, source: &Source) {
+        match (self.sessions[&id].subscriptions.take(source), source) {
+            (Some(removed), Source::Topics(filter)) => {
+                for filter in with_parent(filter, removed.includes_parent) {
+                    if self.sessions[&id].policy(filter).is_none() {
+                        self.set_filter(id, filter, None);
+                    }
+                }
+            }
+            (Some(_), Source::Group { filter, .. }) => {
+                self.leave_group(self.destinations[&id].namespace, source, filter)
+            }
+            _ => {}
+        }
+    }
+
+    /// The last member unsubscribes the group's queue, and deletes it if that leaves it without any use.
+    fn leave_group(&mut self, namespace: NamespaceId, group: &Source, filter: &str) {
+        let members = self.sessions.keys_where(|session| session.subscriptions.contains_key(group));
+        if members.iter().all(|id| self.destinations[id].namespace != namespace)
+            && let Ok(Some(name)) = group.queue()
+            && let Ok(&Destination { id, .. }) = self.queue(namespace, &name)
+        {
+            with_parent(filter, true).into_iter().for_each(|filter| self.set_filter(id, filter, None));
+            if self.used(id).messages == 0 && self.destinations[&id].subscriptions.is_empty() {
+                self.delete_queue(id);
+            }
+        }
+    }
+
+    fn record_progress(
+        &mut self,
+        id: RegistrationId,
+        released: &[u16],
+        delivered: Vec<(Offset, u16)>,
+        completed: &[u16],
+    ) {
+        let (offsets, packet_ids): (Vec<_>, Vec<_>) = delivered.into_iter().unzip();
+        let session = &mut self.sessions[&id];
+        session.received.retain(|packet_id| !released.contains(packet_id));
+        session.releasing.retain(|packet_id| !completed.contains(packet_id) && !packet_ids.contains(packet_id));
+        for packet_id in packet_ids {
+            if !session.releasing.contains(&packet_id) {
+                session.releasing.push(packet_id);
+            }
+        }
+        if !offsets.is_empty() {
+            self.ack_offsets(id, &offsets);
+        }
+    }
+
+    /// Moves a leased message into the inbox, whatever its limits.
+    fn claim(&mut self, call: &Applied, id: RegistrationId, consumer: ConsumerId, tag: Tag) {
+        if let Some(holder) = self.own_consumer(&call.owner(), consumer)
+            && let Some(lease) = holder.leases.get(&tag)
+        {
+            let message = self.destinations[&holder.queue.id].messages[&lease.offset].message.clone();
+            self.append(id, Stored { is_moved: true, ..Stored::new(message) }, Arrival::Claimed);
+            self.ack_lease(consumer, tag);
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! The life of MQTT sessions and their wills. A session is connected for as long as it consumes its client's inbox.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use restante_proto::consumer::{Attach, Attached};
+use restante_proto::internal::is_reply_name;
+use restante_proto::session::{SessionState, Will, is_assigned_name};
+use restante_proto::sharing::Address;
+use restante_proto::{Epoch, ErrorCode, Name, RegistrationId};
+
+use crate::rules::timers::due_in_order;
+use crate::state::{ensure, later, malformed};
+use crate::{Applied, Attachment, Deadline, Delayed, Event, Message, Model, Removal, Session, SessionEvent, Stored};
+
+impl Model {
+    fn report_session(&mut self, id: RegistrationId, change: SessionEvent) {
+        self.emit(Event::Session { place: self.place(id), change });
+    }
+
+    /// Admits a new connection, and ends the previous one. Returns the client's name.
+    pub(super) fn take_over_session(
+        &mut self,
+        call: &Applied,
+        attach: &Attach<'_>,
+        new: &Attachment,
+        is_clean: bool,
+    ) -> Result<Name, ErrorCode> {
+        let name = Name::new(attach.name).map_err(malformed)?;
+        let client = self.inbox(call.namespace(), &name).map(|client| client.id);
+        let session = client.and_then(|id| self.sessions.get(&id));
+        new.resumes(attach, Epoch(session.map_or(0, |session| session.producer.0)), None)?;
+        ensure(!is_reply_name(&name), ErrorCode::ReservedName)?;
+        match (client, session) {
+            (None, _) => self.check_new_client(call.namespace(), &name)?,
+            (Some(registration), None) => {
+                ensure(!is_assigned_name(&name), ErrorCode::AlreadyRegistered { registration })?
+            }
+            (Some(id), Some(_)) => {
+                self.disconnect_session(id);
+                if self.sessions[&id].due.is_some_and(|due| due <= self.now.elapsed) {
+                    self.end_session(id, SessionEvent::Expired);
+                } else if is_clean {
+                    self.end_session(id, SessionEvent::Replaced);
+                }
+            }
+        }
+        Ok(name)
+    }
+
+    /// Registers the client if necessary, attaches to its inbox and opens a producer. A delayed will is cancelled.
+    pub(super) fn connect_session(
+        &mut self,
+        call: &Applied,
+        name: &Name,
+        new: Attachment,
+        expiry_ms: Option<u64>,
+        will: Option<(Will, Bytes)>,
+    ) -> Attached {
+        let client = self.inbox(call.namespace(), name).map(|client| client.id);
+        let id = client.unwrap_or_else(|| self.add_client(call, name, new.server.clone()));
+        let attached = self.connect_inbox(call, id, Attachment { request: None, ..new }, false);
+        let (producer, is_resumed) = (self.add_producer(call, id, None), self.sessions.contains_key(&id));
+        self.report_session(id, if is_resumed { SessionEvent::Resumed } else { SessionEvent::Started });
+        self.unschedule(Removal::Cancelled, self.is_delayed_will(id));
+        let will = will.map(|(will, content)| {
+            let message =
+                Message { content, topic: Some(will.topic.clone()), ..self.new_message(call.id, id, producer) };
+            (will, Arc::new(message))
+        });
+        let earlier =
+            self.sessions.take(&id).unwrap_or(Session { owns_registration: client.is_none(), ..Session::default() });
+        let mut session = Session { producer, is_connected: true, expiry_ms, due: None, will, ..earlier };
+        session.copies.retain(|copies| copies.last > attached.acked);
+        self.sessions.put(id, session.clone());
+        let state = SessionState {
+            is_resumed,
+            registration: id,
+            epoch: attached.link.epoch,
+            acked: attached.acked,
+            producer,
+            subscriptions: session.subscriptions.iter().map(|(source, it)| (source.clone(), *it)).collect(),
+            received: session.received.into_iter().collect(),
+            releasing: session.releasing,
+            copies: session.copies,
+        };
+        Attached { session: Some(Box::new(state)), ..attached }
+    }
+
+    /// Recognizes the will of a session while its delay lasts.
+    fn is_delayed_will(&self, id: RegistrationId) -> impl Fn(&Delayed) -> bool + use<> {
+        let (will, now) =
+            (self.sessions.get(&id).and_then(|it| it.will.as_ref()).map(|(_, message)| message.id), self.now);
+        move |delayed| {
+            Some(delayed.stored.message.id) == will && delayed.destination.is_none() && !delayed.due.is_due(now)
+        }
+    }
+
+    /// Disconnects a client's session because the inbox's consumer has gone. A restored session had no consumer.
+    pub(super) fn disconnect_session_of_consumer(&mut self, id: RegistrationId) {
+        if self.sessions.get(&id).is_some_and(|session| session.due.is_none()) {
+            self.disconnect_session(id);
+        }
+    }
+
+    /// Closes the producer, starts the expiry, and schedules the will for the end of its delay or of the session.
+    fn disconnect_session(&mut self, id: RegistrationId) {
+        let session = &mut self.sessions[&id];
+        if std::mem::take(&mut session.is_connected) {
+            let Session { producer, expiry_ms, .. } = *session;
+            session.due = expiry_ms.map(|millis| later(self.now.elapsed, millis));
+            self.report_session(id, SessionEvent::Disconnected);
+            self.close_producer(producer);
+            self.schedule_will(id, expiry_ms.unwrap_or(u64::MAX));
+        }
+    }
+
+    fn schedule_will(&mut self, id: RegistrationId, max_delay_ms: u64) {
+        let Some((Will { topic, last_value, ttl_ms, delay_ms }, message)) = self.sessions[&id].will.clone() else {
+            return;
+        };
+        let due = Deadline::Elapsed(later(self.now.elapsed, delay_ms.min(max_delay_ms)));
+        let (timestamp, expires) = (self.now.utc, due.end_of_ttl(ttl_ms));
+        let stored = Stored::new(Message { timestamp, due: due.utc(self.now), expires, ..Message::clone(&message) });
+        let (namespace, to) = (self.destinations[&id].namespace, Address::Topic(topic));
+        self.schedule(Delayed { namespace, to, destination: None, due, stored, last_value });
+    }
+
+    /// A will that is already scheduled stays.
+    pub(super) fn discard_will(&mut self, id: RegistrationId) {
+        if self.sessions[&id].is_connected && self.sessions[&id].will.take().is_some() {
+            self.report_session(id, SessionEvent::WillDiscarded);
+        }
+    }
+
+    /// Ends a disconnected session, and its client if it registered that. A delayed will becomes due.
+    fn end_session(&mut self, id: RegistrationId, cause: SessionEvent) {
+        for key in self.scheduled.keys_where(self.is_delayed_will(id)) {
+            self.scheduled.take(&key);
+            self.schedule_will(id, 0);
+        }
+        let owns_registration = self.sessions[&id].owns_registration;
+        self.remove_session(id, cause);
+        if owns_registration {
+            self.remove_client(id);
+        }
+    }
+
+    /// Removes a client's session with its subscriptions, if it has one.
+    pub(super) fn remove_session(&mut self, id: RegistrationId, cause: SessionEvent) {
+        let Some(subscriptions) = self.sessions.get(&id).map(|it| it.subscriptions.clone()) else { return };
+        self.report_session(id, cause);
+        self.discard_will(id);
+        subscriptions.keys().for_each(|source| self.unsubscribe_session(id, source));
+        self.sessions.take(&id);
+    }
+
+    pub(super) fn expire_sessions(&mut self) {
+        while let Some(&id) = due_in_order(&self.sessions, self.now.elapsed, |session| session.due).first() {
+            if self.sessions[&id].is_connected {
+                self.disconnect_session(id);
+            } else {
+                self.end_session(id, SessionEvent::Expired);
+            }
+        }
+    }
+}

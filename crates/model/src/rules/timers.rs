@@ -1,0 +1,103 @@
+//! Timers. Each fires in the first entry whose stamp has reached its deadline.
+
+use std::collections::BTreeSet;
+
+use restante_proto::{Id, Offset, Time, limits};
+
+use crate::state::later;
+use crate::{Consumer, Destination, Event, Kept, Model, Removal, Status, Stored, Table};
+
+impl Model {
+    /// Sessions expire at the end of an entry instead, and idle producers by a `Tick`.
+    pub(super) fn fire_timers(&mut self) {
+        self.forget_results();
+        if self.next_message_timer().is_some_and(|due| due <= self.now.elapsed) {
+            self.deliver_due();
+            self.expire_messages();
+            self.expire_retained();
+            self.expire_last_values();
+            self.expire_leases();
+            self.end_backoffs();
+            self.check_ages();
+        }
+    }
+
+    /// The elapsed time at which the leader must propose an entry, because something is due.
+    pub fn next_timer(&self) -> Option<Time> {
+        let producers = self.producers.values().filter_map(|producer| self.idle_deadline(producer));
+        let sessions = self.sessions.values().filter_map(|session| session.due);
+        let requests = self.requests.values().map(|(at, _)| later(*at, limits::REQUEST_WINDOW_MS));
+        let keys = self.keys.values().map(|(at, _)| later(*at, self.quotas.idempotency_window_ms));
+        producers.chain(sessions).chain(requests).chain(keys).chain(self.next_message_timer()).min()
+    }
+
+    fn next_message_timer(&self) -> Option<Time> {
+        let mut deadlines = Vec::from_iter(self.scheduled.values().map(|delayed| delayed.due.elapsed(self.now)));
+        deadlines.extend(self.consumers.values().filter_map(Consumer::next_check));
+        deadlines.extend(self.kept().filter_map(|kept| kept.until));
+        for destination in self.destinations.values() {
+            deadlines.extend(destination.age_check);
+            for stored in destination.messages.values().filter(|stored| !stored.is_leased()) {
+                deadlines.extend(stored.expires().map(|deadline| deadline.elapsed(self.now)));
+                if let Status::Retrying(at) = stored.status {
+                    deadlines.push(at);
+                }
+            }
+        }
+        deadlines.into_iter().min()
+    }
+
+    /// All last values, and all acked messages that inboxes retain.
+    pub(crate) fn kept(&self) -> impl Iterator<Item = &Kept> {
+        let retained = self.destinations.values().flat_map(|it| it.inbox.retained.values());
+        retained.chain(self.namespaces.values().flat_map(|it| it.last_values.values()))
+    }
+
+    /// Every pending message, with its destination and offset.
+    pub fn pending(&self) -> impl Iterator<Item = (&Destination, Offset, &Stored)> {
+        self.destinations.values().flat_map(|it| it.messages.iter().map(move |(offset, stored)| (it, *offset, stored)))
+    }
+
+    /// Removes the messages whose TTL has ended, earliest first. A leased one stays until its lease ends.
+    pub(super) fn expire_messages(&mut self) {
+        let expired = BTreeSet::from_iter(self.pending().filter_map(|(destination, offset, stored)| {
+            let deadline = stored.expires().filter(|deadline| deadline.is_due(self.now) && !stored.is_leased())?;
+            Some((deadline.remaining_ms(self.now), stored.message.id, destination.id, offset))
+        }));
+        for (_, _, id, offset) in expired {
+            self.withdraw(id, offset, Removal::Expired);
+        }
+    }
+
+    fn expire_retained(&mut self) {
+        let is_due = |kept: &Kept| kept.until.is_some_and(|until| until <= self.now.elapsed);
+        for id in self.destinations.keys_where(|it| it.inbox.retained.values().any(is_due)) {
+            self.destinations[&id].inbox.retained.remove_where(is_due);
+        }
+    }
+
+    fn end_backoffs(&mut self) {
+        let due = self.pending().filter(|(.., it)| matches!(it.status, Status::Retrying(at) if at <= self.now.elapsed));
+        for (place, offset, message) in
+            Vec::from_iter(due.map(|(queue, offset, it)| (queue.place(), offset, it.message.clone())))
+        {
+            self.destinations[&place.id].messages[&offset].status = Status::Waiting;
+            self.entry.to_review.insert(place.id);
+            self.emit(Event::BackoffEnded { place, offset, message });
+        }
+    }
+
+    fn check_ages(&mut self) {
+        for id in due_in_order(&self.destinations, self.now.elapsed, |it| it.age_check) {
+            self.destinations[&id].age_check = None;
+            self.enforce_limits(id);
+        }
+    }
+}
+
+/// The ids whose `deadline` is at most `now`, earliest first.
+pub(crate) fn due_in_order<V: Clone>(table: &Table<Id, V>, now: Time, deadline: fn(&V) -> Option<Time>) -> Vec<Id> {
+    let mut due = table.keys_where(|value| deadline(value).is_some_and(|at| at <= now));
+    due.sort_by_key(|id| deadline(&table[id]));
+    due
+}

@@ -1,0 +1,99 @@
+//! Topics, their retention, and subscriptions.
+
+use restante_proto::retention::Retention;
+use restante_proto::sharing::{Address, WhenFull};
+use restante_proto::topic::is_topic;
+use restante_proto::{ErrorCode, Id, Name, NameKind, NamespaceId, limits};
+
+use crate::rules::capacity::positive;
+use crate::state::{ensure, invalid, malformed};
+use crate::{Applied, Binding, Destination, Model, Removal, Role, Subscribed};
+
+impl Destination {
+    /// Checks that it can have `count` more subscriptions.
+    pub(super) fn check_subscriptions(&self, count: u64) -> Result<(), ErrorCode> {
+        let limit = limits::SUBSCRIPTIONS_MAX as u64;
+        ensure(self.subscriptions.count() + count <= limit, ErrorCode::TooManySubscriptions { limit })
+    }
+}
+
+impl Model {
+    pub(super) fn ensure_topic(&mut self, call: &Applied, name: &Name) -> Result<(), ErrorCode> {
+        let id = self.topic_id(call.namespace(), name).unwrap_or(self.new_id(call));
+        self.namespaces[&call.namespace()].topics.put(Name::topic(name).map_err(malformed)?, id);
+        Ok(())
+    }
+
+    /// Also cancels the delayed publishes, which a topic can have without existing. Filter subscriptions stay.
+    pub(super) fn delete_topic(&mut self, namespace: NamespaceId, name: &Name) -> Result<(), ErrorCode> {
+        let to = Address::Topic(name.clone());
+        let cancelled = self.unschedule(Removal::Deleted, |delayed| delayed.namespace == namespace && delayed.to == to);
+        self.stop_retaining(namespace, name).or_else(|missing| ensure(cancelled > 0, missing))?;
+        self.namespaces[&namespace].topics.take(name);
+        let key = (name.clone(), Binding::Topic);
+        for id in self.destinations.keys_where(|it| it.namespace == namespace && it.subscriptions.contains_key(&key)) {
+            self.destinations[&id].subscriptions.take(&key);
+        }
+        Ok(())
+    }
+
+    pub(super) fn retain_topic(&mut self, call: &Applied, name: &Name, retention: Retention) -> Result<(), ErrorCode> {
+        for limit in [retention.max_age_ms, retention.max_messages, retention.max_bytes] {
+            positive(limit)?;
+        }
+        if self.topic_log(call.namespace(), name).is_err() {
+            self.check_storage(call.namespace())?;
+            self.ensure_topic(call, name)?;
+            self.create(self.new_id(call), call.namespace(), Role::Topic, name.clone());
+        }
+        let id = self.topic_log(call.namespace(), name)?.id;
+        self.destinations[&id].topic.retention = retention;
+        self.entry.to_review.insert(id);
+        Ok(())
+    }
+
+    /// Deletes the retained messages and the cursors.
+    pub(super) fn stop_retaining(&mut self, namespace: NamespaceId, name: &Name) -> Result<(), ErrorCode> {
+        self.topic_id(namespace, name)?;
+        if let Ok(log) = self.topic_log(namespace, name) {
+            self.delete(log.id);
+        }
+        Ok(())
+    }
+
+    fn subscriber(&self, namespace: NamespaceId, address: &Address) -> Result<Id, ErrorCode> {
+        ensure(matches!(address, Address::Inbox(_) | Address::Queue(_)), invalid("only inboxes and queues subscribe"))?;
+        Ok(self.resolve(namespace, address)?.id)
+    }
+
+    /// Subscribing to a topic by name creates it.
+    pub(super) fn subscribe(
+        &mut self,
+        call: &Applied,
+        subscriber: &Address,
+        filter: Name,
+        when_full: WhenFull,
+    ) -> Result<(), ErrorCode> {
+        let id = self.subscriber(call.namespace(), subscriber)?;
+        NameKind::Filter.check(&filter).map_err(malformed)?;
+        let key = (filter.clone(), if is_topic(&filter) { Binding::Topic } else { Binding::Filter });
+        if !self.destinations[&id].subscriptions.contains_key(&key) {
+            self.destinations[&id].check_subscriptions(1)?;
+        }
+        self.destinations[&id].subscriptions.put(key, Subscribed { when_full, by: call.actor.clone() });
+        if is_topic(&filter) { self.ensure_topic(call, &filter) } else { Ok(()) }
+    }
+
+    pub(super) fn unsubscribe(
+        &mut self,
+        namespace: NamespaceId,
+        subscriber: &Address,
+        filter: Name,
+    ) -> Result<(), ErrorCode> {
+        let id = self.subscriber(namespace, subscriber)?;
+        for binding in [Binding::Topic, Binding::Filter] {
+            self.destinations[&id].subscriptions.take(&(filter.clone(), binding));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,88 @@
+//! Which commands are well formed. The others are skipped without a reply.
+
+use restante_proto::command::Command;
+use restante_proto::consumer::{ConsumerSource, Transport};
+use restante_proto::session::{SessionChange, Source};
+use restante_proto::sharing::{ResultHeader, SendOptions, Target};
+use restante_proto::topic::{is_filter, is_topic};
+use restante_proto::{Tag, limits};
+
+/// `bytes` is the size of the content that follows the command.
+pub(crate) fn is_well_formed(command: &Command<'_>, bytes: usize) -> bool {
+    let is_run = |count: usize| (1..=limits::RUN_MESSAGES_MAX).contains(&count);
+    match command {
+        _ if bytes > limits::CONTENT_BYTES_MAX => false,
+        Command::Send { .. } => true,
+        Command::SendWithOptions { to, options, .. } => is_valid_send(to, *options, bytes),
+        Command::SendBatch { to, sizes, .. } => {
+            matches!(to, Target::Client(_) | Target::Queue(_) | Target::Topic(_))
+                && is_valid_send(to, SendOptions::default(), bytes)
+                && is_run(sizes.len())
+                && bytes <= limits::RUN_BYTES_MAX
+                && bytes == sizes.iter().map(|size| *size as usize).sum::<usize>()
+        }
+        Command::Attach(attach) => match (&attach.source, attach.transport) {
+            (ConsumerSource::Session { will: Some(will), .. }, Transport::Push(_)) => {
+                is_topic(&will.topic) && bytes > 0
+            }
+            (ConsumerSource::Session { .. } | ConsumerSource::Queue { .. }, Transport::Push(_))
+            | (ConsumerSource::Cursor { .. }, Transport::Poll)
+            | (ConsumerSource::Inbox { .. }, _) => bytes == 0,
+            _ => false,
+        },
+        _ if bytes > 0 => false,
+        Command::DenySends { count, .. } => is_run(*count as usize),
+        Command::Ack { up_to, ranges, .. } => {
+            ranges.len() <= limits::ACK_RANGES_MAX && last_if_ascending(*up_to, ranges.iter().copied()).is_some()
+        }
+        Command::Settle { settlements, .. } => {
+            let last = last_if_ascending(Tag(0), settlements.iter().map(|(tags, _)| (tags.first, tags.last)));
+            settlements.len() <= limits::SETTLEMENTS_MAX && last.is_some_and(|last| last.0 < u64::MAX)
+        }
+        Command::UpdateSession { change, .. } => is_valid_change(change),
+        _ => true,
+    }
+}
+
+fn last_if_ascending<T: Ord>(start: T, mut ranges: impl Iterator<Item = (T, T)>) -> Option<T> {
+    ranges.try_fold(start, |previous, (first, last)| (previous < first && first <= last).then_some(last))
+}
+
+fn is_valid_send(to: &Target<'_>, options: SendOptions, bytes: usize) -> bool {
+    let has_conflict = (options.delay_ms > 0 && options.deliver_at.is_some())
+        || (options.receipt && (options.idempotency_key.is_some() || options.last_value.is_some()));
+    match to {
+        _ if has_conflict || options.priority > limits::PRIORITY_MAX => false,
+        Target::Topic(topic) => is_topic(topic),
+        _ if options.last_value.is_some() => false,
+        Target::Client(_) | Target::Queue(_) | Target::Broadcast => true,
+        Target::Clients(names) => (1..=limits::RECIPIENTS_MAX).contains(&names.len()),
+        Target::AckAndSend(request) => {
+            SendOptions::default() == SendOptions { idempotency_key: None, ..options }
+                && request.results.len() <= limits::RESULTS_MAX
+                && request.results.iter().all(is_valid_result)
+                && bytes == request.results.iter().map(|result| result.content_bytes as usize).sum::<usize>()
+        }
+    }
+}
+
+fn is_valid_result(result: &ResultHeader) -> bool {
+    matches!(
+        result.options,
+        SendOptions { receipt: false, idempotency_key: None, last_value: None, packet_id: None, .. }
+    ) && is_valid_send(&result.to.target(), result.options, result.content_bytes as usize)
+}
+
+fn is_valid_change(change: &SessionChange) -> bool {
+    match change {
+        SessionChange::Subscribe { source: Source::Group { name, filter }, .. } => {
+            !name.contains('/') && is_filter(filter)
+        }
+        SessionChange::Subscribe { source: Source::Topics(filter), .. }
+        | SessionChange::ContinueReplay { filter, .. } => is_filter(filter),
+        SessionChange::Progress { released, delivered, completed } => {
+            [released.len(), delivered.len(), completed.len()].iter().all(|count| *count <= limits::PACKET_IDS_MAX)
+        }
+        _ => true,
+    }
+}

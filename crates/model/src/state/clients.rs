@@ -1,0 +1,183 @@
+//! Producers, consumers and sessions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use restante_proto::internal::is_internal_request_id;
+use restante_proto::queue::LeaseStatus;
+use restante_proto::session::{Copies, SessionSubscription, Source, Will};
+use restante_proto::{Name, Offset, ProducerId, RegistrationId, RequestId, SendOutcome, Sequence, Tag, Time};
+
+use crate::{Message, Owner, Place, RequestKey, Table, Tracked};
+
+/// An open producer.
+#[derive(Debug, Clone, Default)]
+pub struct Producer {
+    /// The client that it sends for.
+    pub sender: RegistrationId,
+    /// Who opened it.
+    pub owner: Owner,
+    /// The request that opened it. `None` if it belongs to a session's connection.
+    pub request_id: Option<RequestId>,
+    /// The last consumed sequence.
+    pub last: Sequence,
+    /// The client has the publish acks up to this sequence.
+    pub confirmed: Sequence,
+    /// The sends after `confirmed`.
+    pub sends: Table<Sequence, SendRecord>,
+    /// The index of the last delivery receipt.
+    pub last_receipt: u64,
+    /// The uncollected receipts, by index.
+    pub receipts: Table<u64, Tracked>,
+    /// When its idle timeout started.
+    pub last_used: Time,
+}
+
+impl Producer {
+    /// Whether a server opened it on the sender's behalf.
+    pub fn is_internal(&self) -> bool {
+        self.request_id.is_some_and(is_internal_request_id)
+    }
+}
+
+/// A send that a retry is compared with.
+#[derive(Debug, Clone)]
+pub struct SendRecord {
+    /// Its recipients, options and content. `None` if it was denied, which matches any retry.
+    pub fingerprint: Option<Bytes>,
+    /// Its outcome.
+    pub outcome: SendOutcome,
+}
+
+/// Identifies an idempotency key.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct IdempotencyKey {
+    /// The client that used it.
+    pub sender: RegistrationId,
+    /// Who used it, if the sender is the anonymous one.
+    pub owner: Option<Owner>,
+    /// The hash of the key.
+    pub hash: u128,
+}
+
+/// How the consumer of an inbox, a queue or a cursor is attached.
+#[derive(Debug, Clone, Default)]
+pub struct Attachment {
+    /// The request by which it resumes. `None` for the connection of a session.
+    pub request: Option<RequestKey>,
+    /// Its limit of unacked messages.
+    pub prefetch: u32,
+    /// Whether it gets messages only over its connection. Otherwise it polls.
+    pub is_pushed: bool,
+    /// The server that holds its connection, while it has one.
+    pub server: Option<Name>,
+    /// The number of its latest connection.
+    pub connection: u32,
+}
+
+impl Attachment {
+    /// Whether messages can reach the consumer.
+    pub fn is_receiving(&self) -> bool {
+        !self.is_pushed || self.server.is_some()
+    }
+}
+
+/// A consumer of a queue.
+#[derive(Debug, Clone)]
+pub struct Consumer {
+    /// Its queue, which may be deleted once it has ended.
+    pub queue: Place,
+    /// Who added it.
+    pub owner: Owner,
+    /// Its connection.
+    pub attachment: Attachment,
+    /// Whether it is running.
+    pub life: Life,
+    /// The duration of its leases, or `None` for the queue's.
+    pub lease_ms: Option<u64>,
+    /// Whether it reports `started`. Otherwise a message is started once it is leased.
+    pub reports_starts: bool,
+    /// The tag of its last lease.
+    pub last_tag: Tag,
+    /// The application has been given the messages up to this tag.
+    pub started: Tag,
+    /// Its running leases.
+    pub leases: Table<Tag, Lease>,
+    /// How its leases ended. Acks above `forgotten` are left out.
+    pub endings: Table<Tag, LeaseStatus>,
+    /// The highest tag whose ending was forgotten.
+    pub forgotten: Tag,
+    /// When its leases are next checked: the earliest deadline since the last check.
+    pub check_at: Option<Time>,
+    /// When it last acked or nacked, or got a lease while it had none.
+    pub progress_at: Time,
+}
+
+/// Whether a consumer is running.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Life {
+    /// It is connected, or it polled and still holds leases.
+    Running,
+    /// It has lost its connection, and ends at this time unless it resumes.
+    Lost(Time),
+    /// It ended at this time.
+    Ended(Time),
+}
+
+/// A running lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lease {
+    /// The leased message.
+    pub offset: Offset,
+    /// When the lease expires.
+    pub deadline: Time,
+}
+
+impl Consumer {
+    /// Whether it has ended.
+    pub fn has_ended(&self) -> bool {
+        matches!(self.life, Life::Ended(_))
+    }
+
+    /// Number of further leases that can be pushed to it.
+    pub fn credit(&self) -> usize {
+        self.attachment.server.as_ref().map_or(0, |_| self.attachment.prefetch as usize - self.leases.size())
+    }
+
+    /// Whether a lease is running, or how it ended.
+    pub fn status(&self, tag: Tag) -> LeaseStatus {
+        match self.endings.get(&tag) {
+            Some(status) => *status,
+            None if tag == Tag(0) || tag > self.last_tag => LeaseStatus::NotGranted,
+            None if self.leases.contains_key(&tag) => LeaseStatus::Leased,
+            None if tag <= self.forgotten => LeaseStatus::Forgotten,
+            None => LeaseStatus::Acked,
+        }
+    }
+}
+
+/// An MQTT session.
+#[derive(Debug, Clone, Default)]
+pub struct Session {
+    /// Whether it registered its client, which then ends with it.
+    pub owns_registration: bool,
+    /// The producer of its latest connection.
+    pub producer: ProducerId,
+    /// Whether that connection lasts.
+    pub is_connected: bool,
+    /// How long it outlives a connection; `None` for ever.
+    pub expiry_ms: Option<u64>,
+    /// When it ends. If it is connected, it was restored from a backup and is disconnected then.
+    pub due: Option<Time>,
+    /// The will of its latest connection. It is scheduled when that ends.
+    pub will: Option<(Will, Arc<Message>)>,
+    /// Its subscriptions.
+    pub subscriptions: Table<Source, SessionSubscription>,
+    /// The packet ids of the publishes that are stored and not yet released.
+    pub received: BTreeSet<u16>,
+    /// The packet ids of the deliveries that are acked and not yet completed.
+    pub releasing: Vec<u16>,
+    /// The offsets that were copied into the inbox for a subscription.
+    pub copies: Vec<Copies>,
+}

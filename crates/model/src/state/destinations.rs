@@ -1,0 +1,221 @@
+//! Inboxes, queues and retained topics.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use restante_proto::auth::Actor;
+use restante_proto::client::Delivery;
+use restante_proto::permission::Kind;
+use restante_proto::query::Counters;
+use restante_proto::queue::{QueueSettings, RetryPolicy, default_dead_letter_queue};
+use restante_proto::retention::Retention;
+use restante_proto::sharing::{Address, InboxSettings, WhenFull};
+use restante_proto::{ConsumerId, Epoch, Id, Name, NamespaceId, Offset, Time};
+
+use crate::{Attachment, Kept, Owner, Place, Status, Stored, Table};
+
+/// The kinds of destination.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// A client with its inbox.
+    Client,
+    /// The inbox of a requester. No listing shows it.
+    ReplyInbox,
+    /// The anonymous sender of a namespace. It receives nothing.
+    Anonymous,
+    /// A queue.
+    Queue,
+    /// The log of a retained topic.
+    Topic,
+}
+
+/// Whatever holds messages. The parts for other roles keep their defaults.
+#[derive(Debug, Clone)]
+pub struct Destination {
+    /// The id of the registration, the queue or the log.
+    pub id: Id,
+    /// Its namespace.
+    pub namespace: NamespaceId,
+    /// Its kind.
+    pub role: Role,
+    /// Its name.
+    pub name: Name,
+    /// Its pending messages.
+    pub messages: Table<Offset, Stored>,
+    /// The last assigned offset.
+    pub end: Offset,
+    /// How many messages came in, and how they ended.
+    pub counters: Counters,
+    /// The subscriptions that feed it, by filter.
+    pub subscriptions: Table<(Name, Binding), Subscribed>,
+    /// When its limits are next enforced, unless it changes before.
+    pub age_check: Option<Time>,
+    /// The part for an inbox.
+    pub inbox: Inbox,
+    /// The part for a queue.
+    pub queue: Queue,
+    /// The part for a retained topic.
+    pub topic: RetainedTopic,
+}
+
+/// What a subscription is attached to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Binding {
+    /// An existing topic, with which it ends.
+    Topic,
+    /// A filter. Only that of a session may lack wildcards.
+    Filter,
+}
+
+/// A subscription.
+#[derive(Debug, Clone)]
+pub struct Subscribed {
+    /// What a publish does if the subscriber is full.
+    pub when_full: WhenFull,
+    /// Who made it.
+    pub by: Actor,
+}
+
+/// What an inbox has besides its messages.
+#[derive(Debug, Clone, Default)]
+pub struct Inbox {
+    /// Its limit, overflow policy and retention.
+    pub settings: InboxSettings,
+    /// What happens after a failed attempt.
+    pub retry: RetryPolicy,
+    /// Who registered it, if it is a reply inbox.
+    pub owner: Owner,
+    /// The server that its client is assigned to.
+    pub server: Option<Name>,
+    /// The client's last attach, detach, send or ack.
+    pub last_seen: Time,
+    /// Number of consumers that it has had.
+    pub epoch: Epoch,
+    /// The consumer of `epoch`, until it detaches.
+    pub consumer: Option<Attachment>,
+    /// Who attached that consumer.
+    pub attached_by: Owner,
+    /// An earlier consumer may have received the messages up to here.
+    pub redelivered_up_to: Offset,
+    /// The latest consumer may have received the messages up to here over a lost connection.
+    pub possibly_seen_up_to: Offset,
+    /// Number of delivery receipts that it has capacity reserved for.
+    pub receipt_slots: u64,
+    /// The acked messages that it retains.
+    pub retained: Table<Offset, Kept>,
+}
+
+/// What a queue has besides its messages.
+#[derive(Debug, Clone, Default)]
+pub struct Queue {
+    /// Its settings.
+    pub settings: QueueSettings,
+    /// The consumer whose turn was last.
+    pub last_served: Option<ConsumerId>,
+}
+
+/// What a retained topic has besides its messages.
+#[derive(Debug, Clone, Default)]
+pub struct RetainedTopic {
+    /// Which messages it keeps.
+    pub retention: Retention,
+    /// The highest offset that a limit or a purge has removed.
+    pub trimmed: Offset,
+    /// Its cursors.
+    pub cursors: Table<Name, Cursor>,
+}
+
+/// A named position in a retained topic.
+#[derive(Debug, Clone, Default)]
+pub struct Cursor {
+    /// The last committed offset.
+    pub position: Offset,
+    /// The id of the command that last opened or moved it.
+    pub epoch: Epoch,
+    /// The consumer of `epoch`, until it closes.
+    pub consumer: Option<Attachment>,
+    /// The first user who opened it.
+    pub owner: Owner,
+    /// When it was last opened, moved or committed.
+    pub last_seen: Time,
+    /// Number of offsets that its commits have passed.
+    pub acked: u64,
+}
+
+impl Destination {
+    /// Whether it is a client or a reply inbox.
+    pub fn is_inbox(&self) -> bool {
+        matches!(self.role, Role::Client | Role::ReplyInbox)
+    }
+
+    /// Its id and name.
+    pub fn place(&self) -> Place {
+        let address = match self.role {
+            Role::Queue => Address::Queue,
+            Role::Topic => Address::Topic,
+            Role::Client | Role::ReplyInbox | Role::Anonymous => Address::Inbox,
+        };
+        Place { id: self.id, namespace: self.namespace, address: address(self.name.clone()) }
+    }
+
+    /// The kind of its name in permissions.
+    pub fn kind(&self) -> Kind {
+        match self.role {
+            Role::Queue => Kind::Queue,
+            Role::Topic => Kind::Topic,
+            Role::Client | Role::ReplyInbox | Role::Anonymous => Kind::Client,
+        }
+    }
+
+    /// The offset up to which all messages are gone: the ack floor of an inbox.
+    pub fn floor(&self) -> Offset {
+        self.messages.first().map_or(self.end, |(first, _)| Offset(first.0 - 1))
+    }
+
+    /// The size of the contents of its messages, in bytes.
+    pub fn content_bytes(&self) -> u64 {
+        self.messages.values().map(|stored| stored.message.content.len() as u64).sum()
+    }
+
+    /// The metadata of the message at `offset` as a client gets it. See [`Stored::delivery`].
+    pub fn delivery(&self, offset: Offset) -> Option<Delivery> {
+        let mut delivery = self.messages.get(&offset)?.delivery(offset);
+        delivery.redelivered |= self.role != Role::Topic && offset <= self.inbox.redelivered_up_to;
+        Some(delivery)
+    }
+
+    /// The last offset within the prefetch window of an inbox's consumer; 0 without one.
+    pub fn window_end(&self) -> Offset {
+        let Some(consumer) = &self.inbox.consumer else { return Offset(0) };
+        let last = self.messages.keys().nth(consumer.prefetch as usize - 1);
+        *last.filter(|_| self.messages.count() > consumer.prefetch.into()).unwrap_or(&self.end)
+    }
+
+    /// The server that holds the connection of an inbox's consumer. Its client is then online.
+    pub fn connected_to(&self) -> Option<&Name> {
+        self.inbox.consumer.as_ref()?.server.as_ref()
+    }
+
+    /// The messages of a queue that can be leased, in the order in which they are: by priority, then by offset.
+    pub fn ready(&self) -> Vec<Offset> {
+        let (mut keys, mut ready) = (BTreeSet::new(), Vec::new());
+        for (offset, stored) in self.messages.iter() {
+            let is_first_of_key = stored.key.as_ref().is_none_or(|key| keys.insert(key));
+            if is_first_of_key && stored.status == Status::Waiting {
+                ready.push((Reverse(stored.message.priority), *offset));
+            }
+        }
+        ready.sort();
+        ready.into_iter().map(|(_, offset)| offset).collect()
+    }
+
+    /// What happens after a failed attempt.
+    pub fn retry(&self) -> &RetryPolicy {
+        if self.role == Role::Queue { &self.queue.settings.retry } else { &self.inbox.retry }
+    }
+
+    /// The name of its dead-letter queue, which may not exist.
+    pub fn dead_letter_queue(&self) -> Name {
+        self.retry().dead_letter_queue.clone().unwrap_or_else(|| default_dead_letter_queue(&self.name, self.is_inbox()))
+    }
+}

@@ -1,0 +1,207 @@
+//! Messages and their copies.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use restante_proto::client::Delivery;
+use restante_proto::queue::History;
+use restante_proto::sharing::{Address, DeliveryOutcome, DeliveryReceipt, LastValue};
+use restante_proto::{
+    ConsumerId, Id, MessageId, Name, NamespaceId, Offset, ProducerId, RegistrationId, Sequence, Stamp, Tag, Time,
+    Timestamp, limits,
+};
+
+use crate::state::later;
+
+/// A message, as all of its copies share it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Message {
+    /// Its id.
+    pub id: MessageId,
+    /// The ids of the messages that were sent in the same run.
+    pub run: Range<MessageId>,
+    /// The sender's name.
+    pub from: Name,
+    /// The producer that sent it.
+    pub producer: ProducerId,
+    /// Its sequence; 0 for a will.
+    pub sequence: Sequence,
+    /// Its headers and payload.
+    pub content: Bytes,
+    /// The topic that it was published to.
+    pub topic: Option<Name>,
+    /// Its priority in queues.
+    pub priority: u8,
+    /// When it was accepted.
+    pub timestamp: Timestamp,
+    /// When it was due: its timestamp, unless it was delayed.
+    pub due: Timestamp,
+    /// When it first entered its destinations.
+    pub visible_at: Time,
+    /// The end of its TTL, or its deadline if that is earlier.
+    pub expires: Option<Deadline>,
+    /// Set if it is a delivery receipt.
+    pub receipt: Option<DeliveryReceipt>,
+}
+
+impl Message {
+    /// What each copy counts against limits and quotas, in bytes.
+    pub fn cost(&self) -> u64 {
+        self.content.len() as u64 + limits::MESSAGE_OVERHEAD_BYTES
+    }
+}
+
+/// One copy of a message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Stored {
+    /// The message.
+    pub message: Arc<Message>,
+    /// Its ordering key. An inbox discards it.
+    pub key: Option<Arc<str>>,
+    /// Whether it was dead-lettered, redriven or claimed, which ends its TTL and its part in a receipt.
+    pub is_moved: bool,
+    /// The time from which its age counts.
+    pub entered_at: Time,
+    /// Its earlier deliveries, its failed attempts, and why it was dead-lettered.
+    pub history: History,
+    /// Its status in a queue. Elsewhere it is always waiting.
+    pub status: Status,
+}
+
+/// The status of a message in a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Status {
+    /// It can be leased, unless an earlier message has its key.
+    Waiting,
+    /// A consumer holds it.
+    Leased(ConsumerId, Tag),
+    /// Its next attempt starts no earlier than this.
+    Retrying(Time),
+}
+
+impl Stored {
+    pub(crate) fn new(message: impl Into<Arc<Message>>) -> Self {
+        let (message, history) = (message.into(), History::default());
+        Self { entered_at: message.visible_at, message, key: None, is_moved: false, history, status: Status::Waiting }
+    }
+
+    /// When this copy expires.
+    pub fn expires(&self) -> Option<Deadline> {
+        self.message.expires.filter(|_| !self.is_moved)
+    }
+
+    /// Whether a consumer holds it.
+    pub fn is_leased(&self) -> bool {
+        matches!(self.status, Status::Leased(..))
+    }
+
+    /// Its metadata as a client gets it, without `ttl_ms`, which a server computes when it delivers.
+    pub fn delivery(&self, offset: Offset) -> Delivery {
+        let Message { id, producer, sequence, timestamp, receipt, priority, .. } = *self.message;
+        Delivery {
+            offset,
+            message: id,
+            from: self.message.from.clone(),
+            producer,
+            sequence,
+            timestamp,
+            redelivered: self.history.deliveries > 0,
+            content_bytes: self.message.content.len() as u32,
+            topic: self.message.topic.clone(),
+            receipt,
+            ttl_ms: None,
+            priority,
+            history: (self.history != History::default()).then(|| Box::new(self.history.clone())),
+        }
+    }
+}
+
+/// An acked message that an inbox retains, or the last value of a topic.
+#[derive(Debug, Clone)]
+pub struct Kept {
+    /// The message.
+    pub message: Arc<Message>,
+    /// When it is removed.
+    pub until: Option<Time>,
+}
+
+/// A copy that is not due yet: a delayed send, a will, or a message that an inbox will retry.
+#[derive(Debug, Clone)]
+pub struct Delayed {
+    /// The namespace of `to`.
+    pub namespace: NamespaceId,
+    /// Where it goes.
+    pub to: Address,
+    /// The inbox or queue in which it has capacity reserved. `None` for a publish or a broadcast.
+    pub destination: Option<Id>,
+    /// When it is due.
+    pub due: Deadline,
+    /// The copy.
+    pub stored: Stored,
+    /// How it changes the last value of its topic.
+    pub last_value: Option<LastValue>,
+}
+
+impl Delayed {
+    /// Whether it was nacked in an inbox.
+    pub fn is_retry(&self) -> bool {
+        self.stored.history.deliveries > 0
+    }
+}
+
+/// A message with a delivery receipt.
+#[derive(Debug, Clone)]
+pub struct Tracked {
+    /// The message.
+    pub message: Arc<Message>,
+    /// The sender's inbox.
+    pub sender: RegistrationId,
+    /// The current id of its producer, which a restore changes.
+    pub producer: ProducerId,
+    /// How its copies have ended so far.
+    pub outcome: DeliveryOutcome,
+}
+
+/// A point in time on one of the two clocks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Deadline {
+    /// In elapsed time.
+    Elapsed(Time),
+    /// In UTC, so it moves when UTC is corrected.
+    Utc(Timestamp),
+}
+
+impl Deadline {
+    /// Milliseconds from `now` to the deadline; negative if it has passed.
+    pub fn remaining_ms(self, now: Stamp) -> i64 {
+        let signed = |millis: u64| i64::try_from(millis).unwrap_or(i64::MAX);
+        match self {
+            Self::Elapsed(time) => signed(time.0) - signed(now.elapsed.0),
+            Self::Utc(instant) => signed(instant.0) - signed(now.utc.0),
+        }
+    }
+
+    /// Whether it has been reached.
+    pub fn is_due(self, now: Stamp) -> bool {
+        self.remaining_ms(now) <= 0
+    }
+
+    /// The deadline in elapsed time.
+    pub fn elapsed(self, now: Stamp) -> Time {
+        Time(now.elapsed.0.saturating_add_signed(self.remaining_ms(now)))
+    }
+
+    /// The deadline in UTC.
+    pub fn utc(self, now: Stamp) -> Timestamp {
+        Timestamp(now.utc.0.saturating_add_signed(self.remaining_ms(now))).min(Timestamp::MAX)
+    }
+
+    /// The end of a TTL that starts at this deadline. A TTL of 0 has none.
+    pub(crate) fn end_of_ttl(self, ttl_ms: u64) -> Option<Self> {
+        (ttl_ms > 0).then_some(match self {
+            Self::Elapsed(time) => Self::Elapsed(later(time, ttl_ms)),
+            Self::Utc(instant) => Self::Utc(Timestamp(instant.0.saturating_add(ttl_ms))),
+        })
+    }
+}

@@ -1,0 +1,216 @@
+//! The model's data, and lookups in it. All ids are the ones that clients see.
+
+mod access;
+mod clients;
+mod destinations;
+mod messages;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use restante_proto::auth::{DEFAULT_NAMESPACE, TokenId};
+use restante_proto::internal::is_reply_name;
+use restante_proto::operation::Outcome;
+use restante_proto::query::Counters;
+use restante_proto::sharing::Address;
+use restante_proto::{
+    AccessKind, ConsumerId, ErrorCode, FeatureLevel, Id, IdBase, MessageId, Name, NamespaceId, ProducerId, Quotas,
+    RegistrationId, ReplicaId, RequestId, Stamp, Time,
+};
+
+pub use self::access::*;
+pub use self::clients::*;
+pub use self::destinations::*;
+pub use self::messages::*;
+use crate::{Event, Place, Table};
+
+/// The replicated state of a cluster.
+#[derive(Debug, Clone, Default)]
+pub struct Model {
+    /// The index of the last applied entry.
+    pub applied: u64,
+    /// What the cluster adds to all ids but those of messages and replicas.
+    pub id_base: IdBase,
+    /// Elapsed time and UTC, as of the last entry.
+    pub now: Stamp,
+    /// The cluster's feature level.
+    pub feature_level: FeatureLevel,
+    /// The cluster's quotas.
+    pub quotas: Quotas,
+    /// The cluster's servers.
+    pub servers: Servers,
+    /// The namespaces, with their users, roles and topics.
+    pub namespaces: Table<NamespaceId, Namespace>,
+    /// The id of the namespace that was created last.
+    pub last_namespace: NamespaceId,
+    /// API tokens, console sessions and tickets.
+    pub tokens: Table<TokenId, Token>,
+    /// The tokens that were ever installed from a server's disk.
+    pub installed_tokens: Table<TokenId, ()>,
+    /// Inboxes, queues, the logs of retained topics, and anonymous senders.
+    pub destinations: Table<Id, Destination>,
+    /// The open producers.
+    pub producers: Table<ProducerId, Producer>,
+    /// The consumers of queues, including those that ended recently.
+    pub consumers: Table<ConsumerId, Consumer>,
+    /// The MQTT sessions, by their client.
+    pub sessions: Table<RegistrationId, Session>,
+    /// The messages that are not due yet, in the order in which they were scheduled.
+    pub scheduled: Table<u64, Delayed>,
+    /// The messages whose delivery receipt is outstanding.
+    pub tracked: Table<MessageId, Tracked>,
+    /// When each idempotency key was first used, and by which send.
+    pub keys: Table<IdempotencyKey, (Time, SendRecord)>,
+    /// The request table: when each result was stored.
+    pub requests: Table<RequestKey, (Time, Result<Outcome, ErrorCode>)>,
+    /// A batch that was formed earlier may repeat a request whose result is forgotten.
+    pub stale_before: Time,
+    /// The sums over all clients and queues, including deleted ones.
+    pub counters: Counters,
+    pub(crate) entry: CurrentEntry,
+}
+
+/// What the model needs only while it applies an entry.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct CurrentEntry {
+    /// The state before the entry.
+    pub before: Option<Box<Model>>,
+    /// The events of the current step.
+    pub events: Vec<Event>,
+    /// The storage that the entry has added to each destination.
+    pub added_bytes: BTreeMap<Id, u64>,
+    /// The destinations whose limits are enforced, and whose messages are leased, at its end.
+    pub to_review: BTreeSet<Id>,
+    /// The receipts that are issued once the current change is complete.
+    pub due_receipts: Vec<Tracked>,
+    /// Number of destinations that were created on demand.
+    pub spare_ids: u16,
+}
+
+/// The members of the cluster and their disks.
+#[derive(Debug, Clone, Default)]
+pub struct Servers {
+    /// The current members.
+    pub members: Table<Name, Server>,
+    /// The servers that were ever removed.
+    pub removed: Table<Name, ()>,
+    /// Every disk that has joined.
+    pub disks: Table<RequestId, ReplicaId>,
+    /// The disks that were replaced or removed.
+    pub retired: Table<ReplicaId, ()>,
+    /// The boot and the sequence of each replica's last batch.
+    pub batches: Table<ReplicaId, (u64, u64)>,
+}
+
+/// A member of the cluster.
+#[derive(Debug, Clone, Default)]
+pub struct Server {
+    /// Where its peers reach it.
+    pub address: String,
+    /// Its disk, once one has joined.
+    pub replica_id: Option<ReplicaId>,
+    /// Whether it is drained.
+    pub drained: bool,
+    /// The feature level that it has declared.
+    pub level: FeatureLevel,
+}
+
+impl Model {
+    /// The state before the first entry: only the default namespace exists. See also [`Self::bootstrap`].
+    pub fn new(id_base: IdBase) -> Self {
+        let mut model = Self { id_base, ..Self::default() };
+        model.namespaces.put(NamespaceId::DEFAULT, Namespace::new(valid_name(DEFAULT_NAMESPACE)));
+        model
+    }
+
+    /// The id of the namespace called `name`.
+    pub fn namespace_id(&self, name: &str) -> Option<NamespaceId> {
+        self.namespaces.keys_where(|namespace| *namespace.name == *name).pop()
+    }
+
+    /// A stored user.
+    pub fn user(&self, namespace: NamespaceId, name: &str) -> Option<&User> {
+        self.namespaces.get(&namespace)?.users.get(name)
+    }
+
+    /// The destinations of one role in a namespace, oldest first.
+    pub fn all(&self, namespace: NamespaceId, role: Role) -> impl Iterator<Item = &Destination> {
+        self.destinations.values().filter(move |it| it.namespace == namespace && it.role == role)
+    }
+
+    /// Looks up a destination by name.
+    pub fn find(&self, namespace: NamespaceId, role: Role, name: &str) -> Option<&Destination> {
+        self.all(namespace, role).find(|it| *it.name == *name)
+    }
+
+    /// Looks up a client or a reply inbox by name.
+    pub fn inbox(&self, namespace: NamespaceId, name: &str) -> Option<&Destination> {
+        self.find(namespace, if is_reply_name(name) { Role::ReplyInbox } else { Role::Client }, name)
+    }
+
+    /// Looks up a client or a reply inbox by id. Those of other namespaces do not exist.
+    pub fn registration(&self, namespace: NamespaceId, id: RegistrationId) -> Option<&Destination> {
+        self.destinations.get(&id).filter(|it| it.namespace == namespace && it.is_inbox())
+    }
+
+    /// Looks up a client, a queue or a retained topic.
+    ///
+    /// # Errors
+    /// What a request gets if there is none.
+    pub fn resolve(&self, namespace: NamespaceId, address: &Address) -> Result<&Destination, ErrorCode> {
+        match address {
+            Address::Inbox(name) => self.client(namespace, name),
+            Address::Queue(name) => self.queue(namespace, name),
+            Address::Topic(name) => self.topic_log(namespace, name),
+            Address::Broadcast => Err(invalid("a broadcast has no log")),
+        }
+    }
+
+    pub(crate) fn client(&self, namespace: NamespaceId, name: &str) -> Result<&Destination, ErrorCode> {
+        self.find(namespace, Role::Client, name).ok_or(ErrorCode::NotRegistered)
+    }
+
+    pub(crate) fn queue(&self, namespace: NamespaceId, name: &str) -> Result<&Destination, ErrorCode> {
+        self.find(namespace, Role::Queue, name).ok_or(ErrorCode::NoSuchQueue)
+    }
+
+    pub(crate) fn topic_log(&self, namespace: NamespaceId, name: &str) -> Result<&Destination, ErrorCode> {
+        self.find(namespace, Role::Topic, name).ok_or(ErrorCode::NotRetained)
+    }
+
+    pub(crate) fn topic_id(&self, namespace: NamespaceId, name: &str) -> Result<Id, ErrorCode> {
+        self.namespaces[&namespace].topics.get(name).copied().ok_or(ErrorCode::NoSuchTopic)
+    }
+
+    pub(crate) fn place(&self, id: Id) -> Place {
+        self.destinations[&id].place()
+    }
+
+    pub(crate) fn emit(&mut self, event: Event) {
+        self.entry.events.push(event);
+    }
+}
+
+pub(crate) fn valid_name(text: &str) -> Name {
+    Name::new(text).expect("the name is a constant or was validated")
+}
+
+pub(crate) fn later(time: Time, millis: u64) -> Time {
+    Time(time.0.saturating_add(millis))
+}
+
+pub(crate) fn ensure<E>(condition: bool, error: E) -> Result<(), E> {
+    if condition { Ok(()) } else { Err(error) }
+}
+
+/// The wording of an error is not specified, so it may differ from a server's.
+pub(crate) fn invalid(reason: &str) -> ErrorCode {
+    ErrorCode::InvalidSetting(reason.to_owned())
+}
+
+pub(crate) fn malformed(reason: impl ToString) -> ErrorCode {
+    ErrorCode::Malformed(reason.to_string())
+}
+
+pub(crate) fn not_found(kind: AccessKind, name: impl ToString) -> ErrorCode {
+    ErrorCode::NotFound { kind, name: name.to_string() }
+}
