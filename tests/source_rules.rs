@@ -237,10 +237,11 @@ fn foreign_impls(source: &Source) -> Vec<String> {
 }
 
 #[test]
-fn state_and_broker_depend_only_downwards() {
+fn modules_depend_only_downwards() {
     for (directory, lib) in [
         ("crates/state/src", include_str!("../crates/state/src/lib.rs")),
         ("crates/broker/src", include_str!("../crates/broker/src/lib.rs")),
+        ("sim/src", include_str!("../sim/src/lib.rs")),
     ] {
         let layers = layers(lib);
         let problems: Vec<_> =

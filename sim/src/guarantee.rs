@@ -1,6 +1,9 @@
 //! The guarantees that a run is checked against.
 
 use std::fmt;
+use std::time::Duration;
+
+use restante_proto::{Id, Name, NamespaceId};
 
 /// A guarantee that the oracle checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,6 +66,53 @@ pub struct Violation {
     pub guarantee: Guarantee,
     /// A one-sentence description of the violation.
     pub text: String,
+    /// The simulated time at which it went wrong, or `None` for the end of the run.
+    pub at: Option<Duration>,
+    /// What it concerns, most specific first. An explanation opens with their histories.
+    pub subjects: Vec<Subject>,
+    /// The model's answer and the actual one.
+    pub answers: Option<Box<(String, String)>>,
+}
+
+/// Something whose history can explain a violation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Subject {
+    /// The message with this label, with its copies and leases.
+    Message(u64),
+    /// The call with this id, and the connection, producer or consumer that it opened.
+    Call(u64),
+    /// The inbox with its session, or the queue, retained topic or queue consumer that has this id in the cluster.
+    Object(Id),
+    /// A user, with its roles and credentials.
+    User(NamespaceId, Name),
+    /// The log entry with this index.
+    Entry(u64),
+}
+
+impl Violation {
+    /// A violation without further details.
+    pub fn new(guarantee: Guarantee, text: impl Into<String>) -> Self {
+        Self { guarantee, text: text.into(), at: None, subjects: Vec::new(), answers: None }
+    }
+
+    /// Sets the time at which it went wrong.
+    #[must_use]
+    pub fn at(self, at: Duration) -> Self {
+        Self { at: Some(at), ..self }
+    }
+
+    /// Adds something that it concerns.
+    #[must_use]
+    pub fn about(mut self, subject: Subject) -> Self {
+        self.subjects.push(subject);
+        self
+    }
+
+    /// Sets the model's answer and the actual one.
+    #[must_use]
+    pub fn answers(self, model: impl Into<String>, actual: impl Into<String>) -> Self {
+        Self { answers: Some(Box::new((model.into(), actual.into()))), ..self }
+    }
 }
 
 impl fmt::Display for Violation {

@@ -11,8 +11,8 @@ pub enum Verdict {
     Safety(Vec<Violation>),
     /// Servers contradict each other.
     Disagreement(String),
-    /// A required condition was not reached within its time limit.
-    Liveness(String),
+    /// Something made no progress for longer than the liveness bound.
+    Liveness(Violation),
     /// A task panicked, or a process exited unexpectedly.
     Crash(String),
     /// The simulator itself failed.

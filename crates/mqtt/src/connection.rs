@@ -120,7 +120,8 @@ impl<'a> Driver<'a> {
     }
 
     async fn run(&mut self, input: &mut Input, output: &mut Output) {
-        let mut timer = pin!(runtime::sleep(IDLE_DELAY));
+        let mut fires_at = runtime::now() + IDLE_DELAY;
+        let mut timer = pin!(runtime::sleep_until(fires_at));
         loop {
             let now = runtime::now();
             let may_have_events = self.take_events(now);
@@ -137,11 +138,12 @@ impl<'a> Driver<'a> {
             }
             // Moving a timer is costly, so one that fires too early is left alone.
             if let Some(deadline) = deadline.into_iter().chain(self.drain_until).min()
-                && (deadline < timer.deadline() || timer.deadline() <= now)
+                && (deadline < fires_at || fires_at <= now)
             {
-                timer.as_mut().reset(deadline);
+                fires_at = deadline;
+                timer.set(runtime::sleep_until(deadline));
             }
-            let is_timed = timer.deadline() > now;
+            let is_timed = fires_at > now;
             let has_more = may_have_events && self.session.wants_deliveries();
             tokio::select! {
                 biased;
@@ -163,7 +165,7 @@ impl<'a> Driver<'a> {
                 }
                 () = self.pipeline.woken() => {}
                 () = tokio::task::coop::consume_budget(), if has_more => {}
-                () = timer.as_mut(), if is_timed => {}
+                () = timer.as_mut(), if is_timed => fires_at = now,
             }
         }
     }

@@ -3,7 +3,7 @@
 //! Two prefixes name something other than a topic: `$inbox/NAME` is a client's inbox, and `$queue/NAME` is a queue.
 
 use mqtt_proto::{TopicFilter, TopicName};
-use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use restante_proto::session::Source;
 use restante_proto::sharing::Address;
 use restante_proto::topic::{Levels, Spelling};
@@ -14,8 +14,18 @@ use crate::codec::is_allowed;
 const INBOX_PREFIX: &str = "$inbox/";
 const QUEUE_PREFIX: &str = "$queue/";
 
-/// The characters of a name that a topic name cannot hold, and the one that escapes them.
-const ESCAPED: &AsciiSet = &CONTROLS.add(b'+').add(b'#').add(b'%');
+/// Escapes `%` and the characters that a topic name cannot hold. Clients dispatch by topic, so all others must stay as
+/// they are in a filter.
+fn escape_name(name: &str) -> String {
+    let mut escaped = String::with_capacity(name.len());
+    for character in name.split_inclusive(|_| true) {
+        match matches!(character, "+" | "#" | "%") || !is_allowed(character) {
+            true => escaped.extend(utf8_percent_encode(character, NON_ALPHANUMERIC)),
+            false => escaped.push_str(character),
+        }
+    }
+    escaped
+}
 
 fn parse_name(escaped: &str) -> Result<Name, BadName> {
     Name::new(&percent_decode_str(escaped).decode_utf8_lossy())
@@ -46,8 +56,8 @@ pub(crate) fn address_of(topic: &str) -> Result<Address, BadName> {
 /// The inverse of [`address_of`]. `None` for an address that MQTT cannot name.
 pub(crate) fn topic_name(address: &Address) -> Option<TopicName> {
     let text = match address {
-        Address::Inbox(client) => format!("{INBOX_PREFIX}{}", utf8_percent_encode(client, ESCAPED)),
-        Address::Queue(queue) => format!("{QUEUE_PREFIX}{}", utf8_percent_encode(queue, ESCAPED)),
+        Address::Inbox(client) => format!("{INBOX_PREFIX}{}", escape_name(client)),
+        Address::Queue(queue) => format!("{QUEUE_PREFIX}{}", escape_name(queue)),
         Address::Topic(topic) => respell(topic, Spelling::Native).ok()?,
         Address::Broadcast => return None,
     };
@@ -83,6 +93,7 @@ mod tests {
             ("/v1.2//a*b", Address::Topic(name(".v1%2E2..a%2Ab"))),
             ("a%2Fb/100%", Address::Topic(name("a/b.100%"))),
             ("$inbox/a/b%2B%25", Address::Inbox(name("a/b+%"))),
+            ("$queue/café%EF%BF%BF", Address::Queue(name("café\u{ffff}"))),
             ("$queue/jobs.dlq", Address::Queue(name("jobs.dlq"))),
         ] {
             assert_eq!(address_of(topic), Ok(address.clone()));

@@ -55,7 +55,7 @@ mod tests {
     fn verify(cluster: u128, applied: u64, digest: u64) -> Result<(), String> {
         let mut backups = BackupChecker::default();
         backups.asked(1, &Newest { cluster: 1, index: 7, host: "a".into() });
-        let found = Restored { cluster, applied, digest, contents: Vec::new() };
+        let found = Restored { cluster, applied, digest, contents: Vec::new(), is_due: false };
         backups.made(1, &found, Some)
     }
 

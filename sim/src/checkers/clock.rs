@@ -1,6 +1,6 @@
 //! Compares the stamps of applied entries with the simulation's true time.
 //!
-//! Every timer follows these stamps, and `state_model` checks that it fires at the right one. So no timer is early if
+//! Every timer follows these stamps, and `model` checks that it fires at the right one. So no timer is early if
 //! elapsed time never gains on true time between two entries, and none is late if it never loses.
 
 use std::collections::BTreeMap;

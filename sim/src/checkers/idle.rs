@@ -9,7 +9,7 @@ use restante_runtime::Event;
 const MAX_ELECTIONS: u32 = 5;
 /// For this long after a timer, an election or a repair, servers and clients may write entries in response.
 const RESPONSE_TIME_MS: u64 = 10_000;
-/// Limit on all entries of an idle period, so that a timer that is always due does not excuse them.
+/// Limit on the entries of an idle period that clear no timer, so that one that is always due does not excuse them.
 const MAX_ENTRIES: u32 = 16;
 /// For this long into the checked period, a server may report the consumer of a half-open connection as lost. It
 /// notices such a connection after 30 s, and the period starts at least 20 s after the last fault.
@@ -44,7 +44,9 @@ impl IdleChecker {
                 if std::mem::take(&mut self.is_disturbed) || timer.is_some_and(|due| due <= entry.time_ms) {
                     self.excused_until_ms = entry.time_ms + RESPONSE_TIME_MS;
                 }
-                self.entries += u32::from(is_idle);
+                let is_due = |timer: Option<u64>| timer.is_some_and(|due| due <= entry.time_ms);
+                let clears_timer = is_due(timer) && !is_due(entry.next_timer_ms);
+                self.entries += u32::from(is_idle && !clears_timer);
                 let ends_half_open = now < self.idle_since + HALF_OPEN_TIME
                     && entry.effects.iter().any(|effect| effect.starts_with("ConsumerDetached"));
                 let has_cause = ends_half_open || entry.time_ms < self.excused_until_ms;

@@ -4,37 +4,38 @@ use std::time::Duration;
 
 use restante_runtime::Event;
 
+use super::audit::Audit;
 use super::available;
 use super::backups::BackupChecker;
 use super::clock::ClockChecker;
 use super::idle::IdleChecker;
 use super::linearizable::LinearizabilityChecker;
 use super::membership::MembershipChecker;
+use super::model::ModelChecker;
 use super::promotion::PromotionChecker;
 use super::quarantine::QuarantineChecker;
 use super::raft::{ExpectedDisk, RaftChecker};
 use super::stable_leader::StableLeaderChecker;
-use super::state_model::ModelChecker;
 use super::storage::MemoryChecker;
 use super::tolerance::Tolerance;
 use super::{bounded, protocol, quotas};
 use crate::guarantee::{Guarantee, Violation};
-use crate::history::{Entry, History, Observation};
+use crate::history::{Action, Entry, History, Journal, Observation};
 use crate::observed::Observed;
 use crate::plan::{Fault, Plan};
 use crate::scenario::{EventContext, Oracle, Recovery, Restored};
 use crate::verdict::Verdict;
 
-/// Returns the oracle for a run of `plan`. Unless `is_replicated`, it checks neither availability nor the events of
-/// Raft and the state machine.
-pub fn oracle(plan: &Plan, is_replicated: bool) -> Box<dyn Oracle> {
-    Box::new(Checkers { plan: plan.clone(), is_replicated, tolerance: Tolerance::of(plan), ..Checkers::default() })
+/// Returns the oracle for a run of `plan`. It writes the ledger of `journal`.
+pub fn oracle(plan: &Plan, journal: &Journal) -> Box<dyn Oracle> {
+    let (model, tolerance) = (ModelChecker::new(journal), Tolerance::of(plan));
+    Box::new(Checkers { plan: plan.clone(), model, tolerance, ..Checkers::default() })
 }
 
 #[derive(Default)]
 struct Checkers {
     plan: Plan,
-    is_replicated: bool,
+
     raft: RaftChecker,
     membership: MembershipChecker,
     promotions: PromotionChecker,
@@ -54,8 +55,10 @@ struct Checkers {
 impl Oracle for Checkers {
     fn note_requests(&mut self, entries: &[Entry]) {
         for entry in entries {
-            if let Observation::SavingBackup { request } = entry.observation {
-                self.backups.asked(request, self.reads.newest());
+            if let Observation::Called(call) = &entry.observation
+                && call.action == Action::Backup
+            {
+                self.backups.asked(call.id.0, self.reads.newest());
             }
         }
     }
@@ -65,47 +68,39 @@ impl Oracle for Checkers {
     }
 
     fn check_event(&mut self, observed: &Observed, context: EventContext) -> Result<(), Verdict> {
-        let violation = |guarantee, text| Verdict::Safety(vec![Violation { guarantee, text }]);
+        let violation =
+            |guarantee, text: String| Verdict::Safety(vec![Violation::new(guarantee, text).at(context.now)]);
         let unavailable = |text| violation(Guarantee::Available, text);
         let (host, event) = (&*observed.host, &observed.event);
-        if self.is_replicated {
-            self.raft.read(host, event).map_err(Verdict::Disagreement)?;
-            if context.has_undamaged_disk
-                && let Some(reason) = reported_damage(event)
-            {
-                return Err(unavailable(format!("{host} reports damage on an undamaged disk: {reason}")));
-            }
-            if let Event::Role { term, is_leader: true } = *event {
-                self.stable_leader.check_election(&self.plan, host, term, context.now).map_err(unavailable)?;
-            }
-            self.membership.read(host, event).map_err(Verdict::Disagreement)?;
-            self.promotions.read(&self.raft, host, event, observed.local_ms).map_err(unavailable)?;
-            self.quarantines.read(&self.raft, host, event).map_err(unavailable)?;
-            quotas::read(&self.plan, host, event).map_err(|text| violation(Guarantee::Bounded, text))?;
-            let has_healthy_disk = context.has_undamaged_disk && !context.has_disk_errors;
-            self.memory.read(observed, has_healthy_disk).map_err(|text| violation(Guarantee::Bounded, text))?;
-            protocol::read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;
-            // The model has one namespace.
-            if self.plan.mix.tenants == 0 {
-                self.model.read(host, event).map_err(|violation| Verdict::Safety(vec![violation]))?;
-            }
-            self.reads.read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;
-            self.clocks
-                .read(event, context.now.as_millis() as u64, self.tolerance)
-                .map_err(|text| violation(Guarantee::OnTime, text))?;
+        self.raft.read(host, event).map_err(Verdict::Disagreement)?;
+        if context.has_undamaged_disk
+            && let Some(reason) = reported_damage(event)
+        {
+            return Err(unavailable(format!("{host} reports damage on an undamaged disk: {reason}")));
         }
+        if let Event::Role { term, is_leader: true } = *event {
+            self.stable_leader.check_election(&self.plan, host, term, context.now).map_err(unavailable)?;
+        }
+        self.membership.read(host, event).map_err(Verdict::Disagreement)?;
+        self.promotions.read(&self.raft, host, event, observed.local_ms).map_err(unavailable)?;
+        self.quarantines.read(&self.raft, host, event).map_err(unavailable)?;
+        quotas::read(&self.plan, host, event).map_err(|text| violation(Guarantee::Bounded, text))?;
+        let has_healthy_disk = context.has_undamaged_disk && !context.has_disk_errors;
+        self.memory.read(observed, has_healthy_disk).map_err(|text| violation(Guarantee::Bounded, text))?;
+        protocol::read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;
+        self.model.read(host, event, context.now).map_err(|violation| Verdict::Safety(vec![violation]))?;
+        self.reads.read(host, event).map_err(|text| violation(Guarantee::Honest, text))?;
+        self.clocks
+            .read(event, context.now.as_millis() as u64, self.tolerance)
+            .map_err(|text| violation(Guarantee::OnTime, text))?;
         self.idle.read(host, event, context.now, context.is_idle).map_err(unavailable)?;
         available::read(observed).map_err(unavailable)?;
         bounded::read(observed).map_err(|text| violation(Guarantee::Bounded, text))
     }
 
-    fn check_journal(&mut self, entries: &[Entry]) -> Result<(), Violation> {
-        entries.iter().try_for_each(|entry| self.model.read_journal(entry))?;
-        self.model.check_consumer_claims()
-    }
-
     fn check_backup(&mut self, request: u64, restored: &Restored) -> Result<(), String> {
         self.backups.made(request, restored, |index| self.raft.digest_at(index))?;
+        self.model.check_restored_timer(restored)?;
         self.model.check_contents(&restored.contents).map_err(|reason| format!("in a backup: {reason}"))
     }
 
@@ -134,7 +129,7 @@ impl Oracle for Checkers {
     }
 
     fn check_released(&self, servers: &[&str]) -> Result<(), String> {
-        self.model.check_no_leaked_producers(servers.iter().copied())
+        self.model.check_no_leaked_producers(servers)
     }
 
     fn check_safety(&self, history: &History) -> Vec<Violation> {
@@ -142,7 +137,7 @@ impl Oracle for Checkers {
     }
 
     fn check_availability(&self, history: &History) -> Vec<Violation> {
-        if self.is_replicated { Guarantee::Available.check(history, &self.plan) } else { Vec::new() }
+        available::check(&Audit::new(history, &self.plan))
     }
 }
 

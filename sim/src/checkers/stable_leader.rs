@@ -2,7 +2,6 @@
 //!
 //! Latency, load and faults of clients justify no election. Neither does the failure of a minority of followers, or
 //! their return. Plans with their own timeouts are not checked, because those may be too short for the plan's latency.
-//! Nor is the API tour, which transfers leadership.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -47,10 +46,7 @@ impl StableLeaderChecker {
         }
         match self.leader.replace((host.to_owned(), term)) {
             Some((old, old_term)) if !self.is_at_risk(plan, &old, now) => {
-                if plan.election_timeout.is_none()
-                    && plan.mix.api_tour == 0
-                    && now > self.last_justified + ELECTION_GRACE
-                {
+                if plan.election_timeout.is_none() && now > self.last_justified + ELECTION_GRACE {
                     return Err(format!(
                         "{host} was elected in term {term} at {:.3} s, although no fault affected {old}, the leader of \
                          term {old_term}, or its majority",

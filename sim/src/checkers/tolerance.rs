@@ -52,10 +52,10 @@ impl Tolerance {
     }
 }
 
-/// How far a wall clock can still be wrong after all faults have ended.
-pub(super) fn lasting_error_ms(plan: &Plan) -> u64 {
-    let is_drift = |interval: &&Interval| matches!(interval.fault, Fault::Clock(ClockFault::Drift { .. }));
-    plan.faults.iter().filter(is_drift).map(error_ms).sum()
+/// How far the clock of any host, or that of the cluster, may be from true time in either direction.
+pub(super) fn clock_error_ms(plan: &Plan) -> u64 {
+    let Tolerance { early_ms, late_ms } = Tolerance::of(plan);
+    plan.faults.iter().map(error_ms).fold(early_ms.max(late_ms), u64::saturating_add)
 }
 
 /// The error that a clock fault builds up.

@@ -5,15 +5,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use restante_sim::cluster::Cluster;
 use restante_sim::recording::record;
 use restante_sim::report::text::{self, Options};
 use restante_sim::timeline::Timeline;
 
-use super::{CommandError, SelectedScenario, read_plan};
+use super::{CommandError, read_plan};
 
 /// Print what went wrong in a run, then a timeline of what each server and client saw.
 ///
-/// Routine sends, publish acks and deliveries are summarized as counts. Events involved in a violation are printed
+/// Routine calls and deliveries are summarized as counts. Events involved in a violation are printed
 /// individually and marked with `!`. Exits with 0 even if the run fails.
 #[derive(Debug, Args)]
 pub(super) struct Explain {
@@ -28,7 +29,7 @@ pub(super) struct Explain {
     /// Show only faults and this host's events, without summarizing.
     #[arg(long)]
     host: Option<String>,
-    /// Also show coverage probes, passed recovery checks, scrubs and the start and end of each client call.
+    /// Also show the model's events, coverage probes, passed recovery checks and scrubs.
     #[arg(long)]
     details: bool,
     /// Show every event and every network message.
@@ -37,9 +38,9 @@ pub(super) struct Explain {
 }
 
 impl Explain {
-    pub(super) fn execute(self, selected: &SelectedScenario) -> Result<u8, CommandError> {
+    pub(super) fn execute(self) -> Result<u8, CommandError> {
         let plan = read_plan(&self.plan)?;
-        let (outcome, record) = record(&plan, &*selected.scenario);
+        let (outcome, record) = record(&plan, &Cluster);
         let timeline = Timeline::new(&plan, &outcome, &record);
         let options = Options { from: self.from, to: self.to, host: self.host, details: self.details, all: self.all };
         let mut out = BufWriter::new(io::stdout().lock());

@@ -20,13 +20,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand};
 use restante_sim::plan::{ParsePlanError, Plan};
 use restante_sim::run::Verdict;
-use restante_sim::scenario::Scenario;
-use restante_sim::toy::Toy;
 use restante_sim::trace::TraceOutput;
-use restante_sim::workloads::Cluster;
 
 /// Runs Restante's servers and clients in a deterministic simulation, from a seed or a plan.
 ///
@@ -37,17 +34,6 @@ use restante_sim::workloads::Cluster;
 struct Arguments {
     #[command(subcommand)]
     command: Command,
-    /// The software to run on the simulated hosts.
-    #[arg(long, global = true, value_enum, default_value_t = ScenarioName::Cluster)]
-    scenario: ScenarioName,
-}
-
-#[derive(Debug, Clone, Copy, ValueEnum)]
-enum ScenarioName {
-    /// Restante's servers and clients.
-    Cluster,
-    /// A minimal server and client for testing the simulator itself.
-    Toy,
 }
 
 #[derive(Debug, Subcommand)]
@@ -63,21 +49,10 @@ enum Command {
 /// Exit code after a second Ctrl-C (128 + SIGINT).
 const EXIT_INTERRUPTED: u8 = 130;
 
-/// The scenario selected on the command line.
-struct SelectedScenario {
-    scenario: Box<dyn Scenario + Send + Sync>,
-    /// The flag that selects this scenario in a replay command.
-    flag: &'static str,
-}
-
 pub(crate) fn main() -> ExitCode {
     let arguments = Arguments::parse();
     silence_simulated_panics();
-    let selected = match arguments.scenario {
-        ScenarioName::Cluster => SelectedScenario { scenario: Box::new(Cluster), flag: "" },
-        ScenarioName::Toy => SelectedScenario { scenario: Box::new(Toy::default()), flag: " --scenario toy" },
-    };
-    match execute(arguments.command, &selected) {
+    match execute(arguments.command) {
         Ok(code) => ExitCode::from(code),
         // The output was piped to a program that exited early, such as `head`.
         Err(error) if error.io_kind == Some(io::ErrorKind::BrokenPipe) => ExitCode::SUCCESS,
@@ -88,14 +63,14 @@ pub(crate) fn main() -> ExitCode {
     }
 }
 
-fn execute(command: Command, selected: &SelectedScenario) -> Result<u8, CommandError> {
+fn execute(command: Command) -> Result<u8, CommandError> {
     match command {
-        Command::Run(run) => run.execute(selected),
-        Command::Replay(replay) => replay.execute(selected),
-        Command::Explain(explain) => explain.execute(selected),
-        Command::Report(report) => report.execute(selected),
-        Command::Search(search) => search.execute(selected),
-        Command::Shrink(shrink) => shrink.execute(selected),
+        Command::Run(run) => run.execute(),
+        Command::Replay(replay) => replay.execute(),
+        Command::Explain(explain) => explain.execute(),
+        Command::Report(report) => report.execute(),
+        Command::Search(search) => search.execute(),
+        Command::Shrink(shrink) => shrink.execute(),
     }
 }
 
@@ -117,6 +92,37 @@ impl CommandError {
     fn for_path(path: &Path, error: &io::Error) -> Self {
         Self { message: format!("{}: {error}", path.display()), io_kind: Some(error.kind()) }
     }
+}
+
+/// Changes to a plan.
+#[derive(Debug, Args)]
+struct Overrides {
+    /// Replace a setting or add a fault, e.g. `--set 'protocols mqtt5'`. A keyword alone restores the default.
+    #[arg(long, value_name = "LINE")]
+    set: Vec<String>,
+    /// Remove the plan's own faults.
+    #[arg(long)]
+    no_faults: bool,
+}
+
+impl Overrides {
+    fn apply(&self, plan: &Plan) -> Result<Plan, CommandError> {
+        let is_replaced = |line: &str| match line.split(' ').next() {
+            Some("at") => self.no_faults,
+            keyword => self.set.iter().any(|line| line.split(' ').next() == keyword),
+        };
+        let (text, added) = (plan.to_string(), self.set.iter().map(String::as_str).filter(|line| line.contains(' ')));
+        let lines: Vec<&str> = text.lines().filter(|line| !is_replaced(line)).chain(added).collect();
+        lines.join("\n").parse().map_err(|ParsePlanError { text, reason, .. }| CommandError {
+            message: format!("--set {text:?}: {reason}"),
+            io_kind: None,
+        })
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "this command runs on the real machine")]
+fn write_file(path: &Path, text: &str) -> Result<(), CommandError> {
+    fs::write(path, text).map_err(|error| CommandError::for_path(path, &error))
 }
 
 /// Reads a plan file and prints a warning for each line that will have no effect.

@@ -4,21 +4,22 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::run::run_one;
-use super::{CommandError, SelectedScenario, read_plan};
+use super::run::{Outputs, run_one};
+use super::{CommandError, Overrides, read_plan};
 
 /// Run a plan from a file.
 #[derive(Debug, Args)]
 pub(super) struct Replay {
     /// Path of the plan file.
     plan: PathBuf,
-    /// Write every event to this file, one per line.
-    #[arg(long)]
-    trace: Option<PathBuf>,
+    #[command(flatten)]
+    overrides: Overrides,
+    #[command(flatten)]
+    outputs: Outputs,
 }
 
 impl Replay {
-    pub(super) fn execute(self, selected: &SelectedScenario) -> Result<u8, CommandError> {
-        run_one(selected, &read_plan(&self.plan)?, self.trace.as_deref())
+    pub(super) fn execute(self) -> Result<u8, CommandError> {
+        run_one(&self.overrides.apply(&read_plan(&self.plan)?)?, &self.outputs)
     }
 }

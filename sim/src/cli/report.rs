@@ -1,14 +1,14 @@
 //! The `report` subcommand.
 
-use std::fs;
 use std::path::PathBuf;
 
 use clap::Args;
+use restante_sim::cluster::Cluster;
 use restante_sim::recording::record;
 use restante_sim::report;
 use restante_sim::timeline::Timeline;
 
-use super::{CommandError, SelectedScenario, read_plan};
+use super::{CommandError, read_plan, write_file};
 
 /// Render a run as a self-contained HTML page, with a lane per host, messages as arrows and violations highlighted.
 ///
@@ -23,15 +23,14 @@ pub(super) struct Report {
 }
 
 impl Report {
-    #[expect(clippy::disallowed_methods, reason = "this command runs on the real machine")]
-    pub(super) fn execute(self, selected: &SelectedScenario) -> Result<u8, CommandError> {
+    pub(super) fn execute(self) -> Result<u8, CommandError> {
         let plan = read_plan(&self.plan)?;
-        let (outcome, record) = record(&plan, &*selected.scenario);
+        let (outcome, record) = record(&plan, &Cluster);
         let timeline = Timeline::new(&plan, &outcome, &record);
-        let command = format!("restante-sim replay {}{}", self.plan.display(), selected.flag);
+        let command = format!("restante-sim replay {}", self.plan.display());
         let page = report::page(&plan, &outcome, &record, &timeline, &command)
             .map_err(|error| CommandError { message: format!("cannot render the report: {error}"), io_kind: None })?;
-        fs::write(&self.output, page).map_err(|error| CommandError::for_path(&self.output, &error))?;
+        write_file(&self.output, &page)?;
         println!("{}\n{}", outcome.verdict, self.output.display());
         Ok(0)
     }

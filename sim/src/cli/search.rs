@@ -9,15 +9,14 @@ use std::time::Instant;
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use restante_sim::options;
+use restante_sim::cluster::Cluster;
 use restante_sim::plan::Plan;
-use restante_sim::run::{Verdict, run};
 use restante_sim::search::failure::Failure;
-use restante_sim::search::parallel::{Observer, RunSummary, SearchStats, all_cores, run_ordered};
-use restante_sim::trace::TraceOutput;
+use restante_sim::search::parallel::{Observer, all_cores, run_ordered};
+use restante_sim::search::stats::{RunSummary, SearchStats};
 use restante_sim::trace::coverage::PROBES;
 
-use super::{CommandError, Interrupt, SelectedScenario, deadline, now};
+use super::{CommandError, Interrupt, Overrides, deadline, now, read_plan, write_file};
 
 /// Run many seeds in parallel and stop at the first failure.
 ///
@@ -37,10 +36,15 @@ pub(super) struct Search {
     /// Continue after a failure, and group failures by kind.
     #[arg(long)]
     collect: bool,
-    /// List the options of operations that no seed drew.
-    #[arg(long)]
-    missing_options: bool,
-    /// Directory in which failing plans are saved.
+    /// Run this plan under each seed, instead of generating one.
+    #[arg(long, value_name = "FILE")]
+    plan: Option<PathBuf>,
+    #[command(flatten)]
+    overrides: Overrides,
+    /// Write the whole coverage report to this file.
+    #[arg(long, value_name = "FILE")]
+    coverage: Option<PathBuf>,
+    /// Directory in which failing plans are saved, with their explanations and histories.
     #[arg(long, default_value = "target/simulation")]
     save: PathBuf,
 }
@@ -81,12 +85,11 @@ impl Seeds {
 }
 
 impl Search {
-    pub(super) fn execute(self, selected: &SelectedScenario) -> Result<u8, CommandError> {
+    pub(super) fn execute(self) -> Result<u8, CommandError> {
         let jobs = self.jobs.unwrap_or_else(all_cores);
         let start = now();
         let mut observer = Progress {
             search: &self,
-            selected,
             deadline: deadline(self.minutes),
             interrupt: Interrupt::install(),
             bar: bar(self.seeds.count()),
@@ -94,10 +97,10 @@ impl Search {
             first_exit_code: None,
             error: None,
         };
-        let scenario = &selected.scenario;
-        let run_seed = |seed: &u64| {
-            let plan = scenario.plan_for_seed(*seed);
-            RunSummary::measure(|| run(&plan, &**scenario, TraceOutput::Discard))
+        let base = self.plan.as_deref().map(read_plan).transpose()?;
+        let run_seed = |&seed: &u64| {
+            let plan = base.clone().map_or_else(|| Plan::from_seed(seed), |base| Plan { seed, ..base });
+            Ok(RunSummary::measure(&self.overrides.apply(&plan)?, &Cluster))
         };
         let seeds = self.seeds.from..self.seeds.to.unwrap_or(u64::MAX);
         run_ordered(seeds, jobs, run_seed, &mut observer);
@@ -111,11 +114,11 @@ impl Search {
         }
         let speed = stats.runs as f64 / wall;
         writeln!(out, "seeds {} in {wall:.1} s on {jobs} threads: {speed:.2} per second", stats.runs)?;
-        write!(out, "{stats}")?;
-        writeln!(out, "drew {} of {} options", stats.coverage.options.len(), options::all().len())?;
-        if self.missing_options {
-            options::missing(&stats.coverage).iter().try_for_each(|option| writeln!(out, "  never: {option}"))?;
+        let report = stats.coverage.report(&restante_sim::transport::http_options());
+        if let Some(path) = &self.coverage {
+            write_file(path, &format!("{stats}{report:#}"))?;
         }
+        write!(out, "{report}{stats}")?;
         match first_exit_code {
             None => writeln!(out, "all passed")?,
             Some(_) => writeln!(out, "{} failed", SeedCount(stats.failed.values().map(Vec::len).sum()))?,
@@ -144,7 +147,6 @@ fn bar(seeds: Option<u64>) -> ProgressBar {
 
 struct Progress<'a> {
     search: &'a Search,
-    selected: &'a SelectedScenario,
     deadline: Option<Instant>,
     interrupt: Interrupt,
     bar: ProgressBar,
@@ -155,38 +157,41 @@ struct Progress<'a> {
 }
 
 impl Progress<'_> {
-    fn report_failure(&mut self, plan: &Plan, verdict: &Verdict) -> io::Result<()> {
-        self.first_exit_code.get_or_insert(verdict.exit_code());
-        let Some(failure) = Failure::from_verdict(plan, verdict, self.selected.flag) else { return Ok(()) };
+    fn report_failure(&mut self, failure: &Failure) -> io::Result<()> {
+        self.first_exit_code.get_or_insert(failure.verdict.exit_code());
         let saved = failure.save(&self.search.save)?;
         self.bar.suspend(|| {
             let mut out = io::stdout().lock();
-            if self.search.collect {
-                writeln!(out, "seed {} failed: {}\n  saved {}", plan.seed, failure.kind, saved.path.display())
-            } else {
-                writeln!(out, "{saved}")
+            match failure.explanation.findings.first().filter(|_| self.search.collect) {
+                Some(finding) => {
+                    writeln!(out, "seed {} failed: {}", failure.plan.seed, finding.sentence)?;
+                    writeln!(out, "  see {}", saved.path.with_extension("txt").display())
+                }
+                None => writeln!(out, "{saved}"),
             }
         })
     }
-}
 
-impl Observer<u64, RunSummary> for Progress<'_> {
-    fn on_result(&mut self, seed: u64, summary: RunSummary) -> ControlFlow<()> {
-        self.stats.add(seed, &summary);
+    fn record(&mut self, summary: &RunSummary) -> Result<ControlFlow<()>, CommandError> {
+        self.stats.add(summary);
         self.bar.inc(1);
         let failed: usize = self.stats.failed.values().map(Vec::len).sum();
         let failures = if failed == 0 { String::new() } else { format!(", {} failed", SeedCount(failed)) };
-        let (hours, faults) = (self.stats.simulated.as_secs_f64() / 3600.0, self.stats.faults.values().sum::<u64>());
-        let (reached, probes) = (self.stats.coverage.probes_hit(), PROBES.len());
-        self.bar.set_message(format!("{hours:.2} h simulated, {faults} faults, {reached}/{probes} probes{failures}"));
-        if summary.verdict == Verdict::Passed {
-            return ControlFlow::Continue(());
-        }
-        if let Err(error) = self.report_failure(&self.selected.scenario.plan_for_seed(seed), &summary.verdict) {
-            self.error = Some(error.into());
-            return ControlFlow::Break(());
-        }
-        if self.search.collect { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        let hours = self.stats.simulated.as_secs_f64() / 3600.0;
+        let (reached, probes) = (self.stats.coverage.probes.probes_hit(), PROBES.len());
+        self.bar.set_message(format!("{hours:.2} h simulated, {reached}/{probes} probes{failures}"));
+        let Some(failure) = &summary.failure else { return Ok(ControlFlow::Continue(())) };
+        self.report_failure(failure)?;
+        Ok(if self.search.collect { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    }
+}
+
+impl Observer<u64, Result<RunSummary, CommandError>> for Progress<'_> {
+    fn on_result(&mut self, _: u64, summary: Result<RunSummary, CommandError>) -> ControlFlow<()> {
+        summary.and_then(|summary| self.record(&summary)).unwrap_or_else(|error| {
+            self.error = Some(error);
+            ControlFlow::Break(())
+        })
     }
 
     fn on_tick(&mut self) -> ControlFlow<()> {

@@ -5,13 +5,14 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use clap::Args;
+use restante_sim::cluster::Cluster;
 use restante_sim::run::run;
 use restante_sim::search::failure::Failure;
 use restante_sim::search::parallel::all_cores;
 use restante_sim::search::shrink::{ShrinkProgress, size};
 use restante_sim::trace::TraceOutput;
 
-use super::{CommandError, Interrupt, SelectedScenario, deadline, now, read_plan};
+use super::{CommandError, Interrupt, deadline, now, read_plan};
 
 /// Minimize a failing plan while it keeps failing in the same way.
 ///
@@ -32,11 +33,10 @@ pub(super) struct Shrink {
 }
 
 impl Shrink {
-    pub(super) fn execute(self, selected: &SelectedScenario) -> Result<u8, CommandError> {
+    pub(super) fn execute(self) -> Result<u8, CommandError> {
         let original = read_plan(&self.plan)?;
         let interrupt = Interrupt::install();
-        let verdict = run(&original, &*selected.scenario, TraceOutput::Discard).verdict;
-        let Some(failure) = Failure::from_verdict(&original, &verdict, selected.flag) else {
+        let Some(failure) = Failure::of(&original, &run(&original, &Cluster, TraceOutput::Discard)) else {
             let text = format!("{}: the plan passes, so there is nothing to shrink", self.plan.display());
             return Err(CommandError { message: text, io_kind: None });
         };
@@ -54,7 +54,7 @@ impl Shrink {
             if expired || interrupt.is_requested() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
         let jobs = self.jobs.unwrap_or_else(all_cores);
-        let Some(minimized) = failure.shrink(&*selected.scenario, jobs, on_progress) else {
+        let Some(minimized) = failure.shrink(&Cluster, jobs, on_progress) else {
             let text = "the simulation is not deterministic: the shrunk plan failed, then passed on a rerun".to_owned();
             return Err(CommandError { message: text, io_kind: None });
         };

@@ -72,6 +72,8 @@ impl Listener for SimListener {
             let socket = Socket { id, label, host: self.host.clone() };
             // A real `accept` can fail too: the peer may be gone already, or file descriptors may run out.
             if runtime::rng().random_bool(ACCEPT_ERROR_RATE) {
+                let opener = socket.label.split(':').next().unwrap_or_default();
+                context::expect(|run| run.failed_accepts.borrow_mut().push(opener.to_owned()));
                 return Err(io::ErrorKind::ConnectionAborted.into());
             }
             let peer = socket.label.split('>').next().unwrap_or_default().to_owned();

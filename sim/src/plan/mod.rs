@@ -4,7 +4,9 @@
 //! seed 42
 //! servers a b c
 //! clients 6
-//! messages 40
+//! features queues retries users
+//! protocols library http
+//! operations 200
 //! payload 16..400
 //! at 2.1s for 1.3s crash a
 //! at 4s for 2s partition a | b c
@@ -20,8 +22,9 @@
 //! To add a setting, add a field to [`Plan`] and a line each to its `Display` implementation and to `parse`. To add a
 //! fault, see `fault`.
 
+mod bound;
 mod fault;
-mod healthy_periods;
+mod features;
 mod mix;
 mod parse;
 mod swarm;
@@ -40,6 +43,7 @@ pub use self::fault::{
     ClockFault, Directory, DiskFault, Fault, Files, FilterAction, Groups, HostFault, Interval, LEADER, MembershipFault,
     NetworkFault, Operation, Rate, Selector,
 };
+pub use self::features::{Feature, Protocol};
 pub use self::mix::Mix;
 pub use self::parse::ParsePlanError;
 
@@ -79,12 +83,16 @@ pub struct Plan {
     pub spares: Vec<String>,
     /// Number of clients, named `client1`, `client2` and so on.
     pub clients: u32,
-    /// Number of messages that each client sends.
-    pub messages: u32,
+    /// What clients use besides inboxes.
+    pub features: BTreeSet<Feature>,
+    /// The protocols that clients use. Never empty.
+    pub protocols: BTreeSet<Protocol>,
+    /// Number of operations, which are spread over the safety phase and dealt out to the clients in turn.
+    pub operations: u32,
+    /// The operations that are left out, numbered from 0. Written as numbers and inclusive ranges: `3..17 20`.
+    pub skip: BTreeSet<u32>,
     /// Payload size in bytes.
     pub payload: RangeInclusive<u64>,
-    /// Time between two sends of a client.
-    pub send_interval: RangeInclusive<Millis>,
     /// Bytes of payloads and index changes that a server keeps in memory. Beyond that it writes a checkpoint and reads
     /// them from disk.
     pub payload_cache: u64,
@@ -110,15 +118,7 @@ pub struct Plan {
     /// The servers that heal first after the safety phase. Faults on the other servers continue until this majority has
     /// shown that it can serve. If empty, all faults end together.
     pub core: Vec<String>,
-    /// Time limit for the core to deliver all accepted messages and converge.
-    pub core_liveness: Millis,
-    /// Time limit, after all faults end, to deliver all accepted messages and converge.
-    pub liveness: Millis,
-    /// After the faults, the time limit for a new send to be accepted, and again for it to be delivered.
-    pub service_timeout: Millis,
-    /// During the faults, the longest a client may wait while it can reach a healthy majority.
-    pub stall_timeout: Millis,
-    /// The workload mix and limits.
+    /// The limits and unusual conditions.
     pub mix: Mix,
     /// The scheduled faults.
     pub faults: Vec<Interval>,
@@ -131,12 +131,14 @@ impl Default for Plan {
             servers: ["a", "b", "c"].map(str::to_owned).to_vec(),
             spares: Vec::new(),
             clients: 4,
-            messages: 50,
+            features: BTreeSet::new(),
+            protocols: [Protocol::Library].into(),
+            operations: 200,
+            skip: BTreeSet::new(),
             payload: 16..=400,
-            send_interval: Millis(0)..=Millis(40),
             payload_cache: 1 << 20,
             retain_entries: 512,
-            segment_bytes: 16 << 20,
+            segment_bytes: 1 << 20,
             cache_bytes: 1 << 20,
             election_timeout: Some(Millis(150)..=Millis(300)),
             latency: Millis(1)..=Millis(8),
@@ -145,10 +147,6 @@ impl Default for Plan {
             tick: Millis(1),
             duration: Millis(10_000),
             core: Vec::new(),
-            core_liveness: Millis(20_000),
-            liveness: Millis(20_000),
-            service_timeout: Millis(5_000),
-            stall_timeout: Millis(8_000),
             mix: Mix::default(),
             faults: Vec::new(),
         }
@@ -163,7 +161,7 @@ impl Plan {
 
     /// How many servers may lose data in the run: a minority of the smallest cluster that the plan can produce.
     pub fn max_disk_losses(&self) -> usize {
-        let removals = self.faults.iter().filter(|i| matches!(i.fault, Fault::Membership(MembershipFault::Remove(_))));
+        let removals = self.faults.iter().filter(|it| matches!(&it.fault, Fault::Membership(MembershipFault::Remove(server)) if !self.spares.contains(server)));
         (self.servers.len().saturating_sub(removals.count()).max(1) - 1) / 2
     }
 
@@ -191,13 +189,14 @@ impl Plan {
         (1..=self.clients).map(|n| format!("client{n}")).collect()
     }
 
-    /// The names of all inboxes: each client's own, then the additional ones.
-    pub fn inbox_names(&self) -> Vec<String> {
-        let mut names = self.client_names();
-        for n in 2..=self.mix.inboxes {
-            names.extend(self.client_names().iter().map(|client| format!("{client}.{n}")));
-        }
-        names
+    /// Whether the workload uses `feature`.
+    pub fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
+    }
+
+    /// Whether the plan has a `full-disk` fault, which requires large WAL segments.
+    pub(crate) fn fills_disks(&self) -> bool {
+        self.faults.iter().any(|interval| matches!(interval.fault, Fault::Disk(DiskFault::FullDisk(..))))
     }
 
     /// The quotas that the bootstrap server is configured with.
@@ -208,7 +207,7 @@ impl Plan {
             inbox_bytes: mix.inbox_bytes,
             producers_per_client: u32::try_from(mix.producers_per_client).unwrap_or(u32::MAX),
             producer_max_in_flight: u32::try_from(mix.max_in_flight).unwrap_or(u32::MAX),
-            clients: (u64::from(self.clients) * mix.inboxes + mix.spare_clients).min(Quotas::default().clients),
+            clients: mix.max_clients,
             producer_idle_ms: mix.producer_idle_ms,
             idempotency_window_ms: mix.idempotency_window_ms,
         }
@@ -241,19 +240,6 @@ impl Plan {
                 self.core.join(" ")
             ));
         }
-        if self.mix.producers_expire() && self.mix.raw_protocol + self.mix.http + self.mix.request_reply > 0 {
-            warnings.push(
-                "`producer-idle-ms` makes the checkers unreliable for `raw-protocol`, `http` and \
-                 `request-reply` sends"
-                    .to_owned(),
-            );
-        }
-        if self.mix.fanout > 0 && self.mix.jobs + self.mix.retained > 0 {
-            warnings.push("`fanout` makes the checkers unreliable together with `jobs` or `retained`".to_owned());
-        }
-        if self.mix.auth == 2 && self.mix.fuzz + self.mix.retained > 0 {
-            warnings.push("`auth 2` makes the checkers unreliable together with `fuzz` or `retained`".to_owned());
-        }
         for interval in &self.faults {
             for host in interval.fault.hosts() {
                 if host != LEADER && !self.servers.iter().chain(&self.spares).chain(&clients).any(|name| *name == host)
@@ -274,17 +260,28 @@ fn range<T: fmt::Display>(range: &RangeInclusive<T>) -> String {
     format!("{}..{}", range.start(), range.end())
 }
 
+/// Writes a line with `keyword` and the `items`, unless there are none.
+fn write_list(f: &mut fmt::Formatter<'_>, keyword: &str, items: impl IntoIterator<Item: ToString>) -> fmt::Result {
+    let words: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    if words.is_empty() { Ok(()) } else { writeln!(f, "{keyword} {}", words.join(" ")) }
+}
+
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {}", self.seed)?;
         writeln!(f, "servers {}", self.servers.join(" "))?;
-        if !self.spares.is_empty() {
-            writeln!(f, "spares {}", self.spares.join(" "))?;
-        }
+        write_list(f, "spares", &self.spares)?;
         writeln!(f, "clients {}", self.clients)?;
-        writeln!(f, "messages {}", self.messages)?;
+        write_list(f, "features", &self.features)?;
+        write_list(f, "protocols", &self.protocols)?;
+        writeln!(f, "operations {}", self.operations)?;
+        let skip = Vec::from_iter(self.skip.iter().copied());
+        let runs = skip.chunk_by(|one, next| one + 1 == *next).map(|run| match run {
+            [first, .., last] => format!("{first}..{last}"),
+            _ => run[0].to_string(),
+        });
+        write_list(f, "skip", runs)?;
         writeln!(f, "payload {}", range(&self.payload))?;
-        writeln!(f, "send-interval {}", range(&self.send_interval))?;
         writeln!(f, "payload-cache {}", self.payload_cache)?;
         writeln!(f, "retain-entries {}", self.retain_entries)?;
         writeln!(f, "segment-bytes {}", self.segment_bytes)?;
@@ -295,13 +292,7 @@ impl fmt::Display for Plan {
         writeln!(f, "sync-time {}", range(&self.sync_time))?;
         writeln!(f, "tick {}", self.tick)?;
         writeln!(f, "duration {}", self.duration)?;
-        if !self.core.is_empty() {
-            writeln!(f, "core {}", self.core.join(" "))?;
-        }
-        writeln!(f, "core-liveness {}", self.core_liveness)?;
-        writeln!(f, "liveness {}", self.liveness)?;
-        writeln!(f, "service-timeout {}", self.service_timeout)?;
-        writeln!(f, "stall-timeout {}", self.stall_timeout)?;
+        write_list(f, "core", &self.core)?;
         write!(f, "{}", self.mix)?;
         self.faults.iter().try_for_each(|interval| writeln!(f, "{interval}"))
     }

@@ -1,11 +1,16 @@
 //! The parser for plan text.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use restante_proto::Name;
+use strum::VariantArray;
 
 use super::{Fault, Interval, LEADER, Millis, Plan};
+
+/// The most operations that a plan may have.
+const OPERATIONS_MAX: u32 = 100_000;
 
 /// A syntax or range error in plan text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -56,9 +61,20 @@ impl Plan {
             }
             "spares" => self.spares = names(rest)?,
             "clients" => self.clients = number(rest)?,
-            "messages" => self.messages = number(rest)?,
+            "features" => self.features = variants(rest)?,
+            "protocols" if rest.is_empty() => return Err("expected at least one protocol".to_owned()),
+            "protocols" => self.protocols = variants(rest)?,
+            "operations" => self.operations = operation(rest)?,
+            "skip" => {
+                for word in rest.split_whitespace() {
+                    self.skip.extend(if word.contains("..") {
+                        range(word, operation)?
+                    } else {
+                        operation(word).map(|n| n..=n)?
+                    });
+                }
+            }
             "payload" => self.payload = range(rest, number)?,
-            "send-interval" => self.send_interval = range(rest, millis)?,
             "payload-cache" => self.payload_cache = number(rest)?,
             "retain-entries" => self.retain_entries = number(rest)?,
             "segment-bytes" => match number(rest)? {
@@ -74,15 +90,29 @@ impl Plan {
             "tick" => self.tick = positive(rest)?,
             "duration" => self.duration = positive(rest)?,
             "core" => self.core = names(rest)?,
-            "core-liveness" => self.core_liveness = positive(rest)?,
-            "liveness" => self.liveness = positive(rest)?,
-            "service-timeout" => self.service_timeout = positive(rest)?,
-            "stall-timeout" => self.stall_timeout = positive(rest)?,
             "at" => self.faults.push(interval(rest)?),
             word if self.mix.read_line(word, rest)? => {}
             other => return Err(format!("unknown setting `{other}`; a fault line starts with `at`")),
         }
         Ok(())
+    }
+}
+
+/// Parses the names of features or protocols, or `all`.
+fn variants<T: VariantArray + FromStr + ToString + Copy + Ord>(text: &str) -> Result<BTreeSet<T>, String> {
+    if text == "all" {
+        return Ok(T::VARIANTS.iter().copied().collect());
+    }
+    let known = || T::VARIANTS.iter().map(T::to_string).collect::<Vec<_>>().join(" ");
+    let parse =
+        |word: &str| word.parse().map_err(|_| format!("unknown `{word}`: expected `all` or some of `{}`", known()));
+    text.split_whitespace().map(parse).collect()
+}
+
+fn operation(text: &str) -> Result<u32, String> {
+    match number(text)? {
+        count @ ..=OPERATIONS_MAX => Ok(count),
+        _ => Err(format!("a plan has at most {OPERATIONS_MAX} operations")),
     }
 }
 

@@ -134,47 +134,13 @@ fn fault() -> impl Strategy<Value = Fault> {
 
 fn plan() -> impl Strategy<Value = Plan> {
     let interval = (millis(), millis(), fault()).prop_map(|(at, lasts, fault)| Interval { at, duration: lasts, fault });
-    let cluster = (any::<u64>(), names(1), any::<u32>(), any::<u32>(), span(any::<u64>()));
-    let delays = (span(millis()), span(millis()), span(millis()), span(millis()));
-    let settings =
-        (any::<u64>(), 4096u64..=1 << 30, any::<u64>(), any::<u64>(), prop::option::of(span(positive())), names(0));
-    let phases = (positive(), positive(), positive(), positive(), positive(), positive());
-    let core = (prop::collection::btree_set(name(), 0..4), super::mix::tests::mix());
-    (cluster, settings, delays, phases, core, prop::collection::vec(interval, 0..8)).prop_map(
-        |(
-            (seed, servers, clients, messages, payload),
-            (payload_cache, segment_bytes, cache_bytes, retain_entries, election_timeout, spares),
-            (send_interval, latency, blocking_delay, sync_time),
-            (tick, duration, core_liveness, liveness, service_timeout, stall_timeout),
-            (core, mix),
-            faults,
-        )| {
-            let core = core.into_iter().collect();
-            let plan = Plan {
-                seed,
-                servers,
-                clients,
-                messages,
-                payload,
-                payload_cache,
-                segment_bytes,
-                cache_bytes,
-                ..Plan::default()
-            };
-            let plan = Plan {
-                send_interval,
-                retain_entries,
-                spares,
-                latency,
-                blocking_delay,
-                sync_time,
-                tick,
-                duration,
-                liveness,
-                faults,
-                ..plan
-            };
-            Plan { core, core_liveness, service_timeout, stall_timeout, mix, election_timeout, ..plan }
+    let values: Vec<_> = Mix::default().settings().into_iter().map(|(_, _, range)| range).collect();
+    let (skip, faults) = (prop::collection::btree_set(0..30u32, 0..20), prop::collection::vec(interval, 0..8));
+    (any::<u64>(), names(1), positive(), skip, values, faults).prop_map(
+        |(seed, servers, duration, skip, values, faults)| {
+            let mut plan = Plan { servers, duration, skip, faults, ..Plan::from_seed(seed) };
+            plan.mix.settings().into_iter().zip(values).for_each(|((_, field, _), value)| *field = value);
+            plan
         },
     )
 }
@@ -217,6 +183,10 @@ fn parses_handwritten_plan() {
 fn invalid_plan_error_names_the_line() {
     for (text, expected) in [
         ("sead 1", "unknown setting"),
+        ("features hats", "some of `queues topics"),
+        ("protocols", "at least one"),
+        ("skip 0..4000000000", "at most"),
+        ("balancer 2", "between 0 and 1"),
         ("seed x", "invalid number"),
         ("seed 1\nseed 2", "twice"),
         ("payload 9..3", "ends before"),

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use restante_proto::frame;
 
 use super::{Message, RecordedEvent};
-use crate::history::SendKey;
+use crate::history::Label;
 use crate::scenario::{FrameDecoder, FrameSummary, Traffic};
 
 /// A length above this means that the connection does not carry frames.
@@ -132,12 +132,12 @@ impl Direction {
     }
 }
 
-/// Summarizes unframed data, usually HTTP, by its first line and the send key in its body.
+/// Summarizes unframed data, usually HTTP, by its first line and the label in its body.
 fn summarize_raw(bytes: &[u8]) -> FrameSummary {
     let line = bytes.split(|byte| matches!(byte, b'\r' | b'\n')).next().unwrap_or_default();
     let text = String::from_utf8_lossy(&line[..line.len().min(LINE_BYTES_MAX)]).into_owned();
     let body = bytes.windows(4).position(|four| four == b"\r\n\r\n").map(|at| &bytes[at + 4..]);
-    let sends = body.and_then(|body| SendKey::from_payload(body).0).into_iter().collect();
+    let sends = body.and_then(Label::of).into_iter().collect();
     FrameSummary { traffic: Traffic::Client, text, sends }
 }
 
@@ -224,13 +224,13 @@ mod tests {
     #[test]
     fn unframed_data_is_summarized_by_first_line() {
         let recorder = Recorder::new(Box::new(Sizes));
-        let (body, _) = SendKey { sender: "client1".into(), producer: 2, sequence: 3 }.payload(40);
+        let body = Label(23).payload(40);
         let request = [b"PUT /streams/7/3 HTTP/1.1\r\nhost: a\r\n\r\n", &body[..]].concat();
         write(&recorder, 1, "client1", 0, &request);
         write(&recorder, 2, "a", 0, b"HTTP/1.1 200 OK\r\n\r\n");
         let record = recorder.take();
         assert_eq!(record.messages[0].summary.text, "PUT /streams/7/3 HTTP/1.1");
-        assert_eq!(record.messages[0].summary.sends[0].to_string(), "client1.2.3");
+        assert_eq!(record.messages[0].summary.sends[0].to_string(), "m23");
         assert_eq!(record.messages[1].summary.text, "HTTP/1.1 200 OK");
     }
 }

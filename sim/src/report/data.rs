@@ -1,6 +1,6 @@
 //! The report page's data, in columns with interned strings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 use std::time::Duration;
 
@@ -8,13 +8,15 @@ use base64::Engine as _;
 use flate2::Compression;
 use flate2::write::DeflateEncoder;
 use serde::Serialize;
+use strum::VariantArray as _;
 
-use crate::history::SendKey;
+use crate::explanation::Finding;
+use crate::history::Label;
 use crate::plan::Plan;
 use crate::recording::{Message, Recording};
 use crate::run::{Outcome, Verdict};
 use crate::scenario::Traffic;
-use crate::timeline::{Kind, SpanKind, Summary, Timeline};
+use crate::timeline::{Focus, Kind, SpanKind, Timeline};
 
 /// Maximum number of network messages in a report.
 const MESSAGES_MAX: usize = 300_000;
@@ -22,6 +24,8 @@ const MESSAGES_MAX: usize = 300_000;
 const LINES_MAX: usize = 500_000;
 /// Trace lines per compressed chunk. The page decompresses chunks on demand.
 const LINES_PER_CHUNK: usize = 1000;
+/// How far before a violation the page opens, to include its earlier events.
+const LEAD_UP: Duration = Duration::from_millis(1500);
 
 /// The JSON embedded in the page. Times are in microseconds, and columns of times and ordinals are delta-encoded.
 #[derive(Debug, Serialize)]
@@ -82,10 +86,32 @@ struct FocusData {
     facts: Vec<(&'static str, String)>,
     from: u64,
     at: u64,
-    lanes: Vec<usize>,
-    events: Vec<usize>,
+    lanes: BTreeSet<usize>,
+    events: BTreeSet<usize>,
     moments: Vec<usize>,
-    sends: Vec<usize>,
+    sends: BTreeSet<usize>,
+}
+
+impl FocusData {
+    fn new(timeline: &Timeline, finding: &Finding, sends: &mut Interner<Label>) -> Self {
+        let Focus { involved, shown, cluster, servers } = timeline.focus(finding);
+        let is_drawn = |n: &usize| timeline.moments[*n].lane.is_some() && timeline.moments[*n].at <= finding.at;
+        let marked: Vec<usize> =
+            if involved.is_empty() { &cluster } else { &involved }.iter().copied().filter(is_drawn).collect();
+        let moments = || marked.iter().map(|n| &timeline.moments[*n]);
+        let first = moments().find(|moment| moment.at + LEAD_UP >= finding.at).or(moments().next_back());
+        Self {
+            guarantee: finding.kind.clone(),
+            sentence: finding.sentence.clone(),
+            facts: finding.facts.iter().cloned().chain([("Servers", servers)]).collect(),
+            from: micros(first.map_or(finding.at, |moment| moment.at)),
+            at: micros(finding.at),
+            lanes: moments().filter_map(|moment| moment.lane).collect(),
+            events: &shown | &cluster,
+            sends: moments().filter_map(|moment| Some(sends.intern(moment.send?))).collect(),
+            moments: marked,
+        }
+    }
 }
 
 /// Trace lines in chunks of [`LINES_PER_CHUNK`], deflated and base64-encoded.
@@ -135,39 +161,11 @@ fn micros(at: Duration) -> u64 {
     u64::try_from(at.as_micros()).unwrap_or(u64::MAX)
 }
 
-const KINDS: [Kind; 25] = [
-    Kind::Phase,
-    Kind::FaultBegins,
-    Kind::FaultEnds,
-    Kind::Start,
-    Kind::Down,
-    Kind::Panic,
-    Kind::Candidate,
-    Kind::Leader,
-    Kind::Follows,
-    Kind::Members,
-    Kind::Snapshot,
-    Kind::Damage,
-    Kind::Logged,
-    Kind::Warned,
-    Kind::Observed,
-    Kind::Registered,
-    Kind::Connected,
-    Kind::Attached,
-    Kind::Sent,
-    Kind::PublishAck,
-    Kind::Rejected,
-    Kind::Delivered,
-    Kind::Acked,
-    Kind::Confirmed,
-    Kind::Detail,
-];
-
 impl Data {
     pub(super) fn new(plan: &Plan, outcome: &Outcome, record: &Recording, timeline: &Timeline, command: &str) -> Self {
-        let (mut texts, mut sends) = (Interner::<&str>::default(), Interner::<&SendKey>::default());
+        let (mut texts, mut sends) = (Interner::<&str>::default(), Interner::<Label>::default());
         let mut left_out = Vec::new();
-        let focus_at = timeline.focuses.first().map(|focus| focus.at);
+        let focus_at = timeline.explanation.findings.first().map(|finding| finding.at);
         let shown = select_messages(record, focus_at, &mut left_out);
         // Messages sent after this time may still have been in flight when the run ended.
         let expected =
@@ -186,7 +184,7 @@ impl Data {
                 .category
                 .push(Traffic::ALL.iter().position(|traffic| *traffic == message.summary.traffic).unwrap_or_default());
             messages.text.push(texts.intern(&message.summary.text));
-            messages.sends.push(message.summary.sends.iter().map(|send| sends.intern(send)).collect());
+            messages.sends.push(message.summary.sends.iter().map(|send| sends.intern(*send)).collect());
             messages.wire.push(texts.intern(&message.connection));
             messages.offset.push(message.offset);
             messages.bytes.push(message.bytes);
@@ -198,27 +196,12 @@ impl Data {
         for moment in &timeline.moments {
             moments.at.push(at.encode(micros(moment.at)));
             moments.lane.push(moment.lane.map_or(-1, |lane| lane as i64));
-            // `Kind::Client` is not in `KINDS`, and takes the index after the last.
-            moments.kind.push(KINDS.iter().position(|kind| *kind == moment.kind).unwrap_or(KINDS.len()));
+            moments.kind.push(moment.kind as usize);
             moments.text.push(texts.intern(&moment.text));
-            moments.send.push(moment.send.as_ref().map_or(-1, |send| sends.intern(send) as i64));
+            moments.send.push(moment.send.as_ref().map_or(-1, |send| sends.intern(*send) as i64));
             moments.ordinal.push(ordinal.encode(moment.ordinal));
         }
-        let focuses = timeline.focuses.iter().map(|focus| {
-            let Summary { sentence, facts, events, lanes, from } = timeline.summarize(focus);
-            FocusData {
-                guarantee: focus.guarantee.clone(),
-                sentence,
-                facts,
-                from: micros(from),
-                at: micros(focus.at),
-                lanes,
-                events,
-                moments: focus.moments.clone(),
-                sends: focus.sends.iter().map(|send| sends.intern(send)).collect(),
-            }
-        });
-        let focuses = focuses.collect();
+        let focuses = timeline.explanation.findings.iter().map(|it| FocusData::new(timeline, it, &mut sends)).collect();
         let trace = lines(record, focus_at, &mut left_out);
         Self {
             verdict: verdict_name(&outcome.verdict),
@@ -241,9 +224,9 @@ impl Data {
                 .map(|r| (r.lane, micros(r.from), micros(r.to), r.term, r.leader))
                 .collect(),
             categories: Traffic::ALL.iter().map(|traffic| traffic.name()).collect(),
-            kinds: KINDS.iter().chain([&Kind::Client]).map(|kind| kind.name()).collect(),
+            kinds: Kind::VARIANTS.iter().map(|kind| kind.name()).collect(),
             texts: texts.in_order(str::to_owned),
-            sends: sends.in_order(ToString::to_string),
+            sends: sends.in_order(|label| label.to_string()),
             messages,
             moments,
             focuses,
@@ -323,6 +306,9 @@ mod tests {
     use std::io::Read as _;
 
     use super::*;
+    use crate::recording::Recorder;
+    use crate::scenario::SizeDecoder;
+    use crate::trace::{Event, Trace, TraceOutput, TraceSink as _};
 
     #[test]
     fn window_surrounds_the_focus() {
@@ -334,16 +320,19 @@ mod tests {
 
     #[test]
     fn packed_lines_match_trace() {
-        let plan: Plan = "seed 4\nclients 2\nmessages 5\nduration 1s".parse().unwrap();
-        let (outcome, record) = crate::recording::record(&plan, &crate::toy::Toy::default());
+        let (recorder, mut trace) = (Recorder::new(Box::new(SizeDecoder)), Trace::new(TraceOutput::ring(usize::MAX)));
+        for n in 0..=2 * LINES_PER_CHUNK as u64 {
+            let (at, fields) = (Duration::from_millis(n), [("offset", n)]);
+            recorder.add(at, "a", &Event::new("disk.write", "log", &fields));
+            trace.add(at, "a", &Event::new("disk.write", "log", &fields));
+        }
+        let record = recorder.take();
         let packed = lines(&record, None, &mut Vec::new());
         let mut unpacked = String::new();
         for chunk in &packed.chunks {
             let bytes = base64::engine::general_purpose::STANDARD.decode(chunk).unwrap();
             flate2::read::DeflateDecoder::new(&bytes[..]).read_to_string(&mut unpacked).unwrap();
         }
-        let ring = crate::run::run(&plan, &crate::toy::Toy::default(), crate::trace::TraceOutput::ring(usize::MAX));
-        assert_eq!(outcome.hash, ring.hash);
-        assert_eq!(unpacked.lines().map(str::to_owned).collect::<Vec<_>>(), ring.lines);
+        assert_eq!(unpacked.lines().map(str::to_owned).collect::<Vec<_>>(), trace.finish().unwrap());
     }
 }

@@ -118,7 +118,7 @@ function mark(px, y, kind, own) {
       break;
     case "consumer":
     case "connection":
-    case "registration":
+    case "call":
     case "client":
       paint.beginPath();
       paint.arc(px, y, 3.2, 0, 7);

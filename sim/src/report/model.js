@@ -30,7 +30,9 @@ moments.ordinal = undelta(moments.ordinal);
 
 const KIND = Object.fromEntries(run.kinds.map((name, n) => [name, n]));
 const CATEGORY = Object.fromEntries(run.categories.map((name, n) => [name, n]));
-const TRAFFIC = new Set(["send", "publish-ack", "delivery", "ack", "confirmation"].map((name) => KIND[name]));
+const TRAFFIC = new Set(
+  ["call", "result", "send", "publish-ack", "delivery", "ack", "confirmation"].map((name) => KIND[name]),
+);
 // The event kinds listed under "Key events".
 const KEY_EVENTS = new Set(
   [

@@ -62,7 +62,7 @@ function fillRun() {
   const focus = run.focuses[view.focus];
   if (focus) {
     target.append(make("div", { class: "card" }, make("h2", {}, `At ${seconds(focus.at)} s`), facts(focus.facts)));
-    target.append(make("h3", {}, "Last relevant events"), listOf(focus.events, 60));
+    target.append(make("h3", {}, "History"), listOf(focus.events, 250));
     if (focus.sends.length) {
       target.append(make("div", { class: "row" }, ...focus.sends.slice(0, 4).map(followButton)));
     }
@@ -140,7 +140,7 @@ function legend() {
     ),
     ...sign(
       `<circle cx="9" cy="8" r="3.4" ${client}/><circle cx="24" cy="8" r="3.4" fill="none" stroke="var(--client)"/>`,
-      "consumer attach or detach; hollow: reconnect",
+      "consumer attach or detach; hollow: other call",
     ),
     ...sign(
       '<rect width="34" height="16" fill="var(--fault)" opacity=".16"/><path d="M.5 0 v16" stroke="var(--fault)"/>',

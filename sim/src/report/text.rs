@@ -1,9 +1,9 @@
-//! Renders a run as text: a summary of its failure, then a timeline of what each server and client saw.
+//! Renders a run as text: the explanation of its failure, then a timeline of what each server and client saw.
 //!
-//! Frequent events (sends, publish acks, deliveries) are summarized as counts, unless they are involved in a violation
+//! Calls and deliveries are summarized as counts, unless they are involved in a violation
 //! or [`Options`] asks for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -21,14 +21,12 @@ pub struct Options {
     pub to: Option<Duration>,
     /// Print only faults and this host's events, without summarizing.
     pub host: Option<String>,
-    /// Also print coverage probes and other [details](Kind::Detail).
+    /// Also print the model's events and other [details](Kind::Detail).
     pub details: bool,
     /// Print every event and every network message.
     pub all: bool,
 }
 
-/// Maximum number of violations listed after the first.
-const VIOLATIONS_SHOWN: usize = 3;
 /// Maximum width of a summary line.
 pub const COLUMNS: usize = 118;
 /// Runs of up to this many events are printed instead of summarized.
@@ -54,9 +52,9 @@ pub fn write(
         })?),
         None => None,
     };
-    write_failure(out, timeline)?;
+    let marked = write_failure(out, timeline)?;
     write_header(out, plan, outcome)?;
-    let mut printer = Printer { out, story: timeline, options, host, summary: Summary::default() };
+    let mut printer = Printer { out, timeline, marked, options, host, summary: Summary::default() };
     writeln!(printer.out, "     time    event  host      description")?;
     let mut messages = record.messages.iter().filter(|_| options.all).peekable();
     for (n, moment) in timeline.moments.iter().enumerate() {
@@ -76,38 +74,26 @@ fn write_header(out: &mut dyn Write, plan: &Plan, outcome: &Outcome) -> io::Resu
         [rest @ .., last] => format!("servers {} and {last}", rest.join(", ")),
         [] => "no server".to_owned(),
     };
-    let (clients, messages, duration) = (plan.clients, plan.messages, plan.duration);
-    writeln!(out, "Seed {}: {servers}; {clients} clients with {messages} messages each; {duration} with", plan.seed)?;
+    let Plan { seed, clients, operations, duration, .. } = plan;
+    writeln!(out, "Seed {seed}: {servers}; {clients} clients with {operations} operations; {duration} with faults.")?;
     writeln!(
         out,
-        "faults, then up to {} without. {} events in {:.3} s, trace {:016x}.\n",
-        plan.liveness,
+        "{} events in {:.3} s, trace {:016x}.\n",
         outcome.events,
         outcome.simulated.as_secs_f64(),
         outcome.hash
     )
 }
 
-/// Writes the summary of the first violation, and a line for each of the next few.
-fn write_failure(out: &mut dyn Write, timeline: &Timeline) -> io::Result<()> {
-    let Some((first, others)) = timeline.focuses.split_first() else { return writeln!(out, "All guarantees held.\n") };
-    let summary = timeline.summarize(first);
-    writeln!(out, "FAILED at {:.3} s. {}\n", first.at.as_secs_f64(), summary.sentence)?;
-    let width = summary.facts.iter().map(|(label, _)| label.len() + 1).max().unwrap_or_default();
-    for (label, text) in &summary.facts {
-        writeln!(out, "  {:<width$} {text}", format!("{label}:"))?;
-    }
-    writeln!(out, "\nLast relevant events (! marks those involved):")?;
-    for n in &summary.events {
-        write_line(out, if first.moments.contains(n) { '!' } else { ' ' }, timeline, &timeline.moments[*n])?;
-    }
-    if !others.is_empty() {
-        writeln!(out, "\nFurther violations: {}", others.len())?;
-    }
-    for focus in others.iter().take(VIOLATIONS_SHOWN) {
-        writeln!(out, "  {}: {}", focus.guarantee, focus.text)?;
-    }
-    writeln!(out)
+/// Writes the explanation and the state of the cluster. Returns the moments that the first failure concerns.
+fn write_failure(out: &mut dyn Write, timeline: &Timeline) -> io::Result<BTreeSet<usize>> {
+    writeln!(out, "{}", timeline.explanation)?;
+    let Some(finding) = timeline.explanation.findings.first() else { return Ok(BTreeSet::new()) };
+    let focus = timeline.focus(finding);
+    writeln!(out, "Servers: {}", focus.servers)?;
+    focus.cluster.iter().try_for_each(|n| write_line(out, ' ', timeline, &timeline.moments[*n]))?;
+    writeln!(out)?;
+    Ok(focus.involved)
 }
 
 fn write_line(out: &mut dyn Write, mark: char, timeline: &Timeline, moment: &Moment) -> io::Result<()> {
@@ -132,7 +118,9 @@ struct Summary {
 
 struct Printer<'a> {
     out: &'a mut dyn Write,
-    story: &'a Timeline,
+    timeline: &'a Timeline,
+    /// The moments that the first failure concerns.
+    marked: BTreeSet<usize>,
     options: &'a Options,
     host: Option<usize>,
     summary: Summary,
@@ -149,12 +137,11 @@ impl Printer<'_> {
         if is_other_host || !self.is_in_range(moment.at) {
             return Ok(());
         }
-        let is_marked = self.story.focuses.iter().any(|focus| focus.moments.binary_search(&n).is_ok());
-        if moment.kind == Kind::Detail && !(self.options.details || self.options.all) {
+        let is_marked = self.marked.contains(&n);
+        if moment.kind == Kind::Detail && !(is_marked || self.options.details || self.options.all) {
             return Ok(());
         }
-        let is_frequent = moment.kind.is_traffic() || matches!(moment.kind, Kind::Connected | Kind::Rejected);
-        let is_summarized = is_frequent && !is_marked && !self.options.all && self.host.is_none();
+        let is_summarized = moment.kind.is_traffic() && !is_marked && !self.options.all && self.host.is_none();
         match moment.lane.filter(|_| is_summarized) {
             Some(lane) => {
                 self.summary.moments.push(n);
@@ -163,13 +150,13 @@ impl Printer<'_> {
             }
             None => {
                 self.flush_summary()?;
-                write_line(self.out, if is_marked { '!' } else { ' ' }, self.story, moment)
+                write_line(self.out, if is_marked { '!' } else { ' ' }, self.timeline, moment)
             }
         }
     }
 
     fn message(&mut self, message: &Message) -> io::Result<()> {
-        let is_host = |name: &str| self.host.is_none_or(|host| self.story.lanes[host].name == name);
+        let is_host = |name: &str| self.host.is_none_or(|host| self.timeline.lanes[host].name == name);
         if !(is_host(&message.from) || is_host(&message.to)) || !self.is_in_range(message.sent) {
             return Ok(());
         }
@@ -181,21 +168,23 @@ impl Printer<'_> {
     fn flush_summary(&mut self) -> io::Result<()> {
         let Summary { moments, by_lane } = std::mem::take(&mut self.summary);
         if moments.len() <= SUMMARY_THRESHOLD {
-            return moments.iter().try_for_each(|n| write_line(self.out, ' ', self.story, &self.story.moments[*n]));
+            return moments
+                .iter()
+                .try_for_each(|n| write_line(self.out, ' ', self.timeline, &self.timeline.moments[*n]));
         }
-        let last = moments.last().map_or(Duration::ZERO, |n| self.story.moments[*n].at);
+        let last = moments.last().map_or(Duration::ZERO, |n| self.timeline.moments[*n].at);
         let parts: Vec<String> = by_lane
             .iter()
             .map(|(lane, counts)| {
                 let mut counts: Vec<String> =
                     counts.iter().map(|(kind, count)| describe_count(*kind, *count)).collect();
                 let at = |n: &&usize| {
-                    (self.story.moments[**n].lane, self.story.moments[**n].kind) == (Some(*lane), Kind::Connected)
+                    (self.timeline.moments[**n].lane, self.timeline.moments[**n].kind) == (Some(*lane), Kind::Connected)
                 };
                 // Of a client's reconnections, print only the last.
-                counts.extend(moments.iter().rfind(at).map(|n| self.story.moments[*n].text.clone()));
+                counts.extend(moments.iter().rfind(at).map(|n| self.timeline.moments[*n].text.clone()));
                 counts.retain(|count| !count.is_empty());
-                format!("{} {}", self.story.lanes[*lane].name, counts.join(", "))
+                format!("{} {}", self.timeline.lanes[*lane].name, counts.join(", "))
             })
             .collect();
         let until = format!("… until {:.3} s: ", last.as_secs_f64());
@@ -229,48 +218,11 @@ fn describe_count(kind: Kind, count: usize) -> String {
         Kind::Delivered => format!("received {count}"),
         Kind::Acked => format!("acked {count} time{s}"),
         Kind::Confirmed => format!("{count} confirmed"),
-        Kind::Rejected => format!("{count} rejected or unknown"),
+        Kind::Rejected => format!("{count} failed"),
+        Kind::Called => format!("made {count} other call{s}"),
         Kind::Connected if count > 1 => format!("reconnected {count} times"),
-        Kind::Connected => String::new(),
-        other => format!("{count} × {}", other.name()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::recording::record;
-    use crate::toy::{Flaw, Toy};
-
-    fn explain(plan: &Plan, outcome: &Outcome, record: &Recording, options: &Options) -> String {
-        let timeline = Timeline::new(plan, outcome, record);
-        let mut out = Vec::new();
-        write(&mut out, plan, outcome, record, &timeline, options).unwrap();
-        String::from_utf8(out).unwrap()
-    }
-
-    #[test]
-    fn unknown_host_error_lists_hosts() {
-        let plan: Plan = "seed 1\nclients 1\nmessages 1\nduration 1s".parse().unwrap();
-        let (outcome, record) = record(&plan, &Toy::default());
-        let timeline = Timeline::new(&plan, &outcome, &record);
-        let options = Options { host: Some("zoe".to_owned()), ..Options::default() };
-        let error = write(&mut Vec::new(), &plan, &outcome, &record, &timeline, &options).unwrap_err();
-        assert!(error.to_string().contains("\"zoe\"") && error.to_string().contains("client1"), "{error}");
-    }
-
-    #[test]
-    fn marks_events_of_a_violation() {
-        let mut plan = Plan::from_seed(2);
-        plan.faults.clear();
-        let (outcome, record) = record(&plan, &Toy { flaw: Some(Flaw::NoOrder) });
-        let text = explain(&plan, &outcome, &record, &Options::default());
-        let opening: Vec<&str> = text.lines().take_while(|line| !line.starts_with("Seed 2")).collect();
-        assert!(opening[0].starts_with("FAILED at ") && opening.len() <= 30, "{text}");
-        for part in ["\" was violated: ", "Messages", "Hosts", "none so far", "receives"] {
-            assert!(opening.iter().any(|line| line.contains(part)), "no {part:?} in\n{text}");
-        }
-        let marked = text.lines().filter(|line| line.starts_with('!'));
-        assert!(marked.filter(|line| line.contains("receives")).count() >= 2, "{text}");
+        Kind::Attached => format!("{count} consumer{s} began or ended"),
+        Kind::Returned => format!("got {count} result{s}"),
+        _ => String::new(),
     }
 }

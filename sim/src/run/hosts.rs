@@ -16,7 +16,7 @@ use crate::env::runtime::Scoped;
 use crate::history::{Observation, Process};
 use crate::plan::Fault;
 use crate::rng::seeded_rng;
-use crate::scenario::{ClientContext, ExitError, OperatorContext, ServerContext, Signal};
+use crate::scenario::{ClientContext, ExitError, OperatorContext, PORTS, ServerContext, Signal};
 use crate::trace::Event;
 
 /// All hosts, servers first, in the plan's order.
@@ -93,6 +93,11 @@ impl Hosts {
     /// Servers whose process runs.
     pub(super) fn running(&self) -> impl Iterator<Item = &SimHost> {
         self.0.iter().filter(|host| host.drive.is_some() && host.down == 0 && host.ended.borrow().is_none())
+    }
+
+    /// The hosts that are down, paused or told to stop.
+    pub(super) fn halted(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().filter(|host| host.down + host.paused + host.stop_faults > 0).map(|host| host.name.as_str())
     }
 
     /// The disks of all servers.
@@ -230,7 +235,7 @@ impl Runner<'_> {
                 // need reconfiguring.
                 let is_member = drive.as_ref().is_some_and(|drive| drive.files().iter().any(|path| path == "identity"));
                 if rng.random_range(0..100) < plan.mix.port_change && is_member {
-                    context.set_port_offset(index, rng.random_range(0..3));
+                    context.set_port_offset(index, rng.random_range(0..PORTS));
                 }
             }
             // Attribute the scenario's synchronous setup to this host.
@@ -285,6 +290,7 @@ impl Runner<'_> {
     pub(super) fn take_down(&mut self, at: usize, end: Termination) {
         let host = self.hosts.at(at);
         host.down += 1;
+        self.health.is_stale = true;
         // This comes before the crash, whose destructors would otherwise close the connections.
         self.context.sockets(|sockets| match end {
             Termination::PowerCut => sockets.power_off(host.index),
@@ -317,6 +323,7 @@ impl Runner<'_> {
         let host = self.hosts.at(at);
         assert!(host.down > 0, "{} is not down", host.name);
         host.down -= 1;
+        self.health.is_stale = true;
         if host.down == 0 {
             self.context.sockets(|sockets| sockets.power_on(host.index));
             self.sim.bounce(host.name.clone());

@@ -3,18 +3,18 @@
 //! In the *safety* phase, faults are injected while clients send and consume. The *liveness* phase follows in
 //! [`Stage`]s. If the plan has a core, the core and the clients heal first; then all faults end.
 //!
-//! After each healing, clients first stay silent, so that new traffic cannot hide a stuck cluster. All accepted
-//! messages must be delivered and the servers must converge within the plan's bound. Then new sends must be accepted
-//! and delivered. Finally the clients stop and the oracle checks their history.
+//! After each healing, clients first send nothing, so that new traffic cannot hide a stuck cluster. They must catch up,
+//! and the servers must converge. Then new sends must be accepted and delivered. A stage fails if what it waits for
+//! does not advance for one [liveness bound](Plan::liveness_bound). Finally the oracle checks the clients' history.
 
 mod backups;
 mod faults;
+mod health;
 mod hosts;
 mod progress;
 mod recovery;
 mod supervisor;
 
-use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -23,8 +23,9 @@ use rand::Rng;
 use restante_runtime::Event as ServerEvent;
 
 use self::faults::Faults;
+use self::health::HealthRecorder;
 use self::hosts::Hosts;
-use self::progress::Progress;
+use self::progress::{Pending, Progress};
 use self::recovery::Restarts;
 use crate::env::context::{Context, Panicked};
 use crate::env::disk::Drive;
@@ -32,30 +33,19 @@ use crate::env::runtime::SimRuntime;
 use crate::env::socket::Sockets;
 use crate::guarantee::{Guarantee, Violation};
 use crate::history::{History, Journal};
-use crate::plan::{EPOCH_MS, Millis, Plan};
+use crate::plan::{EPOCH_MS, Plan};
 use crate::rng::seeded_rng;
 use crate::scenario::{AdminQueue, ClusterView, EventContext, Oracle, Scenario, Stage, Stages};
 use crate::trace::coverage::Coverage;
 use crate::trace::{Event, Trace, TraceOutput};
 pub use crate::verdict::Verdict;
 
-/// A run counts as making progress if a message was delivered within this time.
-const PROGRESS_WINDOW: Duration = Duration::from_secs(3);
-/// While a run makes progress, its liveness bound is multiplied by this factor.
-const PROGRESS_EXTENSION_FACTOR: u32 = 4;
+/// A stage that keeps advancing for this many liveness bounds is in a livelock.
+const LIVELOCK_BOUNDS: u32 = 8;
 /// How often the runner checks whether a stage is complete.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// After this much of an idle period, the cluster must be stable.
 const IDLE_SETTLE_TIME: Duration = Duration::from_secs(20);
-/// Time limit for clients to close and exit.
-const CLIENT_STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time limit for servers to release the resources of departed clients.
-const CLEANUP_TIMEOUT: Millis = Millis(3000);
-/// Extends [`CLEANUP_TIMEOUT`] by this many checkpoint syncs. Payloads leave memory at the next checkpoint, which may
-/// have to wait for a compaction.
-const CLEANUP_SYNCS: u64 = 30;
-/// Time limit for idle servers to compact their message segments, in addition to that for the cleanup.
-const RECLAIM_TIMEOUT: Millis = Millis(30_000);
 
 /// The verdict and statistics of a run.
 #[derive(Debug)]
@@ -72,8 +62,6 @@ pub struct Outcome {
     pub history: History,
     /// The last trace lines, if [`TraceOutput::Ring`] was requested.
     pub lines: Vec<String>,
-    /// Number of injected faults, by kind.
-    pub faults: BTreeMap<&'static str, u32>,
     /// Coverage probe hits.
     pub coverage: Coverage,
     /// Number of disk operations outside `restante_runtime::blocking`, such as the state machine's reads of its
@@ -97,13 +85,14 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome 
         hosts: Hosts::default(),
         faults: Faults::new(&plan),
         progress: Progress::new(&plan),
+        health: HealthRecorder::new(&plan),
         restarts: Restarts::new(&plan),
         journal: &journal,
         stages: &stages,
         admin_tasks: AdminQueue::default(),
         scenario,
         plan: plan.clone(),
-        oracle: scenario.oracle(&plan),
+        oracle: scenario.oracle(&plan, &journal),
         journal_cursor: 0,
         is_idle: false,
     };
@@ -111,11 +100,9 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome 
         let text = panic.downcast_ref::<String>().cloned();
         Err(Verdict::Harness(text.unwrap_or_else(|| "the simulator panicked".to_owned())))
     });
-    let faults = runner.faults.counts();
-    let simulated = runner.sim.elapsed();
-    let timed_out = matches!(ended, Err(Verdict::Liveness(_)));
-    let lost = timed_out && runner.progress.only_deliveries_pending(stages.current());
-    let history = journal.history(ended.is_ok() || lost);
+    let (faults, simulated) = (runner.faults.started(), runner.sim.elapsed());
+    let health = std::mem::take(&mut runner.health).finish(&faults, simulated);
+    let history = History { faults, health, ..journal.history(ended.is_ok()) };
     let verdict = final_verdict(context, ended, &history, &*runner.oracle);
     // End the trace before dropping the hosts, whose destructors are not part of the run.
     let trace = context.take_trace();
@@ -128,7 +115,7 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome 
     };
     let operations_outside_blocking = context.operations_outside_blocking();
     drop(runner);
-    Outcome { verdict, hash, events, simulated, history, lines, faults, coverage, operations_outside_blocking }
+    Outcome { verdict, hash, events, simulated, history, lines, coverage, operations_outside_blocking }
 }
 
 /// Picks the most informative failure: a panic, then a disagreement, then a safety violation, then a liveness timeout.
@@ -139,30 +126,15 @@ fn final_verdict(context: &Context, ended: Result<(), Verdict>, history: &Histor
     if matches!(ended, Err(Verdict::Disagreement(_) | Verdict::Safety(_))) {
         return ended.err().unwrap_or(Verdict::Passed);
     }
-    let mut violations = oracle.check_safety(history);
+    let violations = oracle.check_safety(history);
     if !violations.is_empty() {
-        // Report the liveness timeout as an additional availability violation.
-        if let Err(Verdict::Liveness(pending)) = ended {
-            let text = pending.split_once(": ").map_or(pending.as_str(), |(_, text)| text).to_owned();
-            violations.push(Violation { guarantee: Guarantee::Available, text });
-        }
         return Verdict::Safety(violations);
     }
-    if let Err(verdict) = ended {
-        return verdict;
+    match (ended, oracle.check_availability(history).into_iter().next()) {
+        // The first wait that was too long says more than the stage that it held up.
+        (Ok(()) | Err(Verdict::Liveness(_)), Some(wait)) => Verdict::Liveness(wait),
+        (ended, _) => ended.err().unwrap_or(Verdict::Passed),
     }
-    oracle.check_availability(history).first().map_or(Verdict::Passed, |first| Verdict::Liveness(first.to_string()))
-}
-
-/// How long servers may take to release the resources of departed clients. A server that was cut off still holds the
-/// commands that it took meanwhile, and their waiters, until they have crossed the links to and from the leader.
-fn cleanup_timeout(plan: &Plan) -> Millis {
-    let syncs_ms = plan.mix.checkpoint_sync_ms.saturating_mul(CLEANUP_SYNCS);
-    let backlog_ms = match plan.mix.peer_bandwidth {
-        u64::MAX => 0,
-        bandwidth => (plan.mix.max_pending_bytes.saturating_mul(2 * 1000) / bandwidth.max(1)).min(plan.liveness.0),
-    };
-    Millis(CLEANUP_TIMEOUT.0.saturating_add(syncs_ms).saturating_add(backlog_ms))
 }
 
 fn build<'a>(plan: &Plan) -> turmoil::Sim<'a> {
@@ -180,6 +152,7 @@ pub(super) struct Runner<'a> {
     hosts: Hosts,
     faults: Faults,
     progress: Progress,
+    health: HealthRecorder,
     restarts: Restarts,
     journal: &'a Journal,
     stages: &'a Stages,
@@ -206,31 +179,19 @@ impl Runner<'_> {
         // the core has healed.
         self.advance_faults(duration);
         let is_bootstrapped = |core: &Vec<String>| self.scenario.is_bootstrapped(&self.view(core));
-        let core = self.plan.viable_core().filter(|core| self.scenario.is_replicated() && is_bootstrapped(core));
-        if let Some(core) = core {
+        if let Some(core) = self.plan.viable_core().filter(is_bootstrapped) {
             self.heal_only(&core);
-            self.run_stage(Stage::Core, "the core has healed", self.plan.core_liveness, &core)?;
-            self.run_stage(Stage::CoreService, "the core is asked to serve", self.plan.core_liveness, &core)?;
+            self.run_stage(Stage::Core, "the core has healed", &core)?;
+            self.run_stage(Stage::CoreService, "the core is asked to serve", &core)?;
         }
         self.advance_faults(Duration::MAX);
         let all = self.plan.server_hosts();
-        self.run_stage(Stage::Heal, "the faults have ended", self.plan.liveness, &all)?;
+        self.run_stage(Stage::Heal, "the faults have ended", &all)?;
         self.run_idle_period()?;
-        self.run_stage(Stage::Service, "fresh sends are due", self.plan.liveness, &all)?;
+        self.run_stage(Stage::Service, "fresh sends are due", &all)?;
         self.enter_stage(Stage::Stop, "stop");
-        let stop_timeout = Millis(CLIENT_STOP_TIMEOUT.as_millis() as u64);
-        self.step_until(stop_timeout, "the clients are told to stop", |runner| runner.hosts.check_clients_exited())?;
-        let cleanup_timeout = cleanup_timeout(&self.plan);
-        self.step_until(cleanup_timeout, "all clients have left", |runner| {
-            runner.scenario.check_released(&runner.view(&all))?;
-            let members = runner.hosts.running().filter(|host| !host.should_leave && !host.has_retired());
-            runner.oracle.check_released(&members.map(|host| host.name.as_str()).collect::<Vec<_>>())
-        })?;
-        let reclaim_timeout = Millis(RECLAIM_TIMEOUT.0 + cleanup_timeout.0 + 2 * self.plan.mix.idle_delay_ms);
-        self.step_until(reclaim_timeout, "the servers have become idle", |runner| {
-            let view = runner.view(&all);
-            let mut drives = runner.hosts.running().filter_map(|host| Some((&host.name, host.drive.as_ref()?)));
-            drives.try_for_each(|(name, drive)| runner.scenario.check_space(&view, name, drive))
+        self.step_until("the clients are told to stop", |runner| {
+            runner.check_cleaned_up(&all).map_err(|text| runner.progress.for_servers(text))
         })?;
         self.check_final_disk()?;
         match self.hosts.drives().find_map(Drive::leaked_temp_file) {
@@ -238,7 +199,7 @@ impl Runner<'_> {
             Some(file) => {
                 let text =
                     format!("temporary file {file} was created while earlier ones were neither finished nor removed");
-                Err(Verdict::Safety(vec![Violation { guarantee: Guarantee::Bounded, text }]))
+                Err(Verdict::Safety(vec![Violation::new(Guarantee::Bounded, text)]))
             }
         }
     }
@@ -259,32 +220,47 @@ impl Runner<'_> {
         ClusterView { observed: self.context.observed(), plan: self.plan.clone(), healthy: healthy.to_vec() }
     }
 
-    /// Enters `stage` and steps until its conditions hold or `bound` expires.
-    fn run_stage(&mut self, stage: Stage, since: &str, bound: Millis, healthy: &[String]) -> Result<(), Verdict> {
+    /// Enters `stage`, and steps until the clients have finished it and the `healthy` servers have converged.
+    fn run_stage(&mut self, stage: Stage, since: &str, healthy: &[String]) -> Result<(), Verdict> {
         self.enter_stage(stage, since);
-        self.step_until(bound, since, |runner| {
-            runner.progress.check(runner.journal, stage)?;
-            runner.hosts.check_servers_running(healthy)?;
-            let view = runner.view(healthy);
-            if stage != Stage::Core && stage != Stage::CoreService {
-                runner.reconcile_membership(&view);
-                runner.check_removed_servers_exited(&view)?;
-            } else if runner.has_partly_reachable_leader() {
-                return Ok(());
-            }
-            runner.scenario.check_converged(&view)
+        self.step_until(since, |runner| {
+            runner.progress.check_clients(stage)?;
+            runner.check_converged(stage, healthy).map_err(|text| runner.progress.for_servers(text))
         })
+    }
+
+    fn check_converged(&mut self, stage: Stage, healthy: &[String]) -> Result<(), String> {
+        self.hosts.check_servers_running(healthy)?;
+        let view = self.view(healthy);
+        if stage >= Stage::Heal {
+            self.reconcile_membership(&view);
+            self.check_removed_servers_exited(&view)?;
+        } else if self.has_partly_reachable_leader() {
+            return Ok(());
+        }
+        self.scenario.check_converged(&view)
+    }
+
+    /// Checks that the clients have exited, and that `servers` have released their memory and disk space.
+    fn check_cleaned_up(&self, servers: &[String]) -> Result<(), String> {
+        self.hosts.check_clients_exited()?;
+        let view = self.view(servers);
+        self.scenario.check_released(&view)?;
+        let members = self.hosts.running().filter(|host| !host.should_leave && !host.has_retired());
+        self.oracle.check_released(&members.map(|host| host.name.as_str()).collect::<Vec<_>>())?;
+        let mut drives = self.hosts.running().filter_map(|host| Some((&host.name, host.drive.as_ref()?)));
+        drives.try_for_each(|(name, drive)| self.scenario.check_space(&view, name, drive))
     }
 
     /// Passes the events of the last step to the oracle, and to the faults and disk copies that wait for them.
     fn check_events(&mut self) -> Result<(), Verdict> {
         for observed in self.context.take_unread_events() {
             let host = self.hosts.find(&observed.host);
-            if self.scenario.is_replicated() {
-                self.faults.on_event(&observed.event);
-                if let Some(at) = host {
-                    self.restarts.on_event(at, &observed.event);
-                }
+            self.faults.on_event(&observed.event);
+            self.health.on_event(&observed.host, &observed.event, self.sim.elapsed());
+            self.progress.on_event(&observed.event, self.sim.elapsed());
+            if let Some(at) = host {
+                self.restarts.on_event(at, &observed.event);
             }
             let drive = host.and_then(|at| self.hosts.at(at).drive.as_ref());
             if let (Some(drive), ServerEvent::DamageFound { .. }) = (drive, &observed.event) {
@@ -300,13 +276,18 @@ impl Runner<'_> {
         self.context.take_violation().map_or(Ok(()), |violation| Err(Verdict::Safety(vec![violation])))
     }
 
-    /// Passes the journal entries of the last step to the oracle.
-    fn check_journal(&mut self) -> Result<(), Verdict> {
-        let result = self.journal.read_from(self.journal_cursor, |entries| {
-            self.journal_cursor += entries.len();
-            self.oracle.check_journal(entries)
+    /// Updates the progress and the health after a step.
+    fn record_step(&mut self) {
+        self.journal.read(|history| {
+            history.entries[self.journal_cursor..].iter().for_each(|entry| self.progress.on_entry(entry));
+            self.journal_cursor = history.entries.len();
         });
-        result.map_err(|violation| Verdict::Safety(vec![violation]))
+        for host in self.context.failed_accepts.take() {
+            self.health.on_failed_accept(&host, self.sim.elapsed());
+        }
+        if self.health.is_stale {
+            self.health.update(&self.impairments(), self.sim.elapsed());
+        }
     }
 
     fn enter_stage(&mut self, stage: Stage, text: &str) {
@@ -315,38 +296,23 @@ impl Runner<'_> {
         self.stages.advance(stage);
     }
 
-    /// Steps until `pending` returns `Ok`, or fails after `bound`. A slow sequential consumer may need longer, so the
-    /// bound is multiplied by [`PROGRESS_EXTENSION_FACTOR`] while deliveries continue.
-    fn step_until(
-        &mut self,
-        bound: Millis,
-        since: &str,
-        pending: impl Fn(&mut Self) -> Result<(), String>,
-    ) -> Result<(), Verdict> {
-        let start = self.sim.elapsed();
-        let mut next_poll = start;
-        let (mut arrivals, mut arrived) = (self.progress.arrivals(), start);
-        loop {
+    /// Steps until `check` passes. Fails if what it waits for stands still for one bound, or never comes to an end.
+    fn step_until(&mut self, since: &str, check: impl Fn(&mut Self) -> Result<(), Pending>) -> Result<(), Verdict> {
+        let (start, bound) = (self.sim.elapsed(), self.plan.liveness_bound());
+        while let Err(Pending { violation, advanced }) = check(self) {
             let now = self.sim.elapsed();
-            if now >= next_poll {
-                next_poll += POLL_INTERVAL;
-                let status = pending(self);
-                if self.progress.arrivals() != arrivals {
-                    (arrivals, arrived) = (self.progress.arrivals(), now);
-                }
-                let bound_now =
-                    Duration::from(bound) * if now < arrived + PROGRESS_WINDOW { PROGRESS_EXTENSION_FACTOR } else { 1 };
-                match status {
-                    Ok(()) => return Ok(()),
-                    Err(pending) if now >= start + bound_now => {
-                        let guarantee = Guarantee::Available;
-                        return Err(Verdict::Liveness(format!("{guarantee}: {bound} after {since}, {pending}")));
-                    }
-                    Err(_) => {}
-                }
+            let is_stalled = now > advanced.max(start) + bound;
+            if is_stalled || now > start + bound * LIVELOCK_BOUNDS {
+                let state = if is_stalled { "stalled" } else { "in a livelock" };
+                let text =
+                    format!("{} ({state} {:.3?} after {since}; the bound is {bound:.3?})", violation.text, now - start);
+                return Err(Verdict::Liveness(Violation { text, ..violation.at(now) }));
             }
-            self.step()?;
+            while self.sim.elapsed() < now + POLL_INTERVAL {
+                self.step()?;
+            }
         }
+        Ok(())
     }
 
     fn step(&mut self) -> Result<(), Verdict> {
@@ -363,10 +329,10 @@ impl Runner<'_> {
         self.replace_retired_disks();
         self.supervise_servers();
         let copy = self.take_copy();
-        self.journal.read_from(self.journal_cursor, |entries| self.oracle.note_requests(entries));
+        self.journal.read(|history| self.oracle.note_requests(&history.entries[self.journal_cursor..]));
         self.check_events()?;
         self.check_backups()?;
-        self.check_journal()?;
+        self.record_step();
         copy.map_or(Ok(()), |copy| self.check_restart(copy))?;
         self.request_copy();
         self.hosts.unexpected_exit().map_or(Ok(()), |what| Err(Verdict::Crash(what)))

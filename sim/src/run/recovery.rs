@@ -28,7 +28,7 @@ use crate::scenario::Recovery;
 use crate::trace::Event;
 
 /// The mean time between two copies.
-const MEAN_COPY_INTERVAL: Duration = Duration::from_millis(1500);
+const MEAN_COPY_INTERVAL: Duration = Duration::from_secs(3);
 /// Probability of a copy after a log open, a snapshot install or a checkpoint.
 const COPY_CHANCE_AFTER_RARE_EVENT: f64 = 0.1;
 /// Probability of a copy after a log purge, which deletes files one by one.
@@ -50,6 +50,8 @@ pub(super) struct Restarts {
     rng: SeededRng,
     due: Duration,
     requested: Option<CopyRequest>,
+    /// Number of copies that checkpoints and purges have triggered.
+    routine_copies: u32,
     /// The server whose disk to copy next, because of a recent event.
     triggered: Option<usize>,
     /// For each server that truncated its log, the number of purges that still force a copy.
@@ -73,6 +75,7 @@ impl Restarts {
             rng: seeded_rng(plan.seed, "restarts"),
             due: Duration::ZERO,
             requested: None,
+            routine_copies: 0,
             triggered: None,
             purges_to_copy: BTreeMap::new(),
             started: BTreeSet::new(),
@@ -91,14 +94,23 @@ impl Restarts {
                     *left -= 1;
                     1.0
                 }
-                None => COPY_CHANCE_AFTER_PURGE,
+                None => return self.on_routine_event(at, COPY_CHANCE_AFTER_PURGE),
             },
-            ServerEvent::LogOpened(_)
-            | ServerEvent::SnapshotInstalled { .. }
-            | ServerEvent::Probe(Probe::CheckpointWritten) => COPY_CHANCE_AFTER_RARE_EVENT,
+            ServerEvent::LogOpened(_) | ServerEvent::SnapshotInstalled { .. } => COPY_CHANCE_AFTER_RARE_EVENT,
+            ServerEvent::Probe(Probe::CheckpointWritten) => {
+                return self.on_routine_event(at, COPY_CHANCE_AFTER_RARE_EVENT);
+            }
             _ => return,
         };
         if self.rng.random_bool(chance) {
+            self.triggered = Some(at);
+        }
+    }
+
+    /// Each copy halves the chance of the next, because some plans write a checkpoint for nearly every entry.
+    fn on_routine_event(&mut self, at: usize, chance: f64) {
+        if self.rng.random_bool(chance / f64::from(1 << self.routine_copies.min(16))) {
+            self.routine_copies += 1;
             self.triggered = Some(at);
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use restante_proto::frame::Frame;
 
-use crate::history::SendKey;
+use crate::history::Label;
 
 /// The category of a network message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,8 +62,8 @@ pub struct FrameSummary {
     pub traffic: Traffic,
     /// A one-line description.
     pub text: String,
-    /// The sends that the frame carries or answers.
-    pub sends: Vec<SendKey>,
+    /// The messages that the frame carries or answers.
+    pub sends: Vec<Label>,
 }
 
 impl FrameSummary {

@@ -9,11 +9,13 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use parking_lot::Mutex;
+use rand::SeedableRng as _;
 use restante_runtime::event::LogState;
 use restante_runtime::{BoxFuture, Disk, Host};
 
 pub use self::decoder::{FrameDecoder, FrameSummary, SizeDecoder, Traffic};
 pub use self::oracle::{EventContext, Oracle};
+use crate::env::context;
 use crate::env::disk::Drive;
 pub use crate::env::signal::Signal;
 pub use crate::history::Stage;
@@ -21,6 +23,23 @@ use crate::history::{Journal, Process};
 use crate::observed::ServerState;
 use crate::plan::Plan;
 use crate::rng::SeededRng;
+
+/// The port on which every server first listens.
+const PORT: u16 = 8080;
+/// Number of consecutive ports among which a restarting server may move.
+pub(crate) const PORTS: u16 = 3;
+
+/// A server's current address.
+pub fn address(server: &str) -> String {
+    format!("{server}:{}", PORT + context::with(|run| run.port_offset(server)).unwrap_or(0))
+}
+
+/// All addresses that a server may have during the run. A client that was down while every server moved would otherwise
+/// know none.
+pub fn addresses(plan: &Plan, server: &str) -> Vec<String> {
+    let count = if plan.mix.port_change > 0 { PORTS } else { 1 };
+    (PORT..PORT + count).map(|port| format!("{server}:{port}")).collect()
+}
 
 /// The servers and clients to simulate, with hooks for checking them.
 pub trait Scenario {
@@ -34,11 +53,11 @@ pub trait Scenario {
     fn server(&self, context: ServerContext) -> BoxFuture<'static, Result<(), ExitError>>;
 
     /// Runs one client process. It sends and consumes as the plan says, records
-    /// [`crate::history::Observation::DoneSending`] for each stage, and exits at [`Stage::Stop`].
+    /// [`crate::history::Observation::Finished`] for each stage, and exits at [`Stage::Stop`].
     fn client(&self, context: ClientContext) -> BoxFuture<'static, Result<(), String>>;
 
     /// Creates the oracle that checks one run of `plan`.
-    fn oracle(&self, plan: &Plan) -> Box<dyn Oracle>;
+    fn oracle(&self, plan: &Plan, journal: &Journal) -> Box<dyn Oracle>;
 
     /// Runs the operator, which executes admin tasks and exits at [`Stage::Stop`]. It is started only if the plan has
     /// admin operations.
@@ -47,11 +66,6 @@ pub trait Scenario {
             context.stages.reached(Stage::Stop).await;
             Ok(())
         })
-    }
-
-    /// Whether the servers replicate with Raft. The core stages and the recovery checks apply only if they do.
-    fn is_replicated(&self) -> bool {
-        true
     }
 
     /// Whether bootstrap has finished, so that a majority can serve alone. Bootstrap itself may need all servers.
@@ -154,6 +168,8 @@ pub enum Recovery {
 /// The state restored from a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
+    /// Whether the first entry of the new cluster is due at once, to end queue consumers and disconnect sessions.
+    pub is_due: bool,
     /// The id of the cluster that was backed up.
     pub cluster: u128,
     /// Index of the last log entry in the backup.
@@ -327,7 +343,7 @@ impl AdminQueue {
 }
 
 /// The environment of one client process.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct ClientContext {
     /// Its identity in the journal.
     pub process: Process,
@@ -341,6 +357,19 @@ pub struct ClientContext {
     pub rng: SeededRng,
     /// The progress of the run.
     pub stages: Stages,
+}
+
+impl ClientContext {
+    /// A copy with an RNG of its own.
+    #[must_use]
+    pub fn fork(&mut self) -> Self {
+        Self { rng: SeededRng::from_rng(&mut self.rng), ..self.clone() }
+    }
+
+    /// The current addresses of all server hosts, as DNS would give them.
+    pub fn addresses(&self) -> Vec<String> {
+        self.plan.server_hosts().iter().map(|server| address(server)).collect()
+    }
 }
 
 /// The servers' state as seen through their events.

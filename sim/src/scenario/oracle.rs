@@ -27,56 +27,68 @@ pub struct EventContext {
 /// After each step the runner calls [`expect_recovery`](Self::expect_recovery) and
 /// [`note_requests`](Self::note_requests) before it passes on that step's events, since some of those may be later than
 /// the disk copy or the request. Every `Err` fails the run and describes what is wrong.
+/// The default methods accept everything.
+#[expect(unused_variables, reason = "the names document the parameters of the default methods")]
 pub trait Oracle {
     /// Sees the journal entries of the last step, to record what was already applied when a request started.
-    fn note_requests(&mut self, entries: &[Entry]);
+    fn note_requests(&mut self, entries: &[Entry]) {}
 
     /// Records that `fault`, with `leader` resolved, began or ended at `now`.
-    fn note_fault(&mut self, fault: &Fault, is_active: bool, now: Duration);
+    fn note_fault(&mut self, fault: &Fault, is_active: bool, now: Duration) {}
 
     /// Checks an event that a host reported.
     ///
     /// # Errors
     /// The verdict with which the run ends.
-    fn check_event(&mut self, observed: &Observed, context: EventContext) -> Result<(), Verdict>;
-
-    /// Checks the journal entries of the last step, after its events.
-    ///
-    /// # Errors
-    /// A client recorded a result that is not true yet.
-    fn check_journal(&mut self, entries: &[Entry]) -> Result<(), Violation>;
+    fn check_event(&mut self, observed: &Observed, context: EventContext) -> Result<(), Verdict> {
+        Ok(())
+    }
 
     /// Checks the state restored from the backup that answered `request`.
     ///
     /// # Errors
     /// The backup is stale or differs from the servers' state.
-    fn check_backup(&mut self, request: u64, restored: &Restored) -> Result<(), String>;
+    fn check_backup(&mut self, request: u64, restored: &Restored) -> Result<(), String> {
+        Ok(())
+    }
 
     /// Records what a copy of `server`'s disk, made in the last step, must recover. A server that is `at_startup` has
     /// reported nothing yet. Returns false if the copy cannot be checked.
-    fn expect_recovery(&mut self, server: &str, at_startup: bool) -> bool;
+    fn expect_recovery(&mut self, server: &str, at_startup: bool) -> bool {
+        false
+    }
 
     /// Checks one recovery from the disk copy last announced with [`expect_recovery`](Self::expect_recovery).
     ///
     /// # Errors
     /// Recovery lost or changed durable data.
-    fn check_recovery(&mut self, server: &str, recovered: &Recovery) -> Result<(), String>;
+    fn check_recovery(&mut self, server: &str, recovered: &Recovery) -> Result<(), String> {
+        Ok(())
+    }
 
     /// Records that a `put-back` fault reverted the disk of `server`, which therefore forgets what it had synced.
-    fn note_disk_reverted(&mut self, server: &str);
+    fn note_disk_reverted(&mut self, server: &str) {}
 
     /// Whether the log entry with this index and term is committed.
-    fn is_committed(&self, index: u64, term: u64) -> bool;
+    fn is_committed(&self, index: u64, term: u64) -> bool {
+        false
+    }
 
     /// Checks, after all clients have left, that `servers` hold nothing for them.
     ///
     /// # Errors
     /// What is still held.
-    fn check_released(&self, servers: &[&str]) -> Result<(), String>;
+    fn check_released(&self, servers: &[&str]) -> Result<(), String> {
+        Ok(())
+    }
 
     /// Returns the safety violations in the history of the whole run.
-    fn check_safety(&self, history: &History) -> Vec<Violation>;
+    fn check_safety(&self, history: &History) -> Vec<Violation> {
+        Vec::new()
+    }
 
     /// Returns the operations in the history that took longer than the plan allows.
-    fn check_availability(&self, history: &History) -> Vec<Violation>;
+    fn check_availability(&self, history: &History) -> Vec<Violation> {
+        Vec::new()
+    }
 }

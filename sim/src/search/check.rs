@@ -1,7 +1,7 @@
 //! Test helpers that run many plans, then shrink, save and report the first one that fails.
 //!
 //! ```no_run
-//! use restante_sim::{search::check::{Checks, seed_from_env}, workloads::Cluster};
+//! use restante_sim::{search::check::{Checks, seed_from_env}, cluster::Cluster};
 //!
 //! Checks::new(&Cluster).seeds(seed_from_env(7), 100);
 //! ```
@@ -19,8 +19,9 @@ use crate::run::run;
 use crate::scenario::Scenario;
 use crate::search::failure::Failure;
 use crate::search::failure_kind::FailureKind;
-use crate::search::parallel::{Observer, RunSummary, SearchStats, all_cores, run_ordered};
+use crate::search::parallel::{Observer, all_cores, run_ordered};
 use crate::search::shrink::size;
+use crate::search::stats::{RunSummary, SearchStats};
 use crate::search::strategy::Plans;
 use crate::trace::TraceOutput;
 
@@ -45,8 +46,6 @@ pub fn runs_from_env(default: u32) -> u32 {
 #[derive(Clone)]
 pub struct Checks<'a> {
     scenario: &'a (dyn Scenario + Sync),
-    /// The command-line flag that selects this scenario, with a leading space.
-    pub scenario_flag: &'a str,
     /// Directory in which failing plans are saved.
     pub save_dir: PathBuf,
     /// Number of plans to run in parallel.
@@ -57,10 +56,7 @@ pub struct Checks<'a> {
 
 impl std::fmt::Debug for Checks<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Checks")
-            .field("flag", &self.scenario_flag)
-            .field("save", &self.save_dir)
-            .finish_non_exhaustive()
+        f.debug_struct("Checks").field("save", &self.save_dir).finish_non_exhaustive()
     }
 }
 
@@ -68,13 +64,13 @@ impl<'a> Checks<'a> {
     /// Uses all cores and saves failing plans in the workspace's `target/simulation`.
     pub fn new(scenario: &'a (dyn Scenario + Sync)) -> Self {
         let save = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/../target/simulation"));
-        Self { scenario, scenario_flag: "", save_dir: save, jobs: all_cores(), shrink_timeout: SHRINK_TIMEOUT }
+        Self { scenario, save_dir: save, jobs: all_cores(), shrink_timeout: SHRINK_TIMEOUT }
     }
 
     /// Runs `runs` consecutive seeds, starting at `first`.
     ///
     /// # Panics
-    /// If a seed fails. The message has the violated guarantee, the shrunk plan, its path and the replay command.
+    /// If a seed fails. The message has the explanation, the shrunk plan, its path and the replay command.
     pub fn seeds(&self, first: u64, runs: u32) -> SearchStats {
         match self.try_seeds(first, runs) {
             Ok(stats) => stats,
@@ -98,13 +94,10 @@ impl<'a> Checks<'a> {
     /// The shrunk failure of the first seed that fails.
     pub fn try_seeds(&self, first: u64, runs: u32) -> Result<SearchStats, Box<Failure>> {
         let mut observer = StopAtFirstFailure { stats: SearchStats::default(), failed: None };
-        let run_plan = |plan: &Plan| RunSummary::measure(|| run(plan, self.scenario, TraceOutput::Discard));
+        let run_plan = |plan: &Plan| RunSummary::measure(plan, self.scenario);
         let plans = (0..u64::from(runs)).map(|n| self.scenario.plan_for_seed(first.wrapping_add(n)));
         run_ordered(plans, self.jobs, run_plan, &mut observer);
-        let Some((plan, summary)) = observer.failed else { return Ok(observer.stats) };
-        let Some(failure) = Failure::from_verdict(&plan, &summary.verdict, self.scenario_flag) else {
-            return Ok(observer.stats);
-        };
+        let Some(failure) = observer.failed else { return Ok(observer.stats) };
         let start = now();
         let check_deadline = |_: &_| {
             if start.elapsed() < self.shrink_timeout { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -145,9 +138,8 @@ impl<'a> Checks<'a> {
             Err(TestError::Fail(_, plan)) => plan,
             Err(TestError::Abort(reason)) => panic!("proptest aborted: {reason}"),
         };
-        let verdict = run(&plan, self.scenario, TraceOutput::Discard).verdict;
-        let (first, failure) = (first.into_inner(), Failure::from_verdict(&plan, &verdict, self.scenario_flag));
-        let (Some((kind, original_size)), Some(failure)) = (first, failure) else {
+        let failure = Failure::of(&plan, &run(&plan, self.scenario, TraceOutput::Discard));
+        let (Some((kind, original_size)), Some(failure)) = (first.into_inner(), failure) else {
             panic!("the simulation is not deterministic: this plan failed, then passed on a rerun\n{plan}")
         };
         let shrunk = format!("Shrunk by proptest from {original_size} to {}.", size(&plan));
@@ -168,17 +160,14 @@ impl<'a> Checks<'a> {
 /// Collects statistics until a plan fails.
 struct StopAtFirstFailure {
     stats: SearchStats,
-    failed: Option<(Plan, RunSummary)>,
+    failed: Option<Failure>,
 }
 
 impl Observer<Plan, RunSummary> for StopAtFirstFailure {
-    fn on_result(&mut self, plan: Plan, summary: RunSummary) -> ControlFlow<()> {
-        self.stats.add(plan.seed, &summary);
-        if FailureKind::of(&summary.verdict).is_none() {
-            return ControlFlow::Continue(());
-        }
-        self.failed = Some((plan, summary));
-        ControlFlow::Break(())
+    fn on_result(&mut self, _: Plan, summary: RunSummary) -> ControlFlow<()> {
+        self.stats.add(&summary);
+        self.failed = summary.failure;
+        if self.failed.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }
 

@@ -5,11 +5,12 @@ use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
+use crate::explanation::Explanation;
 use crate::plan::Plan;
-use crate::run::{Verdict, run};
+use crate::run::{Outcome, Verdict, run};
 use crate::scenario::Scenario;
 use crate::search::failure_kind::FailureKind;
-use crate::search::shrink::{ShrinkProgress, shrink, size};
+use crate::search::shrink::{ShrinkProgress, Shrinker, shrink, size};
 use crate::trace::TraceOutput;
 
 /// The command prefix that replays a plan from the workspace root.
@@ -24,17 +25,17 @@ pub struct Failure {
     pub verdict: Verdict,
     /// The plan that failed.
     pub plan: Plan,
-    /// The command-line flag that selects the scenario, with a leading space.
-    pub scenario_flag: String,
+    /// What led to the verdict.
+    pub explanation: Explanation,
     /// Describes the shrinking that produced `plan`, if any.
     pub shrink_summary: Option<String>,
 }
 
 impl Failure {
-    /// Returns `None` if the verdict is a pass.
-    pub fn from_verdict(plan: &Plan, verdict: &Verdict, scenario_flag: &str) -> Option<Self> {
-        let (plan, verdict, kind) = (plan.clone(), verdict.clone(), FailureKind::of(verdict)?);
-        Some(Self { kind, verdict, plan, scenario_flag: scenario_flag.to_owned(), shrink_summary: None })
+    /// Returns `None` if the run of `plan` passed.
+    pub fn of(plan: &Plan, outcome: &Outcome) -> Option<Self> {
+        let (kind, verdict) = (FailureKind::of(&outcome.verdict)?, outcome.verdict.clone());
+        Some(Self { kind, verdict, plan: plan.clone(), explanation: Explanation::new(outcome), shrink_summary: None })
     }
 
     /// A file name made of the failure kind and the seed.
@@ -45,8 +46,8 @@ impl Failure {
 
     /// The plan's text, preceded by comments that describe the failure and give the replay `command`.
     pub fn text(&self, command: &str) -> String {
-        let mut comments = vec![self.kind.to_string()];
-        comments.extend(self.verdict.to_string().lines().skip(1).take(3).map(str::to_owned));
+        let sentences = self.explanation.findings.iter().flat_map(|finding| finding.sentence.lines());
+        let mut comments: Vec<String> = sentences.take(1).map(str::to_owned).collect();
         comments.push(format!("Generated from seed {}.", self.plan.seed));
         comments.extend(self.shrink_summary.clone());
         comments.push(format!("Replay: {command}"));
@@ -63,16 +64,16 @@ impl Failure {
         jobs: usize,
         on_progress: impl FnMut(&ShrinkProgress) -> ControlFlow<()>,
     ) -> Option<Self> {
-        let verdict = |plan: &Plan| run(plan, scenario, TraceOutput::Discard).verdict;
+        let run = |plan: &Plan| run(plan, scenario, TraceOutput::Discard);
+        let shrinker = Shrinker::new(self.plan.clone(), self.explanation.needed_operations());
         let ShrinkProgress { plan, tried, finished } =
-            shrink(&self.plan, jobs, |plan| self.kind.matches(&verdict(plan)), on_progress);
+            shrink(shrinker, jobs, |plan| self.kind.matches(&run(plan).verdict), on_progress);
         // Rerun to get the shrunk plan's own verdict, which may contain additional violations.
-        let verdict = verdict(&plan);
+        let failure = Self::of(&plan, &run(&plan)).filter(|failure| self.kind.matches(&failure.verdict))?;
         let end = if finished { "nothing smaller fails" } else { "stopped early" };
         let (from, to) = (size(&self.plan), size(&plan));
         let shrunk = format!("Shrunk from {from} to {to} in {tried} runs; {end}.");
-        let (kind, scenario_flag) = (self.kind.clone(), self.scenario_flag.clone());
-        kind.matches(&verdict).then_some(Self { kind, verdict, plan, scenario_flag, shrink_summary: Some(shrunk) })
+        Some(Self { kind: self.kind.clone(), shrink_summary: Some(shrunk), ..failure })
     }
 
     /// Saves the plan in `directory`, creating the directory if needed.
@@ -83,7 +84,7 @@ impl Failure {
         self.save_as(directory.join(self.file_name()))
     }
 
-    /// Saves the plan at `path`.
+    /// Saves the plan at `path`. Beside it, a `.txt` file has the explanation and a `.history` file the transcript.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -105,7 +106,7 @@ pub struct SavedFailure<'a> {
 impl SavedFailure<'_> {
     /// The command that replays the plan.
     pub fn command(&self) -> String {
-        format!("{REPLAY_COMMAND} {}{}", self.path.display(), self.failure.scenario_flag)
+        format!("{REPLAY_COMMAND} {}", self.path.display())
     }
 
     #[expect(clippy::disallowed_methods, reason = "plans are saved on the real disk")]
@@ -113,40 +114,22 @@ impl SavedFailure<'_> {
         if let Some(directory) = self.path.parent() {
             std::fs::create_dir_all(directory)?;
         }
+        let explanation = &self.failure.explanation;
+        std::fs::write(self.path.with_extension("txt"), explanation.to_string())?;
+        std::fs::write(self.path.with_extension("history"), explanation.transcript.to_string())?;
         std::fs::write(&self.path, self.failure.text(&self.command()))
     }
 }
 
 impl fmt::Display for SavedFailure<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Failure { kind, verdict, plan, shrink_summary: shrunk, .. } = self.failure;
+        let Failure { kind, explanation, plan, shrink_summary: shrunk, .. } = self.failure;
         writeln!(f, "seed {} failed: {kind}", plan.seed)?;
-        writeln!(f, "{verdict}\n\n{plan}")?;
+        writeln!(f, "{explanation}\n{plan}")?;
         if let Some(shrunk) = shrunk {
             writeln!(f, "{shrunk}")?;
         }
         writeln!(f, "saved {}", self.path.display())?;
         writeln!(f, "replay with: {}", self.command())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn saved_plan_parses_and_describes_the_failure() {
-        let plan = Plan::from_seed(12);
-        let mut failure =
-            Failure::from_verdict(&plan, &Verdict::Liveness("no leader".into()), " --scenario toy").unwrap();
-        assert_eq!(failure.file_name(), "liveness-seed-12.plan");
-        failure.shrink_summary = Some("Shrunk from 3 faults to 1.".to_owned());
-        assert_eq!(failure.file_name(), "liveness-seed-12-shrunk.plan");
-        let text = failure.text("replay it");
-        assert_eq!(text.parse(), Ok(plan));
-        for part in ["# liveness", "# Generated from seed 12", "# Shrunk from 3", "# Replay: replay it"] {
-            assert!(text.contains(part), "{text}");
-        }
-        assert!(Failure::from_verdict(&Plan::default(), &Verdict::Passed, "").is_none());
     }
 }

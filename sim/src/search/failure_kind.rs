@@ -1,6 +1,6 @@
 //! Classifies failures, ignoring details such as the message, index or server involved.
 //!
-//! Shrinking must preserve the failure kind, and a search groups its failures by kind.
+//! Shrinking must preserve the failure kind, and a search groups its failures by [`symptom`].
 
 use std::fmt;
 
@@ -75,6 +75,19 @@ impl fmt::Display for FailureKind {
     }
 }
 
+/// Like the kind of a failure, with the rule that was broken: the start of its description, without numbers and ids.
+pub fn symptom(verdict: &Verdict) -> Option<String> {
+    const WORDS_MAX: usize = 16;
+    let violation = match verdict {
+        Verdict::Safety(violations) => violations.first()?,
+        Verdict::Liveness(violation) => violation,
+        _ => return FailureKind::of(verdict).map(|kind| kind.to_string()),
+    };
+    let words = violation.text.split(": ").next()?.split_whitespace().take(WORDS_MAX);
+    let words: Vec<&str> = words.map(|word| if word.contains(char::is_numeric) { "#" } else { word }).collect();
+    Some(format!("{}: {}", violation.guarantee, words.join(" ")))
+}
+
 /// Strips the runner's "a task of HOST panicked: " or "HOST ended: " prefix.
 fn strip_host_prefix(text: &str) -> &str {
     let parts = ["panicked: ", "ended: "].into_iter().filter_map(|word| text.split_once(word));
@@ -100,7 +113,7 @@ mod tests {
     use crate::guarantee::Violation;
 
     fn safety(guarantees: &[Guarantee]) -> Verdict {
-        let violation = |guarantee: &Guarantee| Violation { guarantee: *guarantee, text: String::new() };
+        let violation = |guarantee: &Guarantee| Violation::new(*guarantee, "");
         Verdict::Safety(guarantees.iter().map(violation).collect())
     }
 
@@ -111,6 +124,12 @@ mod tests {
         assert!(!once.matches(&safety(&[Guarantee::Durable])));
         assert!(!once.matches(&Verdict::Passed));
         assert_eq!(FailureKind::of(&Verdict::Passed), None);
+    }
+
+    #[test]
+    fn symptom_is_the_rule_without_its_details() {
+        let verdict = Verdict::Safety(vec![Violation::new(Guarantee::Durable, "m17 was lost: it was in inbox x")]);
+        assert_eq!(symptom(&verdict).as_deref(), Some("durable: # was lost"));
     }
 
     #[test]

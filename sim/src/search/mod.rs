@@ -5,4 +5,5 @@ pub mod failure;
 pub mod failure_kind;
 pub mod parallel;
 pub mod shrink;
+pub mod stats;
 pub mod strategy;

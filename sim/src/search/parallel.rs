@@ -4,7 +4,6 @@
 //! the one that stops the search are discarded. The outcome is therefore the same for any number of threads.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::num::NonZeroUsize;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,10 +12,6 @@ use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-
-use crate::run::{Outcome, Verdict};
-use crate::search::failure_kind::FailureKind;
-use crate::trace::coverage::Coverage;
 
 /// The name of simulation worker threads.
 pub const THREAD_NAME: &str = "simulation";
@@ -117,105 +112,6 @@ where
     let mut collector = Collector(Vec::new());
     run_ordered(items, jobs, work, &mut collector);
     collector.0
-}
-
-/// An [`Outcome`] without its history, plus the CPU time used.
-#[derive(Debug, Clone)]
-pub struct RunSummary {
-    /// Whether the run passed, or how it failed.
-    pub verdict: Verdict,
-    /// Hash of all events.
-    pub hash: u64,
-    /// Number of trace events.
-    pub events: u64,
-    /// Simulated duration of the run.
-    pub simulated: Duration,
-    /// CPU time used.
-    pub cpu: Duration,
-    /// Number of injected faults, by kind.
-    pub faults: BTreeMap<&'static str, u32>,
-    /// Coverage probe hits.
-    pub coverage: Coverage,
-}
-
-impl RunSummary {
-    /// Calls `run` and measures its CPU time on this thread.
-    pub fn measure(run: impl FnOnce() -> Outcome) -> Self {
-        let before = cpu_time();
-        let Outcome { verdict, hash, events, simulated, faults, coverage, .. } = run();
-        let cpu = cpu_time().saturating_sub(before);
-        Self { verdict, hash, events, simulated, cpu, faults, coverage }
-    }
-}
-
-/// The CPU time used by this thread, which includes all the work of its runs.
-pub fn cpu_time() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-    Duration::try_from(time).unwrap_or_default()
-}
-
-/// Totals over many runs.
-#[derive(Debug, Clone, Default)]
-pub struct SearchStats {
-    /// Number of runs.
-    pub runs: u64,
-    /// Total number of trace events.
-    pub events: u64,
-    /// Total simulated time.
-    pub simulated: Duration,
-    /// Total CPU time.
-    pub cpu: Duration,
-    /// Number of injected faults, by kind.
-    pub faults: BTreeMap<&'static str, u64>,
-    /// Coverage probe hits.
-    pub coverage: Coverage,
-    /// The failing seeds, by failure kind.
-    pub failed: BTreeMap<FailureKind, Vec<u64>>,
-}
-
-impl SearchStats {
-    /// Adds the run of `seed` to the totals.
-    pub fn add(&mut self, seed: u64, summary: &RunSummary) {
-        self.runs += 1;
-        self.events += summary.events;
-        self.simulated += summary.simulated;
-        self.cpu += summary.cpu;
-        for (kind, count) in &summary.faults {
-            *self.faults.entry(kind).or_default() += u64::from(*count);
-        }
-        self.coverage.merge(&summary.coverage);
-        if let Some(symptom) = FailureKind::of(&summary.verdict) {
-            self.failed.entry(symptom).or_default().push(seed);
-        }
-    }
-
-    /// Simulated seconds per CPU second.
-    pub fn speed(&self) -> f64 {
-        self.simulated.as_secs_f64() / self.cpu.as_secs_f64().max(f64::MIN_POSITIVE)
-    }
-}
-
-impl fmt::Display for SearchStats {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let hours = self.simulated.as_secs_f64() / 3600.0;
-        writeln!(f, "simulated {:.0} s ({hours:.2} hours)", self.simulated.as_secs_f64())?;
-        writeln!(f, "cpu {:.1} s: {:.0} simulated seconds per second", self.cpu.as_secs_f64(), self.speed())?;
-        writeln!(f, "events {}", self.events)?;
-        writeln!(f, "faults {}", self.faults.values().sum::<u64>())?;
-        for (kind, count) in &self.faults {
-            writeln!(f, "  {kind:<16} {count:>8}")?;
-        }
-        write!(f, "{}", self.coverage)?;
-        if !self.failed.is_empty() {
-            writeln!(f, "failed")?;
-        }
-        for (symptom, seeds) in &self.failed {
-            let first: Vec<String> = seeds.iter().take(5).map(u64::to_string).collect();
-            let more = if seeds.len() > first.len() { "…" } else { "" };
-            writeln!(f, "  {:>8}  {symptom} (seeds {}{more})", seeds.len(), first.join(" "))?;
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]

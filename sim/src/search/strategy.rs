@@ -7,17 +7,15 @@ use proptest::strategy::{NewTree, Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 use rand::{Rng, RngExt};
 
-use crate::plan::{Fault, HostFault, Plan};
+use crate::plan::{Fault, Plan};
 use crate::rng::seeded_rng;
 use crate::search::shrink::Shrinker;
 
 /// Settings that can be copied between plans. Others depend on each other, such as the election timeout and the
 /// latency.
-const INDEPENDENT_SETTINGS: [&str; 10] = [
-    "clients",
-    "messages",
-    "payload",
-    "send-interval",
+const INDEPENDENT_SETTINGS: [&str; 8] = [
+    "features",
+    "protocols",
     "payload-cache",
     "segment-bytes",
     "cache-bytes",
@@ -48,7 +46,7 @@ impl Strategy for Plans {
         // The lowest bit of the second seed decides whether to cross over.
         let plan = (self.generate)(seed);
         let plan = if other & 1 == 0 { plan } else { crossover(&plan, &(self.generate)(other)) };
-        Ok(PlanTree { current: plan.clone(), shrinker: Shrinker::new(plan), proposed: false })
+        Ok(PlanTree { current: plan.clone(), shrinker: Shrinker::new(plan, Vec::new()), proposed: false })
     }
 }
 
@@ -71,9 +69,7 @@ fn crossover(base: &Plan, other: &Plan) -> Plan {
     // Every line comes from a valid plan, so parsing should not fail.
     let mut plan = text.parse().unwrap_or_else(|_| base.clone());
     for interval in &other.faults {
-        // Ambushes need longer liveness bounds, which the base plan may not have.
-        let is_ambush = matches!(interval.fault, Fault::Host(HostFault::Ambush(_)));
-        let is_safe = !is_ambush && matches!(interval.fault, Fault::Host(_) | Fault::Network(_) | Fault::Clock(_));
+        let is_safe = matches!(interval.fault, Fault::Host(_) | Fault::Network(_) | Fault::Clock(_));
         if is_safe && interval.at < plan.duration && rng.random_bool(0.5) {
             plan.faults.push(interval.clone());
         }
@@ -153,16 +149,19 @@ mod tests {
 
     #[test]
     fn proptest_shrinks_to_a_minimal_plan() {
-        let config = Config { failure_persistence: None, max_shrink_iters: u32::MAX, ..Config::default() };
+        let config = Config { failure_persistence: None, max_shrink_iters: u32::MAX - 1, ..Config::default() };
         let rng = TestRng::deterministic_rng(config.rng_algorithm);
         let mut runner = TestRunner::new_with_rng(config, rng);
-        let fails = |plan: &Plan| plan.messages > 30 && plan.faults.iter().any(|i| i.fault.kind() == "pause");
+        let fails = |plan: &Plan| {
+            plan.operations > 30 && !plan.skip.contains(&7) && plan.faults.iter().any(|i| i.fault.kind() == "pause")
+        };
         let result = runner.run(&Plans::default(), |plan| {
             proptest::prop_assert!(!fails(&plan), "{plan}");
             Ok(())
         });
         let Err(TestError::Fail(_, plan)) = result else { panic!("{result:?}") };
         assert!(fails(&plan));
-        assert_eq!(plan.faults.len(), 1, "{plan}");
+        assert_eq!((plan.faults.len(), plan.operations, plan.skip.len()), (1, 31, 30), "{plan}");
+        assert_eq!((plan.features.len(), plan.protocols.len()), (0, 1), "{plan}");
     }
 }

@@ -4,22 +4,18 @@
 
 mod clients;
 mod focus;
-mod pipeline;
 mod servers;
-mod summary;
-#[cfg(test)]
-mod tests;
 
 use std::time::Duration;
 
-use crate::history::SendKey;
+use crate::explanation::Explanation;
+use crate::history::Label;
 use crate::plan::{Fault, Plan};
 use crate::recording::Recording;
 use crate::run::Outcome;
 
 pub use self::focus::Focus;
 pub use self::servers::{Leadership, Span, SpanKind};
-pub use self::summary::Summary;
 
 /// The displayable content of one run.
 #[derive(Debug, Clone)]
@@ -34,8 +30,8 @@ pub struct Timeline {
     pub spans: Vec<Span>,
     /// Each server's view of the leader over time.
     pub leadership: Vec<Leadership>,
-    /// One entry per violation.
-    pub focuses: Vec<Focus>,
+    /// What went wrong.
+    pub explanation: Explanation,
 }
 
 /// One host's row in the timeline.
@@ -77,12 +73,20 @@ pub struct Moment {
     pub kind: Kind,
     /// The description.
     pub text: String,
-    /// The send involved, if any.
-    pub send: Option<SendKey>,
+    /// The first message involved, if any.
+    pub send: Option<Label>,
+    /// Its line in the transcript, if it comes from the journal or the ledger.
+    pub line: Option<usize>,
+}
+
+impl Moment {
+    fn new(at: Duration, ordinal: u64, lane: Option<usize>, kind: Kind, text: String) -> Self {
+        Self { at, ordinal, lane, kind, text, send: None, line: None }
+    }
 }
 
 /// The category of a moment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::VariantArray)]
 pub enum Kind {
     /// The run enters a phase.
     Phase,
@@ -114,25 +118,27 @@ pub enum Kind {
     Warned,
     /// Any other event that a server reports.
     Observed,
-    /// A client registers or deregisters.
-    Registered,
+    /// A client makes a call that has no kind of its own.
+    Called,
+    /// Such a call succeeds.
+    Returned,
     /// A client connects to a server or loses its connection.
     Connected,
     /// A consumer attaches or detaches.
     Attached,
-    /// A send was handed to the library.
+    /// A client sends messages.
     Sent,
     /// A send received its publish ack.
     PublishAck,
-    /// A send was rejected, or its outcome is unknown.
+    /// A call failed, or its outcome is unknown.
     Rejected,
     /// A message was delivered.
     Delivered,
-    /// A consumer acked.
+    /// A consumer acks, nacks or extends a delivery.
     Acked,
-    /// An ack became durable.
+    /// That call succeeds.
     Confirmed,
-    /// A coverage probe, a passed check of the simulator, or other bookkeeping. Shown only on request.
+    /// An event of the model, a coverage probe, or other bookkeeping. Shown only on request.
     Detail,
     /// Any other client observation.
     Client,
@@ -157,7 +163,8 @@ impl Kind {
             Self::Logged => "log",
             Self::Warned => "warning",
             Self::Observed => "event",
-            Self::Registered => "registration",
+            Self::Called => "call",
+            Self::Returned => "result",
             Self::Connected => "connection",
             Self::Attached => "consumer",
             Self::Sent => "send",
@@ -179,7 +186,7 @@ impl Kind {
 
     /// Whether moments of this kind are frequent enough to be summarized as counts.
     pub fn is_traffic(self) -> bool {
-        matches!(self, Self::Sent | Self::PublishAck | Self::Delivered | Self::Acked | Self::Confirmed)
+        (Self::Called..=Self::Confirmed).contains(&self)
     }
 }
 
@@ -189,13 +196,13 @@ impl Timeline {
         let lanes = lanes(plan, record);
         let end = outcome.simulated;
         let mut moments = servers::moments(&lanes, record);
-        moments.extend(clients::moments(&lanes, outcome, record));
+        let explanation = Explanation::new(outcome);
+        moments.extend(clients::moments(&lanes, &outcome.history, &explanation.transcript, record));
         let faults = faults(&lanes, record, end, &mut moments);
         moments.sort_by_key(|moment| moment.ordinal);
         let spans = servers::spans(&lanes, record, &faults, end);
         let leadership = servers::leadership(&lanes, record, end);
-        let focuses = focus::focuses(&lanes, &moments, outcome, record);
-        Self { lanes, moments, faults, spans, leadership, focuses }
+        Self { lanes, moments, faults, spans, leadership, explanation }
     }
 
     /// The lane index of the host called `name`.
@@ -241,7 +248,7 @@ fn faults(lanes: &[Lane], record: &Recording, end: Duration, moments: &mut Vec<M
         let text = interval.as_ref().map_or_else(|| event.text.to_string(), |interval| interval.fault.to_string());
         let lasts = interval.as_ref().map_or_else(String::new, |interval| format!(", for {}", interval.duration));
         let label = if kind == Kind::FaultBegins { text.clone() + &lasts } else { text.clone() };
-        moments.push(Moment { at: event.at, ordinal, lane: None, kind, text: label, send: None });
+        moments.push(Moment::new(event.at, ordinal, None, kind, label));
         match (kind, interval) {
             (Kind::FaultBegins, Some(interval)) => {
                 let named: Vec<usize> = interval.fault.hosts().iter().filter_map(|name| find(lanes, name)).collect();

@@ -69,7 +69,8 @@ fn vote_of(event: &RecordedEvent) -> Option<Vote> {
 }
 
 fn server_of(lanes: &[Lane], record: &Recording, replica_id: u64) -> Option<usize> {
-    record.replica_ids.get(&replica_id).and_then(|name| find(lanes, name))
+    // Replica ids are learned from the messages between servers, and a single server sends none.
+    record.replica_ids.get(&replica_id).map_or((replica_id == 1).then_some(0), |name| find(lanes, name))
 }
 
 pub(super) fn moments(lanes: &[Lane], record: &Recording) -> Vec<Moment> {
@@ -77,7 +78,7 @@ pub(super) fn moments(lanes: &[Lane], record: &Recording) -> Vec<Moment> {
     for (ordinal, event) in (1..).zip(&record.events) {
         let lane = find(lanes, &event.host);
         if let Some((kind, text)) = describe(lanes, record, event) {
-            moments.push(Moment { at: event.at, ordinal, lane, kind, text, send: None });
+            moments.push(Moment::new(event.at, ordinal, lane, kind, text));
         }
     }
     add_message_moments(lanes, record, &mut moments);
@@ -88,14 +89,14 @@ pub(super) fn moments(lanes: &[Lane], record: &Recording) -> Vec<Moment> {
             _ => continue,
         };
         let (lane, text) = (find(lanes, &logged.host), logged.text.clone());
-        moments.push(Moment { at: logged.at, ordinal: logged.after, lane, kind, text, send: None });
+        moments.push(Moment::new(logged.at, logged.after, lane, kind, text));
     }
     moments
 }
 
 fn describe(lanes: &[Lane], record: &Recording, event: &RecordedEvent) -> Option<(Kind, String)> {
     Some(match &*event.kind {
-        "phase" => (Kind::Phase, phase(&event.text)),
+        "phase" => (Kind::Phase, event.text.to_string()),
         "host.start" => match event.field("life") {
             Some(1) | None => (Kind::Start, "starts".to_owned()),
             Some(generation) => (Kind::Start, format!("restarts (generation {generation})")),
@@ -123,7 +124,6 @@ fn describe(lanes: &[Lane], record: &Recording, event: &RecordedEvent) -> Option
         kind if kind.contains('.') || kind.starts_with("client_") || ["apply", "draw", "role"].contains(&kind) => {
             return None;
         }
-        "tour" => (Kind::Client, event.text.to_string()),
         kind => {
             let text = [kind, &event.subject, &event.text].join(" ").trim_end().replace("  ", " ");
             (if DETAILS.contains(&kind) { Kind::Detail } else { Kind::Observed }, text)
@@ -131,21 +131,12 @@ fn describe(lanes: &[Lane], record: &Recording, event: &RecordedEvent) -> Option
     })
 }
 
-fn phase(name: &str) -> String {
-    match name {
-        "liveness" => "the faults have ended: accepted messages must be delivered, then new sends are made",
-        "stop" => "all messages were delivered: the clients close",
-        other => other,
-    }
-    .to_owned()
-}
-
 /// Adds moments for membership changes and snapshots, which appear only in network messages.
 fn add_message_moments(lanes: &[Lane], record: &Recording, moments: &mut Vec<Moment>) {
     let mut members = String::new();
     for message in &record.messages {
         let mut add = |at, ordinal, host: &str, kind, text: String| {
-            moments.push(Moment { at, ordinal, lane: find(lanes, host), kind, text, send: None });
+            moments.push(Moment::new(at, ordinal, find(lanes, host), kind, text));
         };
         let text = &message.summary.text;
         match message.summary.traffic {

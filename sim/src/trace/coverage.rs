@@ -1,14 +1,13 @@
 //! Coverage probes: named situations that the test suite must reach.
 //!
 //! A passing suite says nothing about code that it never ran. Every run counts the [`PROBES`] that its events match,
-//! without affecting the trace hash. `search` prints the counts, and the fixed-seed suite fails if it misses a required
+//! without affecting the trace hash. `search` reports the counts, and the fixed-seed suite fails if it misses a required
 //! probe. Rare probes have plans in `sim/coverage/` that must reach them.
 //!
 //! To add a probe, add a line to [`PROBES`]. If no existing event reveals the situation, call `restante_runtime::probe`
 //! in the product code and list it with [`explicit`].
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::LazyLock;
 
 use restante_runtime::Probe as Explicit;
@@ -132,7 +131,7 @@ pub const PROBES: &[Probe] = &[
     explicit(Explicit::ClientQuotaReached).rare(),
     explicit(Explicit::ProducerQuotaReached).rare(),
     explicit(Explicit::RequestRejected),
-    inferred("SendOutcomeUnknown", "client.unknown", "").rare(),
+    inferred("SendOutcomeUnknown", "client.returned", "Err(Unknown("),
     // Fan-out, TTL and delay.
     explicit(Explicit::FanoutAccepted),
     explicit(Explicit::FanoutSkippedFullInbox).rare(),
@@ -142,9 +141,8 @@ pub const PROBES: &[Probe] = &[
     explicit(Explicit::MessageDelayed),
     explicit(Explicit::OldestMessageDropped).rare(),
     // Requests and replies.
-    inferred("RequestReplied", "client.replied", ""),
-    inferred("RequestTimedOut", "client.not_replied", ""),
-    inferred("ReplyRejected", "client.reply_refused", "").rare(),
+    inferred("RequestReplied", "client.returned", "Replied(Some"),
+    inferred("RequestTimedOut", "client.returned", "Replied(None"),
     explicit(Explicit::StaleReplySkipped),
     explicit(Explicit::AbandonedReplyInboxRemoved).rare(),
     // Producers and consumers.
@@ -153,7 +151,7 @@ pub const PROBES: &[Probe] = &[
     explicit(Explicit::ConsumerDetached),
     explicit(Explicit::ConsumerDeregistered).rare(),
     explicit(Explicit::StaleConsumerDetached),
-    inferred("Redelivered", "client.delivered", "redelivered: true"),
+    inferred("Redelivered", "client.received", r#""redelivered":true"#),
     inferred("ClientConnected", "client_connection", ""),
     // Assigned servers.
     explicit(Explicit::LeaderContactLost),
@@ -173,19 +171,8 @@ pub const PROBES: &[Probe] = &[
     explicit(Explicit::ServerDrained),
     explicit(Explicit::DrainedLeaderServes).rare(),
     // Authentication, permissions and namespaces.
-    inferred("LoginRejected", "client.access", "verdict: Unauthenticated"),
-    inferred("AttemptDenied", "client.access", "verdict: Denied"),
-    inferred("NamespaceQuotaReached", "client.access", "verdict: Limited"),
-    inferred("TenantShownMessage", "client.access", "Shown {"),
-    inferred("RevocableConnectionChecked", "client.access", "Stay(Some("),
-    inferred("ForeignProducerUsed", "client.access", "UseForeign(\"a producer\")"),
-    inferred("ForeignLeaseUsed", "client.access", "UseForeign(\"a lease\")"),
-    inferred("ForeignInboxUsed", "client.access", "UseForeign(\"an inbox\")"),
-    inferred("ForeignCursorUsed", "client.access", "UseForeign(\"a cursor\")"),
-    inferred("NamespaceEmptied", "client.access", "Emptied {"),
-    // MQTT.
-    inferred("MqttMessageReceived", "client.mqtt", "Received("),
-    inferred("MqttGroupDrained", "client.mqtt", "GroupDrained("),
+    inferred("LoginRejected", "client.returned", "Unauthenticated"),
+    inferred("NamespaceQuotaReached", "client.returned", "QuotaExceeded"),
     // Environment faults.
     inferred("ProcessKilled", "host.killed", ""),
     inferred("PowerCut", "host.power_cut", ""),
@@ -208,21 +195,14 @@ static BY_KIND: LazyLock<FxHashMap<&'static str, Vec<usize>>> = LazyLock::new(||
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Coverage {
     /// In the order of [`PROBES`].
-    counts: Vec<Count>,
-    /// The [options](crate::options) that clients have drawn.
+    counts: Vec<u64>,
+    /// The routes and options of HTTP that clients have sent.
     pub options: BTreeSet<&'static str>,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-struct Count {
-    hits: u64,
-    /// Number of runs with at least one hit.
-    runs: u64,
 }
 
 impl Default for Coverage {
     fn default() -> Self {
-        Self { counts: vec![Count::default(); PROBES.len()], options: BTreeSet::new() }
+        Self { counts: vec![0; PROBES.len()], options: BTreeSet::new() }
     }
 }
 
@@ -231,10 +211,7 @@ impl Coverage {
     pub fn record(&mut self, event: &Event<'_>) {
         let Some(probes) = BY_KIND.get(event.kind) else { return };
         for &index in probes {
-            if PROBES[index].matches(event) {
-                let count = &mut self.counts[index];
-                (count.hits, count.runs) = (count.hits + 1, 1);
-            }
+            self.counts[index] += u64::from(PROBES[index].matches(event));
         }
     }
 
@@ -242,36 +219,24 @@ impl Coverage {
     pub fn merge(&mut self, other: &Self) {
         self.options.extend(&other.options);
         for (count, other) in self.counts.iter_mut().zip(&other.counts) {
-            (count.hits, count.runs) = (count.hits + other.hits, count.runs + other.runs);
+            *count += other;
         }
     }
 
     /// The number of hits of the probe called `name`.
     pub fn hits(&self, name: &str) -> u64 {
-        PROBES.iter().zip(&self.counts).filter(|(probe, _)| probe.name == name).map(|(_, count)| count.hits).sum()
+        PROBES.iter().zip(&self.counts).filter(|(probe, _)| probe.name == name).map(|(_, count)| count).sum()
     }
 
     /// The number of probes hit at least once.
     pub fn probes_hit(&self) -> usize {
-        self.counts.iter().filter(|count| count.hits > 0).count()
+        self.counts.iter().filter(|count| **count > 0).count()
     }
 
     /// The names of required probes that were never hit.
     pub fn missed(&self) -> Vec<&'static str> {
-        let missed = PROBES.iter().zip(&self.counts).filter(|(probe, count)| probe.required && count.hits == 0);
+        let missed = PROBES.iter().zip(&self.counts).filter(|(probe, count)| probe.required && **count == 0);
         missed.map(|(probe, _)| probe.name).collect()
-    }
-}
-
-impl fmt::Display for Coverage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "reached {} of {} probes", self.probes_hit(), PROBES.len())?;
-        writeln!(f, "  {:<52} {:>10} {:>8}", "", "times", "runs")?;
-        for (probe, count) in PROBES.iter().zip(&self.counts) {
-            let never = if count.hits == 0 { "  never" } else { "" };
-            writeln!(f, "  {:<52} {:>10} {:>8}{never}", probe.name, count.hits, count.runs)?;
-        }
-        Ok(())
     }
 }
 
@@ -284,25 +249,19 @@ mod tests {
     }
 
     #[test]
-    fn counts_hits_and_runs() {
+    fn counts_hits() {
         let mut one = Coverage::default();
         one.record(&event("probe", "DuplicateBatchApplied"));
         one.record(&event("probe", "DuplicateBatchApplied"));
         one.record(&event("probe", "DuplicateBatchAppliedTwice"));
         one.record(&event("vote", "term=1 for=2 elected=true"));
-        one.record(&event("client.delivered", "Delivered { redelivered: true }"));
         assert_eq!(one.hits("DuplicateBatchApplied"), 2);
         assert_eq!(one.hits("VoteCast"), 0);
-        assert_eq!(one.hits("Redelivered"), 1);
         let mut both = one.clone();
         both.merge(&one);
-        assert_eq!(
-            both.counts[PROBES.iter().position(|probe| probe.name == "DuplicateBatchApplied").unwrap()],
-            Count { hits: 4, runs: 2 }
-        );
+        assert_eq!(both.hits("DuplicateBatchApplied"), 4);
         assert!(!both.missed().contains(&"DuplicateBatchApplied"));
         assert!(both.missed().contains(&"SnapshotSent"));
-        assert!(both.to_string().contains("TornTailTruncated"));
     }
 
     #[test]

@@ -3,28 +3,49 @@
 //! Unlike benchmark timings, these counts are the same on every machine. If a change raises one on purpose, explain why
 //! and update the limit. `cargo test -p restante-sim --test simulations cost -- --nocapture` prints the current values.
 
-use std::collections::BTreeMap;
+use std::time::Duration;
 
-use restante_sim::plan::Plan;
-use restante_sim::run::{Verdict, run};
-use restante_sim::trace::TraceOutput;
-use restante_sim::workloads::Cluster;
+use restante_client::{Client, ClientSettings};
+use restante_proto::Name;
+use restante_runtime as runtime;
+use restante_sim::scenario::ClientContext;
 
-/// Consumers draw their ack policy at random, so costs are averaged over several seeds.
-const SEEDS: std::ops::RangeInclusive<u64> = 1..=6;
+use crate::support::{Fallible, Scripted, passes_with};
 
-/// Three servers, no faults, and consumers that keep up.
-fn plan(seed: u64, rest: &str) -> Plan {
-    let text = format!(
-        "seed {seed}\nservers a b c\npayload 256..256\nlatency 1ms..1ms\nsync-time 0ms..0ms\nblocking-delay 0ms..0ms\n{rest}"
-    );
-    text.parse().expect("a plan")
+/// One client per server, so that it does not matter which of them leads.
+const PLAN: &str = "clients 3\nlatency 1ms..1ms\nsync-time 0ms..0ms\nblocking-delay 0ms..0ms";
+const SERVERS: [&str; 3] = ["a", "b", "c"];
+
+/// Sends `count` messages to the client's own inbox, one per `interval`, and acks each as it arrives.
+async fn exchange(ctx: ClientContext, count: u32, interval: Duration) -> Fallible {
+    let name = ctx.process.client.as_str();
+    let turn = ctx.plan.client_names().iter().position(|client| client == name).ok_or("not a client")?;
+    let mut settings = ClientSettings::new(ctx.addresses());
+    settings.preferred_server = Some(Name::new(SERVERS[turn])?);
+    runtime::sleep(Duration::from_secs(1) + interval * turn as u32 / 3).await;
+    let client = Client::start(settings, ctx.host.clone()).await?;
+    client.register(name).await?;
+    let (producer, mut inbox) = (client.open_producer(name).await?, client.consume(name, 64).await?);
+    let send = async {
+        for _ in 0..count {
+            drop(producer.send(name, vec![0u8; 256]).await?);
+            runtime::sleep(interval).await;
+        }
+        Fallible::Ok(())
+    };
+    let receive = async {
+        for _ in 0..count {
+            let delivery = inbox.next().await.ok_or("the consumer has ended")??;
+            inbox.ack_up_to(delivery.offset);
+        }
+        Ok(inbox.flush().await?)
+    };
+    futures::future::try_join(send, receive).await.map(drop)
 }
 
 /// Operations per delivered message, summed over all servers.
 #[derive(Debug)]
 struct Cost {
-    messages: f64,
     /// Network writes, including those for acks, pings and Raft.
     writes: f64,
     /// File syncs.
@@ -34,32 +55,21 @@ struct Cost {
 }
 
 impl Cost {
-    fn of(rest: &str) -> Self {
-        let mut counts = BTreeMap::<String, u64>::new();
-        for plan in SEEDS.map(|seed| plan(seed, rest)) {
-            let outcome = run(&plan, &Cluster, TraceOutput::ring(usize::MAX));
-            assert_eq!(outcome.verdict, Verdict::Passed);
-            for line in &outcome.lines {
+    fn of(count: u32, interval: Duration) -> Self {
+        let plan = format!("{PLAN}\nduration {}ms", (interval * count).as_millis() + 1000);
+        let outcome = passes_with(&Scripted(|ctx| exchange(ctx, count, interval)), &plan);
+        let per_message = |kind: &str| {
+            let is_counted = |line: &&String| {
                 let mut words = line.split_whitespace().skip(2);
-                let (Some(host), Some(kind)) = (words.next(), words.next()) else { continue };
-                if plan.servers.iter().any(|server| server == host) || kind == "client.delivered" {
-                    *counts.entry(kind.to_owned()).or_default() += 1;
-                }
-            }
-        }
-        let count = |kind: &str| counts.get(kind).copied().unwrap_or(0) as f64;
-        let messages = count("client.delivered");
-        Self {
-            messages,
-            writes: count("net.write") / messages,
-            syncs: count("disk.sync") / messages,
-            appends: count("log.append") / messages,
-        }
+                words.next().is_some_and(|host| SERVERS.contains(&host)) && words.next() == Some(kind)
+            };
+            outcome.lines.iter().filter(is_counted).count() as f64 / f64::from(3 * count)
+        };
+        Self { writes: per_message("net.write"), syncs: per_message("disk.sync"), appends: per_message("log.append") }
     }
 
     fn assert_at_most(&self, what: &str, writes: f64, syncs: f64, appends: f64) {
         println!("{what}: {self:.2?}");
-        assert!(self.messages >= 200.0, "{what}: {self:?}");
         for (actual, limit, unit) in
             [(self.writes, writes, "writes"), (self.syncs, syncs, "syncs"), (self.appends, appends, "appends")]
         {
@@ -70,17 +80,13 @@ impl Cost {
     }
 }
 
+/// Each of the three servers appends three entries: the send, the ack, and the confirmation of the publish ack.
 #[test]
 fn cost_of_an_isolated_message() {
-    let alone = "clients 2\nmessages 150\nduration 60s\nsend-interval 100ms..300ms\nconsumer-pause 0ms..0ms\ndrop-producer 0\nfanout 0\nqueries 0\n";
-    // A follower forwards its clients' commands, which costs writes. The partitions keep one client at the leader and one
-    // at a follower; otherwise a race at startup decides that.
-    let placement = "at 0s for 60s partition client1 | b c\nat 0s for 60s partition client2 | a c\n";
-    Cost::of(&format!("{alone}{placement}")).assert_at_most("alone", 38.4, 8.0, 7.6);
+    Cost::of(100, Duration::from_millis(300)).assert_at_most("alone", 33.0, 9.8, 9.4);
 }
 
 #[test]
 fn cost_of_a_message_under_load() {
-    let busy = "clients 6\nmessages 400\nduration 10s\nsend-interval 0ms..1ms\nconsumer-pause 0ms..0ms\ndrop-producer 0\nfanout 0\nqueries 0\n";
-    Cost::of(busy).assert_at_most("under load", 6.4, 1.9, 2.1);
+    Cost::of(1000, Duration::from_millis(1)).assert_at_most("under load", 4.6, 1.4, 1.85);
 }

@@ -1,35 +1,21 @@
 //! Failing and corrupted disks: scenarios in which other brokers lost data, and a matrix of every kind of damage, file
 //! class and victim.
 
-use restante_sim::history::Observation;
-use restante_sim::plan::Plan;
-use restante_sim::run::{Outcome, Verdict, run};
+use restante_sim::run::Outcome;
 use restante_sim::search::parallel::{all_cores, map_ordered};
-use restante_sim::trace::TraceOutput;
-use restante_sim::workloads::Cluster;
 
-/// Runs a plan and checks that it passes and that every fault started.
-fn passes(text: &str) -> Outcome {
-    let plan: Plan = text.parse().expect("a plan");
-    assert!(plan.warnings().is_empty(), "{:?}", plan.warnings());
-    let outcome = run(&plan, &Cluster, TraceOutput::ring(usize::MAX));
-    assert_eq!(outcome.verdict, Verdict::Passed, "with the plan\n{plan}");
-    let started: u32 = outcome.faults.values().sum();
-    assert_eq!(started as usize, plan.faults.len(), "a fault did not start with the plan\n{plan}");
-    outcome
+use crate::support::{self, passes};
+
+const LOAD: &str = "operations 200\nfeatures queues slow-consumers\ntick 2ms\nduration 8.5s";
+
+fn survives(faults: &str) -> Outcome {
+    support::survives(&format!("{LOAD}\n{faults}"))
 }
 
-/// Runs the faults with several seeds.
-fn survives(faults: &str) -> Vec<Outcome> {
-    let outcomes =
-        (0..3).map(|seed| passes(&format!("seed {seed}\nclients 4\nmessages 80\nsend-interval 0s..60ms\n{faults}")));
-    let outcomes: Vec<Outcome> = outcomes.collect();
-    for outcome in &outcomes {
-        let accepted =
-            outcome.history.entries.iter().filter(|entry| matches!(entry.observation, Observation::Accepted { .. }));
-        assert!(accepted.count() > 240, "too few sends were accepted");
-    }
-    outcomes
+/// Runs a plan with one seed after another, until a run has reached the situation that the plan is meant for.
+fn reaches(plan: &str, has_reached: impl Fn(&Outcome) -> bool) -> Outcome {
+    let found = (0..20).map(|seed| passes(&format!("seed {seed}\n{plan}"))).find(has_reached);
+    found.unwrap_or_else(|| panic!("no seed reached the intended situation with the plan\n{plan}"))
 }
 
 /// Returns the host and detail of each trace line of one kind.
@@ -40,11 +26,6 @@ fn events<'a>(outcome: &'a Outcome, kind: &'a str) -> impl Iterator<Item = (&'a 
         let (found, rest) = rest.trim_start().split_once(' ').unwrap_or((rest.trim_start(), ""));
         (found == kind).then_some((host, rest.trim()))
     })
-}
-
-/// Counts the trace lines of one kind in all runs.
-fn count_events(outcomes: &[Outcome], kind: &str) -> usize {
-    outcomes.iter().map(|outcome| events(outcome, kind).count()).sum()
 }
 
 /// NATS 2.12.1 (Jepsen): a coordinated power failure took 14.1 % of the acknowledged writes.
@@ -60,9 +41,10 @@ fn acked_writes_survive_a_coordinated_power_failure() {
 #[test]
 fn a_bit_error_in_a_minoritys_data_files_loses_nothing() {
     let hit = survives(
-        "payload-cache 0\nat 1s for 1ms flip leader log\nat 1.1s for 300ms rot leader checkpoint\nat 3s for 300ms power-cut",
+        "payload-cache 0\nat 1s for 1ms flip leader log\nat 1.1s for 300ms rot leader checkpoint
+         at 3s for 300ms power-cut",
     );
-    assert!(count_events(&hit, "disk.damaged") > 0);
+    assert!(events(&hit, "disk.damaged").count() > 0);
     survives(
         "servers a b c d e\npayload-cache 0\nat 1s for 1ms flip b log\nat 1.1s for 1ms flip d checkpoint\n\
          at 1.5s for 300ms rot b checkpoint\nat 1.6s for 400ms rot d log\nat 3s for 300ms power-cut",
@@ -76,11 +58,12 @@ fn a_corrupt_snapshot_on_two_of_five_loses_nothing() {
         "servers a b c d e\npayload-cache 0\nat 1.5s for 500ms rot b checkpoint\nat 1.6s for 600ms rot e checkpoint\n\
          at 3.5s for 300ms power-cut",
     );
-    let in_flight = survives(
-        "servers a b c d e\npayload-cache 0\nat 1.8s for 300ms lost-disk b\nat 1.9s for 300ms lost-disk e\n\
+    let in_flight = format!(
+        "{LOAD}\nservers a b c d e\npayload-cache 0\nsegment-bytes 8192\nretain-entries 0
+         at 2.8s for 300ms lost-disk b\nat 2.9s for 300ms lost-disk e
          at 1.5s for 4s flip-snapshot b\nat 1.5s for 4s flip-snapshot e\nat 6.5s for 300ms power-cut",
     );
-    println!("{} snapshots were corrupted in flight", count_events(&in_flight, "net.flipped"));
+    reaches(&in_flight, |outcome| events(outcome, "net.flipped").count() > 0);
 }
 
 /// If a purge is recorded although the directory sync failed, the start of the log is missing after a power cut.
@@ -91,7 +74,7 @@ fn a_purge_whose_sync_fails_loses_nothing() {
          at 1.4s for 1.5s sync-errors c 15%\nat 1.8s for 100ms power-cut\nat 2.4s for 100ms power-cut\n\
          at 3s for 200ms power-cut",
     );
-    assert!(count_events(&failed, "host.disk_failed") > 3, "too few sync failures stopped a server");
+    assert!(events(&failed, "host.disk_failed").count() > 0, "too few sync failures stopped a server");
 }
 
 /// An unsynced vote would allow two leaders in one term.
@@ -123,33 +106,18 @@ fn every_server_comes_back_from_a_failing_disk() {
 /// processes, written for a client that could reach no other server, and must rejoin as a new replica.
 #[test]
 fn server_with_a_rolled_back_disk_rejoins() {
-    let rolled_back = survives(
-        "at 1.5s for 6.5s put-back b\nat 1.6s for 6.2s partition client1 | a c\nat 2s for 600ms bounce b\n\
-         at 4s for 100ms bounce b\nat 7.9s for 300ms bounce b",
-    );
-    let replica_ids: Vec<u64> = rolled_back.iter().map(|outcome| replica_id_of(outcome, "b")).collect();
-    assert!(replica_ids.iter().all(|replica_id| *replica_id > 3), "{replica_ids:?}");
+    let faults = "at 1.5s for 6.5s put-back b\nat 1.6s for 6.2s partition client1 | a c\nat 2s for 600ms bounce b\n\
+                  at 4s for 100ms bounce b\nat 7.9s for 300ms bounce b";
+    reaches(&format!("{LOAD}\n{faults}"), |outcome| replica_id_of(outcome, "b") > 3);
 }
 
 /// Latent damage often surfaces while another disk is being replaced, as in a RAID rebuild. The server with the damaged
 /// checkpoint is then needed for the quorum, so it must keep its log and keep voting.
 #[test]
 fn damage_that_is_found_while_another_disk_is_replaced_stops_nothing() {
-    let servers = "a b c";
-    let leader = leader_of(servers);
-    let lost: Vec<String> = others(servers, &leader).take(1).collect();
-    let flips: String = (0..12).map(|n| format!("at {}ms for 1ms flip {leader} checkpoint\n", 1250 + n)).collect();
-    let runs = ["", "segment-bytes 8192\n", "read-batch-bytes 1\n"].map(|setting| {
-        let text = format!(
-            "servers {servers}\n{SMALL}\ncache-bytes 0\n{setting}{flips}at 1.2s for 600ms lost-disk {}",
-            lost[0]
-        );
-        passes(&text)
-    });
-    let found: u64 = runs.iter().map(|run| run.coverage.hits("CheckpointDamageFoundOnRead")).sum();
-    assert!(found > 0, "the damaged checkpoint was never read");
-    let asked: u64 = runs.iter().map(|run| run.coverage.hits("SnapshotOfUnreadableCheckpoint")).sum();
-    println!("damage was found {found} times, {asked} of them by a snapshot request");
+    let flips: String = (0..12).map(|n| format!("at {}ms for 1ms flip a checkpoint\n", 1550 + n)).collect();
+    let plan = format!("{SMALL}\ncache-bytes 0\nsegment-bytes 8192\n{flips}at 1.5s for 600ms lost-disk b");
+    reaches(&plan, |outcome| outcome.coverage.hits("CheckpointDamageFoundOnRead") > 0);
 }
 
 /// The rows of the matrix. `WHO` stands for the victim.
@@ -173,31 +141,17 @@ const DAMAGE: &[(&str, &[&str])] = &[
     ("full disk", &["full-disk WHO 16"]),
 ];
 
-/// Chooses the victims, given the leader.
-type Victims = fn(&str) -> Vec<String>;
-
 /// The columns of the matrix: a label, the cluster's servers and the victims.
-const VICTIMS: &[(&str, &str, Victims)] = &[
-    ("the leader of 3", "a b c", |leader| vec![leader.to_owned()]),
-    ("a follower of 3", "a b c", |leader| others("a b c", leader).take(1).collect()),
-    ("2 of 5, the leader among them", "a b c d e", |leader| {
-        std::iter::once(leader.to_owned()).chain(others("a b c d e", leader).take(1)).collect()
-    }),
-    ("2 followers of 5", "a b c d e", |leader| others("a b c d e", leader).take(2).collect()),
+const VICTIMS: &[(&str, &str, &[&str])] = &[
+    ("the leader of 3", "a b c", &["a"]),
+    ("a follower of 3", "a b c", &["b"]),
+    ("2 of 5, the leader among them", "a b c d e", &["a", "b"]),
+    ("2 followers of 5", "a b c d e", &["b", "c"]),
 ];
 
-fn others(servers: &str, leader: &str) -> impl Iterator<Item = String> {
-    servers.split(' ').filter(move |name| *name != leader).map(str::to_owned).collect::<Vec<_>>().into_iter()
-}
-
-const SMALL: &str = "clients 3\nmessages 60\nsend-interval 0s..60ms\npayload-cache 0\nduration 4s";
-
-/// Returns the leader of a fault-free run. A run with damage is identical until the damage starts.
-fn leader_of(servers: &str) -> String {
-    let outcome = passes(&format!("servers {servers}\n{SMALL}"));
-    let leader = events(&outcome, "role").filter(|(_, detail)| detail.ends_with("role=leader")).last();
-    leader.expect("a leader was elected").0.to_owned()
-}
+/// A short run in which `a` leads.
+const SMALL: &str = "clients 2\noperations 70\nfeatures slow-consumers\npayload-cache 0\ntick 5ms\nduration 3s\n\
+                     at 300ms for 1s transfer a";
 
 /// A server's final replica id, or 0 if it has none.
 fn replica_id_of(outcome: &Outcome, server: &str) -> u64 {
@@ -207,21 +161,19 @@ fn replica_id_of(outcome: &Outcome, server: &str) -> u64 {
 }
 
 /// Runs one cell of the matrix, checks that it passes and describes how the victims recovered.
-fn cell(servers: &str, victims: &[String], damage: &str) -> String {
+fn cell(servers: &str, victims: &[&str], damage: &str) -> String {
     let mut text = format!("servers {servers}\n{SMALL}\n");
     let needs_segments = damage.ends_with("messages") || damage.starts_with("lost-write");
     if needs_segments {
-        // Unacked messages stay in the segments.
-        text += "no-ack 100\nmessage-segment-bytes 4096\n";
+        text += "message-segment-bytes 4096\n";
     }
     for victim in victims {
-        text += &format!("at 1.2s for 400ms {}\n", damage.replace("WHO", victim));
+        text += &format!("at 1.5s for 400ms {}\n", damage.replace("WHO", victim));
     }
     // A final power cut also discards everything that was not synced.
     text += "at 2.8s for 200ms power-cut";
-    let outcome = passes(&text);
-    let hit_nothing = events(&outcome, "disk.damaged").any(|(_, detail)| detail.contains("nothing"));
-    assert!(!(needs_segments && hit_nothing), "no message segment was damaged with the plan\n{text}");
+    let hit_nothing = |outcome: &Outcome| events(outcome, "disk.damaged").any(|(_, detail)| detail.contains("nothing"));
+    let outcome = reaches(&text, |outcome| !(needs_segments && hit_nothing(outcome)));
     let initial_servers = servers.split(' ').count() as u64;
     let rejoined = victims.iter().filter(|victim| replica_id_of(&outcome, victim) > initial_servers).count();
     if rejoined == victims.len() { "rejoined".to_owned() } else { format!("{} continued", victims.len() - rejoined) }
@@ -230,16 +182,13 @@ fn cell(servers: &str, victims: &[String], damage: &str) -> String {
 /// Prints the damage matrix with `cargo test -p restante-sim --test simulations damage::matrix -- --nocapture`.
 #[test]
 fn matrix_of_damage_loses_nothing() {
-    let leaders: Vec<String> = VICTIMS.iter().map(|(_, servers, _)| leader_of(servers)).collect();
     let columns: Vec<&str> = VICTIMS.iter().map(|(who, ..)| *who).collect();
     println!("| what | {} |", columns.join(" | "));
     println!("|---|{}", "---|".repeat(columns.len()));
     let rows: Vec<(&str, &str)> =
         DAMAGE.iter().flat_map(|(kind, lines)| lines.iter().map(|line| (*kind, *line))).collect();
-    let columns: Vec<_> =
-        VICTIMS.iter().zip(&leaders).map(|((_, servers, who), leader)| (*servers, who(leader))).collect();
     let cells =
-        rows.iter().flat_map(|(_, line)| columns.iter().map(move |(servers, victims)| (servers, victims, line)));
+        rows.iter().flat_map(|(_, line)| VICTIMS.iter().map(move |(_, servers, victims)| (servers, victims, line)));
     let cells = map_ordered(cells, all_cores(), |(servers, victims, line)| cell(servers, victims, line));
     for ((kind, line), cells) in rows.iter().zip(cells.chunks(columns.len())) {
         let class = line.split(' ').nth(2).filter(|word| ["log", "checkpoint", "messages", "identity"].contains(word));

@@ -1,19 +1,60 @@
 //! Checks through the trace that each fault has its documented effect, and that the runner classifies failures
 //! correctly.
 
-use restante_runtime as runtime;
-use restante_runtime::BoxFuture;
-use restante_sim::checkers;
+use std::io;
+use std::time::Duration;
+
+use restante_runtime::{self as runtime, BoxFuture, Connection, Host};
+use restante_sim::history::{Journal, Observation};
 use restante_sim::plan::Plan;
 use restante_sim::run::{Outcome, Verdict, run};
-use restante_sim::scenario::{ClientContext, ExitError, FrameDecoder, Oracle, Scenario, ServerContext, Stage};
-use restante_sim::toy::Toy;
+use restante_sim::scenario::{ClientContext, ExitError, Oracle, Scenario, ServerContext, Stage};
 use restante_sim::trace::TraceOutput;
+use tokio::io::AsyncWriteExt as _;
 
-fn run_toy(plan: &str) -> Outcome {
-    let outcome = run(&plan.parse().unwrap(), &Toy::default(), TraceOutput::ring(usize::MAX));
-    assert_eq!(outcome.verdict, Verdict::Passed);
-    outcome
+use crate::support::{Unchecked, finish, passes_with};
+
+const PING_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Runs a plan with steady traffic between every client and every server.
+fn run_echo(plan: &str) -> Outcome {
+    passes_with(&Two(echo_server, ping_client), &format!("duration 4s\n{plan}"))
+}
+
+fn echo_server(ctx: ServerContext) -> BoxFuture<'static, Result<(), String>> {
+    Box::pin(async move {
+        let address = format!("{}:8080", ctx.name);
+        let mut listener = ctx.host.network.listen(&address).await.map_err(|error| error.to_string())?;
+        loop {
+            let Connection { mut reader, mut writer, .. } =
+                listener.accept().await.map_err(|error| error.to_string())?;
+            drop(runtime::spawn(async move { tokio::io::copy(&mut reader, &mut writer).await }));
+        }
+    })
+}
+
+fn ping_client(ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
+    Box::pin(async move {
+        for address in ctx.addresses() {
+            let host = ctx.host.clone();
+            drop(runtime::spawn(async move {
+                while ping(&host, &address).await.is_err() {
+                    runtime::sleep(PING_INTERVAL).await;
+                }
+            }));
+        }
+        idle_client(ctx).await
+    })
+}
+
+async fn ping(host: &Host, address: &str) -> io::Result<()> {
+    let Connection { mut reader, mut writer, .. } = host.network.connect(address).await?;
+    drop(runtime::spawn(async move { tokio::io::copy(&mut reader, &mut tokio::io::sink()).await }));
+    loop {
+        writer.write_all(b"ping").await?;
+        writer.flush().await?;
+        runtime::sleep(PING_INTERVAL).await;
+    }
 }
 
 /// Splits a trace line into time, host, kind and detail.
@@ -32,7 +73,7 @@ fn count(outcome: &Outcome, from: f64, to: f64, f: impl Fn(&str, &str, &str) -> 
 
 #[test]
 fn a_paused_server_does_nothing_and_then_goes_on() {
-    let outcome = run_toy("messages 100\nat 1s for 1s pause b\nat 2.5s for 1s pause b");
+    let outcome = run_echo("at 1s for 1s pause b\nat 2.5s for 1s pause b");
     let of_b = |host: &str, _: &str, _: &str| host == "b";
     for (paused, resumed) in [(1.0, 2.0), (2.5, 3.5)] {
         assert!(count(&outcome, paused - 0.3, paused, of_b) > 10);
@@ -46,12 +87,12 @@ fn a_paused_server_does_nothing_and_then_goes_on() {
 #[test]
 fn a_server_that_is_down_does_nothing_and_starts_again() {
     for fault in ["crash a", "bounce a", "power-cut", "lost-disk a"] {
-        let plan = format!("messages 0\nclients 1\nat 1s for 1s {fault}");
-        let outcome = run(&plan.parse().unwrap(), &Toy::default(), TraceOutput::ring(usize::MAX));
+        let plan = format!("clients 1\nat 1s for 1s {fault}");
+        let outcome = run_echo(&plan);
         // A crash can take effect up to 50 ms after its scheduled time.
         assert_eq!(count(&outcome, 1.06, 2.0, |host, _, _| host == "a"), 0, "{fault}");
         assert_eq!(count(&outcome, 2.0, 2.01, |host, kind, _| host == "a" && kind == "host.start"), 1, "{fault}");
-        assert_eq!(outcome.faults.values().sum::<u32>(), 1);
+        assert_eq!(outcome.history.faults.len(), 1);
     }
 }
 
@@ -59,13 +100,13 @@ fn a_server_that_is_down_does_nothing_and_starts_again() {
 fn a_power_cut_is_silent_and_a_killed_process_is_not() {
     // Counts the connection closes and resets that clients see while the server is down.
     let disconnects = |plan: &str| {
-        let outcome = run(&plan.parse().unwrap(), &Toy::default(), TraceOutput::ring(usize::MAX));
+        let outcome = run_echo(plan);
         count(&outcome, 1.0, 1.9, |host, kind, rest| {
             host.starts_with("client") && matches!(kind, "net.end" | "net.reset") && rest.contains(">a:8080")
         })
     };
-    assert!(disconnects("messages 100\nat 1s for 1s bounce a") > 0);
-    assert_eq!(disconnects("messages 100\nat 1s for 1s power-cut"), 0);
+    assert!(disconnects("at 1s for 1s bounce a") > 0);
+    assert_eq!(disconnects("at 1s for 1s power-cut"), 0);
 }
 
 #[test]
@@ -73,12 +114,12 @@ fn nothing_crosses_a_partition_and_what_is_held_arrives_late() {
     let crosses = |outcome: &Outcome, from: f64, to: f64| {
         count(outcome, from, to, |_, kind, rest| kind == "net.read" && rest.contains(">a:8080"))
     };
-    let cut = run_toy("messages 100\nlatency 1ms..5ms\nat 1s for 1s partition a | b c client1 client2 client3 client4");
+    let cut = run_echo("latency 1ms..5ms\nat 1s for 1s partition a | b c client1 client2 client3 client4");
     assert!(crosses(&cut, 0.5, 1.0) > 10);
     assert_eq!(crosses(&cut, 1.02, 2.0), 0);
     assert!(crosses(&cut, 2.0, 4.0) > 10);
 
-    let held = run_toy("messages 100\nlatency 1ms..5ms\nat 1s for 300ms hold a | client1 client2 client3 client4");
+    let held = run_echo("latency 1ms..5ms\nat 1s for 300ms hold a | client1 client2 client3 client4");
     assert_eq!(crosses(&held, 1.02, 1.3), 0);
     assert!(crosses(&held, 1.3, 1.31) > 0, "what was held arrives at once");
 }
@@ -100,8 +141,8 @@ fn arrived(outcome: &Outcome, between: (f64, f64), way: impl Fn(&str, &str) -> b
 fn a_link_that_is_cut_in_one_direction_carries_the_other_one() {
     let from_a = |from: &str, _: &str| from == "a";
     let to_a = |_: &str, to: &str| to == "a";
-    let plan = format!("messages 100\nsend-interval 0s..10ms\nlatency 1ms..5ms\nat 1s for 1s one-way a > {CLIENTS}");
-    let outcome = run_toy(&plan);
+    let plan = format!("latency 1ms..5ms\nat 1s for 1s one-way a > {CLIENTS}");
+    let outcome = run_echo(&plan);
     assert!(arrived(&outcome, (0.5, 1.0), from_a) > 10);
     assert_eq!(arrived(&outcome, (1.01, 2.0), from_a), 0);
     assert!(arrived(&outcome, (1.01, 2.0), to_a) > 0, "the other direction is open");
@@ -110,10 +151,10 @@ fn a_link_that_is_cut_in_one_direction_carries_the_other_one() {
 
 #[test]
 fn isolate_cuts_all_links_and_bridge_cuts_only_the_named_ones() {
-    let outcome = run_toy("messages 100\nlatency 1ms..5ms\nat 1s for 1s isolate a");
+    let outcome = run_echo("latency 1ms..5ms\nat 1s for 1s isolate a");
     assert_eq!(arrived(&outcome, (1.01, 2.0), |from, to| from == "a" || to == "a"), 0);
     assert!(arrived(&outcome, (1.01, 2.0), |from, to| from != "a" && to != "a") > 10);
-    let outcome = run_toy("messages 100\nlatency 1ms..5ms\nat 1s for 1s bridge a | client1 client2");
+    let outcome = run_echo("latency 1ms..5ms\nat 1s for 1s bridge a | client1 client2");
     let between = |one: &'static str, other: &'static str| {
         arrived(&outcome, (1.01, 2.0), move |from, to| (from, to) == (one, other) || (from, to) == (other, one))
     };
@@ -124,14 +165,14 @@ fn isolate_cuts_all_links_and_bridge_cuts_only_the_named_ones() {
 #[test]
 fn slow_links_are_slow_and_lossy_ones_lose() {
     // Without the fault, latency is at most 2 ms.
-    let slow = run_toy(&format!("messages 100\nlatency 1ms..2ms\nat 1s for 1s delay 300ms..400ms a b c | {CLIENTS}"));
+    let slow = run_echo(&format!("latency 1ms..2ms\nat 1s for 1s delay 300ms..400ms a b c | {CLIENTS}"));
     let any = |_: &str, _: &str| true;
     assert!(arrived(&slow, (0.5, 1.0), any) > 10);
     assert_eq!(arrived(&slow, (1.01, 1.29), any), 0);
     assert!(arrived(&slow, (1.3, 2.0), any) > 0);
     assert!(arrived(&slow, (2.5, 3.5), any) > 10, "latency returns to normal");
 
-    let lossy = run_toy(&format!("messages 100\nat 1s for 1s loss 50% a b c | {CLIENTS}"));
+    let lossy = run_echo(&format!("at 1s for 1s loss 50% a b c | {CLIENTS}"));
     assert!(count(&lossy, 1.0, 2.0, |_, kind, _| kind == "net.lost") > 5);
     assert_eq!(count(&lossy, 2.01, 1e9, |_, kind, _| kind == "net.lost"), 0);
 }
@@ -144,7 +185,7 @@ fn firewall_faults_hit_only_their_target() {
         (format!("mtu 1 {CLIENTS} | a"), false),
         (format!("reject all {CLIENTS} > a"), true),
     ] {
-        let outcome = run_toy(&format!("messages 100\nlatency 1ms..5ms\nat 1s for 1s {fault}"));
+        let outcome = run_echo(&format!("latency 1ms..5ms\nat 1s for 1s {fault}"));
         assert_eq!(arrived(&outcome, (1.01, 2.0), |_, to| to == "a"), 0, "{fault}");
         assert!(arrived(&outcome, (1.01, 2.0), |_, to| to == "b") > 0, "{fault}");
         assert_eq!(count(&outcome, 1.0, 2.0, |_, kind, _| kind == "net.refused") > 0, is_refused, "{fault}");
@@ -153,7 +194,7 @@ fn firewall_faults_hit_only_their_target() {
 
 #[test]
 fn a_reset_is_seen_at_both_ends() {
-    let outcome = run_toy(&format!("messages 100\nat 1s for 500ms reset a b c | {CLIENTS}"));
+    let outcome = run_echo(&format!("at 1s for 500ms reset a b c | {CLIENTS}"));
     for (from, to) in [(1.0, 1.01), (1.5, 1.51)] {
         let resets = |who: fn(&str) -> bool| {
             count(&outcome, from, to, |host, kind, _| matches!(kind, "net.reset" | "net.broken") && who(host))
@@ -161,11 +202,6 @@ fn a_reset_is_seen_at_both_ends() {
         assert!(resets(|host| host.starts_with("client")) > 0 && resets(|host| host.len() == 1) > 0);
     }
     assert_eq!(count(&outcome, 1.1, 1.5, |_, kind, _| kind == "net.cut"), 0);
-}
-
-#[test]
-fn a_disk_is_used_inside_of_blocking_only() {
-    assert_eq!(run_toy("messages 20").operations_outside_blocking, 0);
 }
 
 /// A scenario made of a server closure and a client closure.
@@ -176,8 +212,8 @@ where
     S: Fn(ServerContext) -> BoxFuture<'static, Result<(), String>>,
     C: Fn(ClientContext) -> BoxFuture<'static, Result<(), String>>,
 {
-    fn oracle(&self, plan: &Plan) -> Box<dyn Oracle> {
-        checkers::oracle(plan, self.is_replicated())
+    fn oracle(&self, _: &Plan, _: &Journal) -> Box<dyn Oracle> {
+        Box::new(Unchecked)
     }
 
     fn server(&self, ctx: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
@@ -188,10 +224,6 @@ where
     fn client(&self, ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
         (self.1)(ctx)
     }
-
-    fn decoder(&self) -> Box<dyn FrameDecoder> {
-        Toy::default().decoder()
-    }
 }
 
 fn idle_server(_: ServerContext) -> BoxFuture<'static, Result<(), String>> {
@@ -200,14 +232,13 @@ fn idle_server(_: ServerContext) -> BoxFuture<'static, Result<(), String>> {
 
 fn idle_client(ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
     Box::pin(async move {
-        ctx.journal.write(&ctx.process, restante_sim::history::Observation::DoneSending { stage: Stage::Service });
-        ctx.stages.reached(Stage::Stop).await;
+        finish(&ctx).await;
         Ok(())
     })
 }
 
 fn verdict(scenario: &dyn Scenario) -> Verdict {
-    let plan: Plan = "clients 2\nduration 1s\nliveness 1s".parse().unwrap();
+    let plan: Plan = "clients 2\nduration 1s".parse().unwrap();
     run(&plan, scenario, TraceOutput::Discard).verdict
 }
 
@@ -279,16 +310,16 @@ fn unfinished_client_is_a_liveness_failure() {
             Ok(())
         })
     };
-    let Verdict::Liveness(text) = verdict(&Two(idle_server, silent)) else { panic!("it passed") };
-    assert!(text.contains("client1 has not finished sending (and 1 more)"), "{text}");
+    let Verdict::Liveness(violation) = verdict(&Two(idle_server, silent)) else { panic!("it passed") };
+    assert!(violation.text.contains("a client does not catch up: client"), "{violation}");
     let lingers = |ctx: ClientContext| -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async move {
-            ctx.journal.write(&ctx.process, restante_sim::history::Observation::DoneSending { stage: Stage::Service });
+            ctx.journal.write(&ctx.process, Observation::Finished(Stage::Service));
             std::future::pending().await
         })
     };
-    let Verdict::Liveness(text) = verdict(&Two(idle_server, lingers)) else { panic!("it passed") };
-    assert!(text.contains("client1, client2 have not exited"), "{text}");
+    let Verdict::Liveness(violation) = verdict(&Two(idle_server, lingers)) else { panic!("it passed") };
+    assert!(violation.text.contains("client1, client2 have not exited"), "{violation}");
 }
 
 #[test]
@@ -297,7 +328,7 @@ fn the_wall_clock_is_the_plans_and_moves_with_simulated_time() {
         Box::pin(async {
             assert_eq!(runtime::unix_millis() / 1000, 1_767_225_600);
             let before = runtime::unix_millis();
-            runtime::sleep(std::time::Duration::from_millis(250)).await;
+            runtime::sleep(Duration::from_millis(250)).await;
             assert_eq!(runtime::unix_millis() - before, 250);
             std::future::pending().await
         })
@@ -311,7 +342,7 @@ fn clocks_jump_and_drift_and_are_right_again() {
         Box::pin(async move {
             let start = runtime::now();
             for n in 1..=12 {
-                runtime::sleep_until(start + std::time::Duration::from_millis(250) * n).await;
+                runtime::sleep_until(start + Duration::from_millis(250) * n).await;
                 let (wall, own) = (runtime::unix_millis() as i64 - 1_767_225_600_000, runtime::now() - start);
                 let detail = format!("wall={wall} own={}", own.as_millis());
                 restante_sim::env::runtime::trace("clock", &detail);

@@ -1,25 +1,10 @@
 //! Scenarios in which other brokers lost data or availability. Those that need a damaged disk are in `damage.rs`.
 
-use restante_sim::history::Observation;
-use restante_sim::plan::Plan;
-use restante_sim::run::{Verdict, run};
-use restante_sim::trace::TraceOutput;
-use restante_sim::workloads::Cluster;
+use crate::support;
 
-/// Runs the faults with several seeds.
 fn survives(faults: &str) {
-    for seed in 0..4 {
-        let text = format!("seed {seed}\nclients 4\nmessages 100\nsend-interval 0s..60ms\n{faults}");
-        let plan: Plan = text.parse().expect("a plan");
-        assert!(plan.warnings().is_empty(), "{:?}", plan.warnings());
-        let outcome = run(&plan, &Cluster, TraceOutput::Discard);
-        assert_eq!(outcome.verdict, Verdict::Passed, "with the plan\n{plan}");
-        let accepted =
-            outcome.history.entries.iter().filter(|entry| matches!(entry.observation, Observation::Accepted { .. }));
-        assert!(accepted.count() > 300, "too few sends were accepted with the plan\n{plan}");
-        let started: u32 = outcome.faults.values().sum();
-        assert_eq!(started as usize, plan.faults.len(), "a fault did not start with the plan\n{plan}");
-    }
+    let load = "operations 250\nfeatures queues topics idempotency-keys expiry queries\nprotocols library native http";
+    support::survives(&format!("{load}\ntick 2ms\nduration 9s\n{faults}"));
 }
 
 /// NATS JetStream 2.12.1 (Jepsen): one power failure plus process pauses caused a persistent split brain.

@@ -4,22 +4,24 @@
 //! damage` runs only those in `damage.rs`.
 
 mod backup;
+mod checkers;
 mod cluster;
-mod cluster_determinism;
 mod cost;
+mod coverage;
 mod damage;
 mod determinism;
 mod environment;
 mod known_incidents;
 mod membership;
+mod mqtt_checker;
 mod random_plans;
 mod report;
 mod rules;
 mod shrink;
 mod suite;
+mod support;
 mod time;
 mod timeline;
-mod toy_bugs;
 
 /// Simulations make many small allocations, so the tests use the same allocator as the `restante-sim` binary.
 #[global_allocator]

@@ -3,24 +3,15 @@
 use std::time::Duration;
 
 use restante_proto::limits::{HTTP_BODY_TIMEOUT, HTTP_HEAD_TIMEOUT};
-use restante_runtime as runtime;
-use restante_runtime::{BoxFuture, Host};
+use restante_runtime::{self as runtime, Host};
 use restante_sim::history::Observation;
-use restante_sim::plan::Plan;
-use restante_sim::run::{Outcome, Verdict, run};
-use restante_sim::scenario::{ClientContext, ExitError, Oracle, Scenario, ServerContext};
-use restante_sim::trace::TraceOutput;
-use restante_sim::workloads::Cluster;
+use restante_sim::run::Outcome;
+use restante_sim::scenario::ClientContext;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-const LIGHT_LOAD: &str = "clients 2\nmessages 20\ntick 5ms";
+use crate::support::{Fallible, Scripted, passes, passes_with};
 
-fn passes(scenario: &dyn Scenario, text: &str) -> Outcome {
-    let plan: Plan = text.parse().expect("a plan");
-    let outcome = run(&plan, scenario, TraceOutput::Discard);
-    assert_eq!(outcome.verdict, Verdict::Passed, "with the plan\n{plan}");
-    outcome
-}
+const LIGHT_LOAD: &str = "clients 2\noperations 40\ntick 5ms";
 
 /// Whether the operator completed the task that is described as `task`.
 fn is_done(outcome: &Outcome, task: &str) -> bool {
@@ -34,7 +25,7 @@ fn is_done(outcome: &Outcome, task: &str) -> bool {
 #[test]
 fn drain_is_rejected_while_no_other_server_can_take_over() {
     let faults = "at 500ms for 5s drain a\nat 1s for 4s crash b\nat 3s for 1500ms drain c";
-    let outcome = passes(&Cluster, &format!("{LIGHT_LOAD}\nduration 5s\n{faults}"));
+    let outcome = passes(&format!("{LIGHT_LOAD}\nduration 5s\n{faults}"));
     assert!(is_done(&outcome, "drain a"));
     assert!(!is_done(&outcome, "drain c"), "a is drained and b is down");
     assert_eq!(outcome.coverage.hits("DrainedLeaderServes"), 0, "c was drained nevertheless");
@@ -44,17 +35,17 @@ fn drain_is_rejected_while_no_other_server_can_take_over() {
 fn leadership_is_not_transferred_to_an_unreachable_server() {
     let faults = "at 500ms for 1s transfer a\nat 1500ms for 3s crash b";
     let elections = |more: &str| {
-        let outcome = passes(&Cluster, &format!("{LIGHT_LOAD}\nduration 4500ms\n{faults}\n{more}"));
+        let outcome = passes(&format!("{LIGHT_LOAD}\nduration 4500ms\n{faults}\n{more}"));
         outcome.coverage.hits("LeaderElected")
     };
     assert_eq!(elections("at 3500ms for 500ms transfer b"), elections(""), "the leader must not step down");
 }
 
-/// Nothing else reads the checkpoint here: all payloads are in memory, and the clients finished long before.
+/// Nothing else reads the checkpoint here: all payloads are in memory.
 #[test]
 fn scrub_finds_damage_in_an_unused_checkpoint() {
     let flips: String = (0..8).map(|n| format!("at {}ms for 1ms flip b checkpoint\n", 2000 + n)).collect();
-    let outcome = passes(&Cluster, &format!("{LIGHT_LOAD}\nsegment-bytes 131072\nscrub-ms 1000\nduration 4s\n{flips}"));
+    let outcome = passes(&format!("{LIGHT_LOAD}\nsegment-bytes 131072\nscrub-ms 1000\nduration 4s\n{flips}"));
     assert_eq!(outcome.coverage.hits("CheckpointDamageFoundOnRead"), 0);
     assert_eq!(outcome.coverage.hits("DataQuarantined"), 1);
 }
@@ -64,33 +55,17 @@ fn scrub_finds_damage_in_an_unused_checkpoint() {
 #[test]
 fn damaged_majority_quarantines_one_server_at_a_time() {
     let faults = "at 1s for 2s crash a\nat 1500ms for 1ms flip b identity\nat 1500ms for 1ms flip c identity";
-    let outcome =
-        passes(&Cluster, &format!("{LIGHT_LOAD}\nsegment-bytes 131072\nscrub-ms 1000\nduration 9s\n{faults}"));
+    let outcome = passes(&format!("{LIGHT_LOAD}\nsegment-bytes 131072\nscrub-ms 1000\nduration 9s\n{faults}"));
     assert_eq!(outcome.coverage.hits("DataQuarantined"), 2);
 }
 
-/// The cluster, with a client that first starts two HTTP requests and finishes neither.
-struct UnfinishedRequests;
-
-impl Scenario for UnfinishedRequests {
-    fn server(&self, context: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
-        Cluster.server(context)
-    }
-
-    fn oracle(&self, plan: &Plan) -> Box<dyn Oracle> {
-        Cluster.oracle(plan)
-    }
-
-    fn client(&self, context: ClientContext) -> BoxFuture<'static, Result<(), String>> {
-        Box::pin(async move {
-            runtime::sleep(Duration::from_secs(1)).await;
-            let head = "POST /v1/clients HTTP/1.1\r\nhost: a:8080\r\ncontent-type: application/json\r\n";
-            let body = format!("{head}content-length: 100\r\n\r\n{{");
-            let host = context.host.clone();
-            let (head, body) = (is_closed(&host, head, HTTP_HEAD_TIMEOUT), is_closed(&host, &body, HTTP_BODY_TIMEOUT));
-            futures::future::try_join3(head, body, Cluster.client(context)).await.map(drop)
-        })
-    }
+async fn leave_requests_unfinished(ClientContext { host, .. }: ClientContext) -> Fallible {
+    runtime::sleep(Duration::from_secs(1)).await;
+    let head = "POST /v1/clients HTTP/1.1\r\nhost: a:8080\r\ncontent-type: application/json\r\n";
+    let body = format!("{head}content-length: 100\r\n\r\n{{");
+    let (head, body) = (is_closed(&host, head, HTTP_HEAD_TIMEOUT), is_closed(&host, &body, HTTP_BODY_TIMEOUT));
+    futures::future::try_join(head, body).await?;
+    Ok(())
 }
 
 /// Sends the start of a request, and fails unless the server closes the connection once `limit` has passed.
@@ -105,5 +80,5 @@ async fn is_closed(host: &Host, request: &str, limit: Duration) -> Result<(), St
 
 #[test]
 fn unfinished_http_requests_time_out() {
-    passes(&UnfinishedRequests, "servers a\nclients 1\nmessages 1\ntick 10ms\nduration 35s");
+    passes_with(&Scripted(leave_requests_unfinished), "servers a\nclients 1\ntick 10ms\nduration 35s");
 }

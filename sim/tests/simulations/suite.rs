@@ -1,21 +1,20 @@
-//! Runs the fixed seeds. All must pass, and together they must hit every required coverage probe and draw
-//! every option of every operation.
+//! Runs the fixed seeds and the saved plans. All must pass, and together they must hit every coverage probe.
 
 use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
-use restante_sim::options;
+use restante_sim::cluster::Cluster;
 use restante_sim::plan::Plan;
-use restante_sim::run::{Verdict, run};
 use restante_sim::search::check::Checks;
 use restante_sim::search::parallel::{all_cores, map_ordered};
-use restante_sim::trace::TraceOutput;
-use restante_sim::trace::coverage::{Coverage, PROBES};
-use restante_sim::workloads::Cluster;
+use restante_sim::search::stats::RunSummary;
+use restante_sim::trace::coverage::PROBES;
+use restante_sim::transport::http_options;
 
-use crate::cluster::plans_in;
-
-/// The seeds are `0..SEED_COUNT`.
-const SEED_COUNT: u32 = 60;
+/// The seeds `0..MIN_SEEDS` always run.
+const MIN_SEEDS: u32 = 32;
+/// Further seeds run, up to this one, until nothing is missing.
+const MAX_SEEDS: u32 = 200;
 /// A plan is tried with up to this many seeds to hit its probes, because any code change reshuffles every run.
 const MAX_SEEDS_PER_PLAN: u64 = 60;
 
@@ -29,47 +28,82 @@ const UNREACHABLE_PROBES: &[(&str, &str)] = &[
 
 #[test]
 fn fixed_seeds_pass_and_hit_every_required_probe() {
-    let counters = Checks::new(&Cluster).seeds(0, SEED_COUNT);
-    let missing = options::missing(&counters.coverage).join("\n");
-    println!("{counters}options never drawn:\n{missing}");
-    assert_eq!(counters.coverage.missed(), Vec::<&str>::new(), "probes that {SEED_COUNT} seeds never hit\n{counters}");
-    // Every kind of fault that seeds can generate must have started at least once.
-    let drawn: BTreeSet<&str> =
-        (0..500).flat_map(|seed| Plan::from_seed(seed).faults).map(|interval| interval.fault.kind()).collect();
-    let started: BTreeSet<&str> = counters.faults.keys().copied().collect();
-    assert_eq!(
-        drawn.difference(&started).collect::<Vec<_>>(),
-        Vec::<&&str>::new(),
-        "faults that never started\n{counters}"
-    );
-    assert!(missing.is_empty(), "options that no workload drew in {SEED_COUNT} seeds:\n{missing}");
+    const STEP: u32 = 4;
+    let checks = Checks::new(&Cluster);
+    let (mut coverage, mut seeds) = (checks.seeds(0, MIN_SEEDS).coverage, MIN_SEEDS);
+    loop {
+        let report = coverage.report(&http_options());
+        let missing = [coverage.probes.missed(), report.aspects.missing()].concat();
+        if missing.is_empty() {
+            return println!("{seeds} seeds:\n{report}");
+        }
+        assert!(seeds < MAX_SEEDS, "{seeds} seeds never reached {missing:?}");
+        coverage.merge(&checks.seeds(seeds.into(), STEP).coverage);
+        seeds += STEP;
+    }
+}
+
+struct SavedPlan {
+    path: PathBuf,
+    plan: Plan,
+    /// The probes on its `# Reaches:` lines.
+    reaches: Vec<String>,
+}
+
+#[expect(clippy::disallowed_methods, reason = "plan files are read from the real file system")]
+fn plans_in(directory: &str) -> Vec<SavedPlan> {
+    let entries = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory).read_dir().expect("the plans' directory");
+    let paths: BTreeSet<PathBuf> = entries.map(|entry| entry.expect("an entry").path()).collect();
+    let read = |path: PathBuf| {
+        let text = std::fs::read_to_string(&path).expect("a plan");
+        let plan = text.parse().unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        let reaches = text.lines().filter_map(|line| line.strip_prefix("# Reaches: ")).map(str::to_owned).collect();
+        SavedPlan { path, plan, reaches }
+    };
+    paths.into_iter().map(read).collect()
+}
+
+/// Runs the plan with its own seed, and with further ones only until it has hit its probes.
+fn check(SavedPlan { path, plan, reaches }: &SavedPlan) -> Result<(), String> {
+    let mut missed = reaches.clone();
+    for seed in plan.seed..plan.seed + MAX_SEEDS_PER_PLAN {
+        let RunSummary { failure, coverage, .. } = RunSummary::measure(&Plan { seed, ..plan.clone() }, &Cluster);
+        if let Some(failure) = failure {
+            return Err(format!("{} with seed {seed}: {}", path.display(), failure.explanation));
+        }
+        missed.retain(|probe| coverage.probes.hits(probe) == 0);
+        if missed.is_empty() {
+            return Ok(());
+        }
+    }
+    Err(format!("{} never hit {missed:?}", path.display()))
+}
+
+fn check_plans_in(directory: &str) {
+    let results = map_ordered(plans_in(directory).into_iter(), all_cores(), check);
+    assert!(!results.is_empty());
+    let problems: Vec<String> = results.into_iter().filter_map(Result::err).collect();
+    assert!(problems.is_empty(), "{}", problems.join("\n"));
 }
 
 #[test]
-fn rare_probes_are_hit_by_their_plans() {
-    let named = |text: &str| -> Vec<String> {
-        text.lines().filter_map(|line| line.strip_prefix("# Reaches: ")).map(str::to_owned).collect()
-    };
-    let plans: Vec<_> = [plans_in("coverage"), plans_in("regressions")].concat();
-    let mut expected: BTreeSet<String> = plans.iter().flat_map(|(_, text, _)| named(text)).collect();
-    expected.extend(UNREACHABLE_PROBES.iter().map(|(probe, _)| (*probe).to_owned()));
-    let rare = PROBES.iter().filter(|probe| !probe.required).map(|probe| probe.name.to_owned());
-    assert_eq!(
-        rare.collect::<BTreeSet<_>>(),
-        expected,
-        "each rare probe needs a plan or an entry in UNREACHABLE_PROBES"
-    );
-    map_ordered(plans.iter(), all_cores(), |(path, text, plan)| {
-        let (mut missed, mut reach) = (named(text), Coverage::default());
-        for seed in plan.seed..plan.seed + MAX_SEEDS_PER_PLAN {
-            if missed.is_empty() {
-                break;
-            }
-            let outcome = run(&Plan { seed, ..plan.clone() }, &Cluster, TraceOutput::Discard);
-            assert_eq!(outcome.verdict, Verdict::Passed, "{} with seed {seed}", path.display());
-            reach.merge(&outcome.coverage);
-            missed.retain(|probe| reach.hits(probe) == 0);
-        }
-        assert!(missed.is_empty(), "{} never hit {missed:?}", path.display());
-    });
+fn regression_plans_pass() {
+    check_plans_in("regressions");
+}
+
+#[test]
+fn coverage_plans_hit_their_probes() {
+    check_plans_in("coverage");
+}
+
+#[test]
+fn every_rare_probe_has_a_plan() {
+    let plans = ["coverage", "regressions"].into_iter().flat_map(plans_in);
+    let mut named: BTreeSet<String> = plans.flat_map(|saved| saved.reaches).collect();
+    named.extend(UNREACHABLE_PROBES.iter().map(|(probe, _)| (*probe).to_owned()));
+    for probe in PROBES {
+        let is_named = named.remove(probe.name);
+        assert!(is_named || probe.required, "{} needs a plan or an entry in UNREACHABLE_PROBES", probe.name);
+    }
+    assert!(named.is_empty(), "these are not probes: {named:?}");
 }

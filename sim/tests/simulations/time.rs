@@ -7,25 +7,15 @@ use parking_lot::Mutex;
 use restante_client::{Client, ClientSettings, Error, Message};
 use restante_proto::Timestamp;
 use restante_runtime as runtime;
-use restante_runtime::BoxFuture;
-use restante_sim::checkers;
-use restante_sim::history::Observation;
-use restante_sim::plan::{EPOCH_MS, Plan};
-use restante_sim::run::{Verdict, run};
-use restante_sim::scenario::{ClientContext, ClusterView, ExitError, Oracle, Scenario, ServerContext, Stage};
-use restante_sim::trace::TraceOutput;
-use restante_sim::workloads::Cluster;
+use restante_sim::plan::EPOCH_MS;
+use restante_sim::scenario::ClientContext;
+
+use crate::support::{Fallible, Scripted, passes_with};
 
 /// When the client sends three messages: one with a TTL, one with a delay, and one for an instant.
 const SENT_MS: u64 = 2000;
 /// When all three timers are due.
 const DUE_MS: u64 = 7000;
-
-/// Sends the messages, and then looks at the cluster at the given times.
-struct Timers {
-    looks_ms: Vec<u64>,
-    seen: Arc<Mutex<Vec<Look>>>,
-}
 
 #[derive(Debug, Clone)]
 struct Look {
@@ -35,35 +25,6 @@ struct Look {
     problems: String,
     /// The index of the leader's last entry.
     last_index: u64,
-}
-
-impl Scenario for Timers {
-    fn oracle(&self, plan: &Plan) -> Box<dyn Oracle> {
-        checkers::oracle(plan, self.is_replicated())
-    }
-
-    fn server(&self, ctx: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
-        Cluster.server(ctx)
-    }
-
-    fn client(&self, ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
-        let (looks_ms, seen) = (self.looks_ms.clone(), self.seen.clone());
-        Box::pin(async move {
-            let looks = send_and_look(&ctx, looks_ms).await.map_err(|error| error.to_string())?;
-            *seen.lock() = looks;
-            ctx.journal.write(&ctx.process, Observation::DoneSending { stage: Stage::Service });
-            ctx.stages.reached(Stage::Stop).await;
-            Ok(())
-        })
-    }
-
-    fn leader(&self, view: &ClusterView) -> Option<String> {
-        Cluster.leader(view)
-    }
-
-    fn is_replicated(&self) -> bool {
-        false
-    }
 }
 
 async fn sleep_until(millis: u64) {
@@ -76,11 +37,9 @@ async fn connect(ctx: &ClientContext, preferred: Option<restante_proto::Name>) -
     Client::start(settings, ctx.host.clone()).await
 }
 
-async fn send_and_look(
-    ctx: &ClientContext,
-    looks_ms: Vec<u64>,
-) -> Result<Vec<Look>, Box<dyn std::error::Error + Send + Sync>> {
-    let client = connect(ctx, None).await?;
+/// Sends the messages, and then looks at the cluster at the given times.
+async fn send_and_look(ctx: ClientContext, looks_ms: Vec<u64>, looks: Arc<Mutex<Vec<Look>>>) -> Fallible {
+    let client = connect(&ctx, None).await?;
     client.register("alice").await?;
     let producer = client.open_producer("alice").await?;
     sleep_until(SENT_MS).await;
@@ -92,29 +51,27 @@ async fn send_and_look(
     ] {
         producer.send("alice", message).await?.await?;
     }
-    let mut looks = Vec::new();
     for at in looks_ms {
         sleep_until(at).await;
-        let reader = connect(ctx, None).await?;
+        let reader = connect(&ctx, None).await?;
         let messages = reader.peek("alice", None, 10).await?.messages;
         let payloads: Vec<_> = messages.iter().map(|message| String::from_utf8_lossy(&message.payload)).collect();
-        let leader = connect(ctx, reader.admin().status().await?.leader).await?;
+        let leader = connect(&ctx, reader.admin().status().await?.leader).await?;
         let status = leader.admin().status().await?;
-        looks.push(Look {
+        looks.lock().push(Look {
             inbox: payloads.join(" "),
             problems: status.problems.join("\n"),
             last_index: status.last_index,
         });
     }
-    Ok(looks)
+    Ok(())
 }
 
 fn look<const N: usize>(faults: &str, looks_ms: [u64; N]) -> [Look; N] {
-    let plan: Plan = format!("servers a b c\nclients 1\ntick 5ms\nduration 9s\n{faults}").parse().expect("a plan");
-    let scenario = Timers { looks_ms: looks_ms.to_vec(), seen: Arc::default() };
-    let outcome = run(&plan, &scenario, TraceOutput::Discard);
-    assert_eq!(outcome.verdict, Verdict::Passed, "with the plan\n{plan}");
-    let seen = scenario.seen.lock().clone();
+    let looks = Arc::new(Mutex::new(Vec::new()));
+    let scenario = Scripted(|ctx| send_and_look(ctx, looks_ms.to_vec(), looks.clone()));
+    passes_with(&scenario, &format!("clients 1\ntick 5ms\nduration 9s\n{faults}"));
+    let seen = looks.lock().clone();
     seen.try_into().expect("one result per look")
 }
 

@@ -2,15 +2,18 @@
 
 use std::time::Duration;
 
+use restante_sim::cluster::Cluster;
+use restante_sim::history::{Label, Observation, Received};
 use restante_sim::plan::Plan;
 use restante_sim::recording::{Recording, record};
 use restante_sim::report::text::{self, Options};
 use restante_sim::run::{Outcome, Verdict, run};
 use restante_sim::timeline::{Kind, SpanKind, Timeline};
 use restante_sim::trace::TraceOutput;
-use restante_sim::workloads::Cluster;
 
-const PLAN: &str = "seed 7\nclients 3\nmessages 15\nduration 5s\nat 1.5s for 1s crash a\nat 3s for 500ms pause b\n\
+use crate::support::{RepeatsDelivery, deliveries};
+
+const PLAN: &str = "seed 7\nclients 3\noperations 60\nduration 5s\nat 1.5s for 1s crash a\nat 3s for 500ms pause b\n\
                     at 4s for 300ms partition c | a b";
 
 #[test]
@@ -24,7 +27,7 @@ fn recording_preserves_the_run_and_shows_leaders() {
     assert_eq!(timeline.lanes.iter().filter(|lane| lane.is_server).count(), 3);
     assert_eq!(timeline.faults.len(), 3);
     assert!(timeline.faults.iter().any(|fault| fault.is_link && fault.lanes.len() == 3));
-    assert!(timeline.focuses.is_empty());
+    assert!(timeline.explanation.findings.is_empty());
     // Each term has one leader, and all followers agree on it.
     let leaders: Vec<_> = timeline.leadership.iter().filter(|period| period.leader == Some(period.lane)).collect();
     assert!(!leaders.is_empty());
@@ -42,12 +45,12 @@ fn recording_preserves_the_run_and_shows_leaders() {
 
 #[test]
 fn one_send_is_followed_from_its_sender_to_its_consumer() {
-    let plan: Plan = "seed 3\nclients 2\nmessages 5\nduration 3s".parse().unwrap();
+    let plan: Plan = "seed 3\nclients 2\noperations 20\nduration 3s".parse().unwrap();
     let (outcome, record) = record(&plan, &Cluster);
     assert_eq!(outcome.verdict, Verdict::Passed);
     let timeline = Timeline::new(&plan, &outcome, &record);
-    let receipts = timeline.moments.iter().filter(|moment| moment.kind == Kind::PublishAck);
-    let sends: Vec<_> = receipts.filter_map(|moment| moment.send.as_ref()).collect();
+    let deliveries = timeline.moments.iter().filter(|moment| moment.kind == Kind::Delivered);
+    let sends: Vec<_> = deliveries.filter_map(|moment| moment.send.as_ref()).collect();
     assert!(!sends.is_empty());
     for send in sends {
         let about = record.messages.iter().filter(|message| message.summary.sends.contains(send));
@@ -72,7 +75,7 @@ fn explanation(plan: &Plan, outcome: &Outcome, record: &Recording, options: &Opt
 
 #[test]
 fn explanation_shows_faults_leaders_and_traffic() {
-    let plan: Plan = "seed 7\nclients 2\nmessages 20\nduration 3s\nat 1.5s for 500ms crash a".parse().unwrap();
+    let plan: Plan = "seed 7\nclients 2\noperations 80\nduration 3s\nat 1.5s for 500ms crash a".parse().unwrap();
     let (outcome, record) = record(&plan, &Cluster);
     let text = explanation(&plan, &outcome, &record, &Options::default());
     for part in [
@@ -82,7 +85,7 @@ fn explanation_shows_faults_leaders_and_traffic() {
         "a         loses power",
         "restarts (generation 2)",
         "logs: all listed servers are empty",
-        "client1 sent",
+        " sent ",
         "the run ends",
     ] {
         assert!(text.contains(part), "no {part:?} in\n{text}");
@@ -100,12 +103,17 @@ fn explanation_shows_faults_leaders_and_traffic() {
     assert!(text.lines().count() < 250, "{} lines", text.lines().count());
 
     let all = explanation(&plan, &outcome, &record, &Options { all: true, ..Options::default() });
-    assert!(all.contains("Heartbeat") && all.contains("sends client1.") && all.contains("Append term"), "{all}");
+    assert!(all.contains("Heartbeat") && all.contains(": send m") && all.contains("Append term"), "{all}");
 
     let one = Options { host: Some("client2".to_owned()), ..Options::default() };
     let one = explanation(&plan, &outcome, &record, &one);
-    assert!(one.contains("client2   receives") && !one.contains("client1   "), "{one}");
+    assert!(one.contains("client2   #") && !one.contains("client1   "), "{one}");
     assert!(one.contains("fault begins"), "faults are shown for every host");
+
+    let unknown = Options { host: Some("zoe".to_owned()), ..Options::default() };
+    let timeline = Timeline::new(&plan, &outcome, &record);
+    let error = text::write(&mut Vec::new(), &plan, &outcome, &record, &timeline, &unknown).unwrap_err().to_string();
+    assert!(error.contains("\"zoe\"") && error.contains("client1"), "{error}");
 
     let (from, to) = (Some(Duration::from_millis(1000)), Some(Duration::from_millis(2000)));
     let part = explanation(&plan, &outcome, &record, &Options { from, to, ..Options::default() });
@@ -113,4 +121,22 @@ fn explanation_shows_faults_leaders_and_traffic() {
     let last = outcome.simulated.as_secs_f64();
     let (within, others): (Vec<f64>, Vec<f64>) = times.partition(|at| (1.0..=2.0).contains(at));
     assert!(!within.is_empty() && others.iter().all(|at| *at > last - 0.001), "{part}");
+}
+
+#[test]
+fn explanation_opens_with_the_history_of_the_message() {
+    let plan = RepeatsDelivery::plan(0);
+    let (outcome, record) = record(&plan, &RepeatsDelivery);
+    let first = &deliveries(&outcome.history).next().expect("a delivery").observation;
+    let Observation::Received(_, Received::Message(_, repeated)) = first else { unreachable!() };
+    let label = Label::of(&repeated.payload).expect("a label");
+    let text = explanation(&plan, &outcome, &record, &Options::default());
+    let (opening, _) = text.split_once("Seed 0").expect("a timeline follows");
+    assert!(opening.starts_with("FAILED at ") && opening.lines().count() < 80, "{opening}");
+    let (sent, stored, received) =
+        (format!("send {label}"), format!("message {label} from"), format!("receives {label}"));
+    let mut rest = opening;
+    for part in ["Faults:", "connect over library", &sent, &stored, &received, &received, "Servers: a won term"] {
+        rest = rest.split_once(part).unwrap_or_else(|| panic!("{part:?} is missing or out of order in\n{opening}")).1;
+    }
 }

@@ -240,7 +240,7 @@ fn from_error_code(error_code: ErrorCode) -> LegacyResponse {
             LegacyResponse::conflict(&error_code).with_fields(json!({ "reason": "attached_by_session" }))
         }
         ErrorCode::NoSuchServer => LegacyResponse::invalid("the cluster has no such server"),
-        ErrorCode::ReservedName => LegacyResponse::invalid(&error_code),
+        ErrorCode::ReservedName | ErrorCode::InvalidSetting(_) => LegacyResponse::invalid(&error_code),
         ErrorCode::Malformed(_) => LegacyResponse::conflict(&error_code),
         ErrorCode::TooManyClients { .. } | ErrorCode::TooManyProducers { .. } | ErrorCode::QuotaExceeded(_) => {
             LegacyResponse::too_many(&error_code)

@@ -43,6 +43,20 @@ impl Model {
         steps
     }
 
+    /// What the command with this frame payload would do in the current state, or `None` if it is malformed.
+    pub fn dry_run(&self, actor: &Actor, payload: &Bytes) -> Option<Vec<crate::Event>> {
+        let (command, content) = Command::decode(payload).ok()?;
+        if !is_well_formed(&command, content.len()) || matches!(command, Command::ActAs(_)) {
+            return None;
+        }
+        let mut model = Self { applied: self.applied + 1, ..self.clone() };
+        model.entry.before = Some(Box::new(self.clone()));
+        let (origin, id) = (restante_proto::Origin { replica_id: 0, boot: 0 }, Id::at(model.applied, 0));
+        let call = Applied { origin, actor: actor.clone(), id, payload: payload.clone(), is_stale: false };
+        model.apply_command(&call, command, content);
+        Some(model.entry.events)
+    }
+
     fn step(&mut self, cause: Cause) -> Step {
         Step { cause, events: std::mem::take(&mut self.entry.events) }
     }

@@ -236,11 +236,20 @@ impl Session {
 
     pub(super) fn on_consuming(&mut self, request_id: RequestId, consumer: ConsumerId) {
         let Some(Request::Consume(source)) = self.requests.remove(&request_id) else { return };
-        let is_wanted = self.subscriptions.0.contains_key(&source) && self.consumer_of(&source).is_none();
+        // An UNSUBSCRIBE on its way may delete the group's queue, which must not close the connection.
+        let is_wanted = self.subscriptions.0.contains_key(&source)
+            && !self.is_unsubscribing(&source)
+            && self.consumer_of(&source).is_none();
         self.outbound.consumers.insert(consumer, Shared { source, started: Tag(0), settlements: BTreeMap::new() });
         if !is_wanted {
             self.close_consumer(consumer);
         }
+    }
+
+    fn is_unsubscribing(&self, source: &Source) -> bool {
+        self.requests
+            .values()
+            .any(|it| matches!(it, Request::Change(SessionChange::Unsubscribe(of), _) if of == source))
     }
 
     fn stop_consuming(&mut self, source: &Source) {

@@ -119,6 +119,8 @@ pub(crate) struct Context {
     last_reported_entry: Cell<u64>,
     /// Observed events that the runner has not checked yet.
     unread_events: RefCell<Vec<Observed>>,
+    /// The hosts whose connections a server failed to accept in this step.
+    pub(crate) failed_accepts: RefCell<Vec<String>>,
 }
 
 thread_local! {
@@ -189,6 +191,7 @@ impl Context {
             violation: RefCell::default(),
             last_reported_entry: Cell::new(0),
             unread_events: RefCell::default(),
+            failed_accepts: RefCell::default(),
         });
         let runner = context.add_host("-");
         assert_eq!(runner, RUNNER);

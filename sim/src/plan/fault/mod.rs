@@ -57,6 +57,19 @@ pub enum Fault {
     Membership(MembershipFault),
 }
 
+macro_rules! from_family {
+    ($($family:ty => $variant:ident),*) => {
+        $(impl From<$family> for Fault {
+            fn from(fault: $family) -> Self {
+                Self::$variant(fault)
+            }
+        })*
+    };
+}
+
+from_family!(HostFault => Host, NetworkFault => Network, DiskFault => Disk);
+from_family!(ClockFault => Clock, MembershipFault => Membership);
+
 /// Parsing and formatting for one family of faults.
 pub(super) trait FaultFamily: Sized {
     /// The fault's keyword in plan text.
@@ -97,16 +110,6 @@ impl Fault {
         let mut fault = self.clone();
         of_family!(&mut fault, fault => fault.visit_names(&mut |name| names.push(name.clone())));
         names
-    }
-
-    /// Whether the fault drops packets silently, which leaves connections half-open.
-    pub fn drops_packets(&self) -> bool {
-        match self {
-            Self::Network(NetworkFault::Hold(_) | NetworkFault::Delay(..) | NetworkFault::Reset(_)) => false,
-            Self::Network(NetworkFault::Filter { action, .. }) => *action == FilterAction::Drop,
-            Self::Network(_) => true,
-            _ => false,
-        }
     }
 
     /// Whether the fault may cost `server` its data, so that it must rejoin.

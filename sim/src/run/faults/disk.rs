@@ -55,6 +55,7 @@ impl Runner<'_> {
             ) => match edge {
                 Edge::Begin => {
                     self.take_down(at, Termination::Killed);
+                    self.health.on_data_loss(fault.host());
                     self.damage(fault, planned, &drive);
                 }
                 Edge::End => self.bring_up(at),

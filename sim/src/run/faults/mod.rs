@@ -11,6 +11,8 @@ use std::time::Duration;
 
 pub(super) use self::host::PendingPowerCuts;
 use super::Runner;
+use super::health::Impairments;
+use crate::history::StartedFault;
 use crate::plan::{Fault, HostFault, Interval, LEADER, Millis, NetworkFault, Plan};
 use crate::scenario::ClusterView;
 use crate::trace::Event;
@@ -25,7 +27,8 @@ pub(super) struct Faults {
     is_active: Vec<bool>,
     /// The length of the safety phase.
     duration: Millis,
-    counts: BTreeMap<&'static str, u32>,
+    /// The faults that have taken effect, by interval index.
+    started: BTreeMap<usize, StartedFault>,
     power_cuts: PendingPowerCuts,
     /// Hosts that were healed early (the core and the clients), while faults on the others continue.
     healed: Vec<String>,
@@ -55,7 +58,7 @@ impl Faults {
             is_active: vec![false; intervals.len()],
             intervals,
             duration: plan.duration,
-            counts: BTreeMap::new(),
+            started: BTreeMap::new(),
             power_cuts: PendingPowerCuts::default(),
             healed: Vec::new(),
             ambush_triggered: false,
@@ -79,12 +82,27 @@ impl Faults {
         on.map(|(interval, _)| (&interval.fault, interval.end().min(self.duration).into()))
     }
 
-    pub(super) fn counts(&self) -> BTreeMap<&'static str, u32> {
-        self.counts.clone()
+    /// The faults that have taken effect, oldest first.
+    pub(super) fn started(&self) -> Vec<StartedFault> {
+        let mut started: Vec<_> = self.started.values().cloned().collect();
+        started.sort_by_key(|it| it.during.start);
+        started
     }
 }
 
 impl Runner<'_> {
+    /// What the active faults do to the hosts and links.
+    pub(super) fn impairments(&self) -> Impairments {
+        let disks = self
+            .faults
+            .active()
+            .filter_map(|fault| if let Fault::Disk(fault) = fault { Some(fault.host()) } else { None });
+        Impairments {
+            hosts: self.hosts.halted().chain(disks).map(str::to_owned).collect(),
+            links: self.impaired_links(),
+        }
+    }
+
     /// Starts and ends all faults that are due by `now`.
     pub(super) fn advance_faults(&mut self, now: Duration) {
         while let Some((_, n, edge)) = self.faults.due.pop_if(|(at, ..)| *at <= now) {
@@ -159,7 +177,16 @@ impl Runner<'_> {
     /// Starts fault `n`. `planned` is the plan's original line, before `leader` was resolved.
     fn activate(&mut self, n: usize, interval: Interval, planned: &Interval) {
         self.context.trace(&Event { kind: "fault.begin", subject: "", fields: &[], text: &interval.to_string() });
-        *self.faults.counts.entry(interval.fault.kind()).or_default() += 1;
+        // An ambush takes effect only when it turns into a crash.
+        let fault = match (&planned.fault, &interval.fault) {
+            (_, Fault::Host(HostFault::Ambush(_))) => None,
+            (Fault::Host(HostFault::Ambush(_)), crash) => {
+                crash.hosts().pop().map(|host| HostFault::Ambush(host).into())
+            }
+            (_, fault) => Some(fault.clone()),
+        };
+        let during = self.sim.elapsed()..Duration::MAX;
+        self.faults.started.extend(fault.map(|fault| (n, StartedFault { fault, during })));
         self.faults.is_active[n] = true;
         self.faults.intervals[n] = interval.clone();
         self.on_edge(&interval.fault, planned, Edge::Begin);
@@ -172,12 +199,14 @@ impl Runner<'_> {
         }
         let interval = self.faults.intervals[n].clone();
         self.context.trace(&Event { kind: "fault.end", subject: "", fields: &[], text: &interval.to_string() });
+        self.faults.started.entry(n).and_modify(|started| started.during.end = self.sim.elapsed());
         self.on_edge(&interval.fault, &interval, Edge::End);
     }
 
     /// Dispatches a fault's start or end. The text of `planned` labels the fault's RNG, so other lines of the plan do
     /// not affect its draws.
     fn on_edge(&mut self, fault: &Fault, planned: &Interval, edge: Edge) {
+        self.health.is_stale = true;
         self.oracle.note_fault(fault, edge == Edge::Begin, self.sim.elapsed());
         match fault {
             Fault::Host(fault) => self.host_fault(fault, planned, edge),

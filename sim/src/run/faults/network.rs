@@ -25,8 +25,9 @@ fn links_of<'a>(fault: &'a NetworkFault, all: &'a [String]) -> Vec<(&'a String, 
         | NetworkFault::Hold(groups)
         | NetworkFault::Loss(_, groups)
         | NetworkFault::Delay(_, groups)
-        | NetworkFault::Mtu(_, groups)
-        | NetworkFault::Reset(groups) => across(groups),
+        | NetworkFault::Mtu(_, groups) => across(groups),
+        // These act on existing connections.
+        NetworkFault::Reset(_) | NetworkFault::Filter { selector: Selector::One, .. } => Vec::new(),
         NetworkFault::OneWay(from, to) | NetworkFault::Filter { from, to, .. } => pairs(from, to),
         NetworkFault::Isolate(host) => all.iter().flat_map(|other| [(host, other), (other, host)]).collect(),
         NetworkFault::ClosePort(host) => all.iter().map(|other| (other, host)).collect(),
@@ -68,8 +69,24 @@ impl Runner<'_> {
         }
     }
 
-    /// Recomputes all links from the active faults.
+    /// Applies the active faults to all links.
     pub(super) fn update_links(&mut self) {
+        let links = self.faulty_links();
+        self.context.sockets(|sockets| sockets.set_links(links));
+        self.health.is_stale = true;
+    }
+
+    /// The pairs of hosts between which even a new connection may fail or be slow.
+    pub(super) fn impaired_links(&self) -> Vec<(String, String)> {
+        let (links, names) = (self.faulty_links(), self.hosts.names());
+        let is_faulty = |from, to| {
+            self.hosts.index_of(from).zip(self.hosts.index_of(to)).is_some_and(|pair| links.contains_key(&pair))
+        };
+        let faulty = pairs(&names, &names).into_iter().filter(|(from, to)| is_faulty(from.as_str(), to.as_str()));
+        faulty.map(|(from, to)| (from.clone(), to.clone())).collect()
+    }
+
+    fn faulty_links(&self) -> Links {
         let mut links = Links::new();
         let (names, healed) = (self.hosts.names(), &self.faults.healed);
         for fault in self.faults.active() {
@@ -84,7 +101,7 @@ impl Runner<'_> {
             }
         }
         self.widen_partial_cuts(&mut links);
-        self.context.sockets(|sockets| sockets.set_links(links));
+        links
     }
 
     /// Whether the leader has a fault that stops some of its traffic and lets the rest pass. It may then rightly keep

@@ -4,8 +4,9 @@
 //! is told which of them still fail. [`shrink`] drives it on several threads, and proptest drives it through
 //! [`crate::search::strategy`]. The result does not depend on the number of threads.
 //!
-//! It first drops faults (all, then halves, quarters and so on), then runs the [`passes`]: fewer servers, clients and
-//! messages, smaller payloads, default settings, shorter and rounder intervals. This repeats until nothing helps.
+//! It first skips the operations that the explanation of the failure does not need. Then it drops faults by delta
+//! debugging (all, then halves, quarters and so on), runs the [`passes`], and skips operations by delta debugging. This
+//! repeats until nothing helps.
 
 mod passes;
 #[cfg(test)]
@@ -25,6 +26,8 @@ pub struct Shrinker {
     /// The latest candidate.
     proposed: Option<Plan>,
     cursor: Cursor,
+    /// Sets of operations that may be enough for the failure, and have not been tried yet.
+    hints: std::vec::IntoIter<BTreeSet<u32>>,
     /// The text of every candidate so far, to avoid repeats.
     seen: BTreeSet<String>,
     /// Whether any candidate failed in the current round.
@@ -34,20 +37,55 @@ pub struct Shrinker {
 /// The shrinker's position within a round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cursor {
-    /// Dropping `chunk` faults at a time, starting at index `from`.
-    Drop { chunk: usize, from: usize },
+    /// Trying the hints.
+    Hints,
+    /// Dropping `chunk` items of `list` at a time, starting at index `from`.
+    Drop { list: List, chunk: usize, from: usize },
     /// In `PASSES[pass]`, at `item`, with `made` candidates already proposed.
     Pass { pass: usize, item: usize, made: usize },
     /// Nothing is left to try.
     Done,
 }
 
+/// A list in a plan from which any items can be dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum List {
+    Faults,
+    /// The operations that are not skipped, last first, because skipping a later one changes less of the run.
+    Operations,
+}
+
+impl List {
+    fn len(self, plan: &Plan) -> usize {
+        match self {
+            Self::Faults => plan.faults.len(),
+            Self::Operations => operations(plan).count(),
+        }
+    }
+
+    fn start(self, plan: &Plan) -> Cursor {
+        Cursor::Drop { list: self, chunk: self.len(plan), from: 0 }
+    }
+
+    fn without(self, plan: &Plan, from: usize, count: usize) -> Plan {
+        let mut smaller = plan.clone();
+        match self {
+            Self::Faults => drop(smaller.faults.drain(from..(from + count).min(plan.faults.len()))),
+            Self::Operations => smaller.skip.extend(operations(plan).rev().skip(from).take(count)),
+        }
+        smaller
+    }
+}
+
+fn operations(plan: &Plan) -> impl DoubleEndedIterator<Item = u32> {
+    (0..plan.operations).filter(|operation| !plan.skip.contains(operation))
+}
+
 impl Shrinker {
-    /// Starts from a failing plan.
-    pub fn new(plan: Plan) -> Self {
+    /// Starts from a failing plan. Each of the `hints` is a set of operations that may be enough for the failure.
+    pub fn new(plan: Plan, hints: Vec<BTreeSet<u32>>) -> Self {
         let seen = BTreeSet::from([plan.to_string()]);
-        let at = Cursor::Drop { chunk: plan.faults.len(), from: 0 };
-        Self { best: plan, proposed: None, cursor: at, seen, improved: false }
+        Self { best: plan, proposed: None, cursor: Cursor::Hints, hints: hints.into_iter(), seen, improved: false }
     }
 
     /// The smallest failing plan so far.
@@ -77,35 +115,44 @@ impl Shrinker {
         self.best = plan;
         self.improved = true;
         match &mut self.cursor {
-            // Later faults have shifted into the dropped range, so try the same index again.
-            Cursor::Drop { chunk, from } => *from = from.saturating_sub(*chunk),
+            // Later items have shifted into the dropped range, so try the same index again.
+            Cursor::Drop { chunk, from, .. } => *from = from.saturating_sub(*chunk),
             Cursor::Pass { made, .. } => *made = 0,
-            Cursor::Done => {}
+            Cursor::Hints | Cursor::Done => {}
         }
     }
 
     /// Returns the candidate at the cursor, if there is one, and advances the cursor.
     fn next_candidate(&mut self) -> Option<Plan> {
         match self.cursor {
-            Cursor::Drop { chunk: 0, .. } => {
-                self.cursor = Cursor::Pass { pass: 0, item: 0, made: 0 };
-                None
-            }
-            Cursor::Drop { chunk, from } if from >= self.best.faults.len() => {
-                // Cap the chunk at the number of remaining faults.
-                self.cursor = Cursor::Drop { chunk: (chunk / 2).min(self.best.faults.len()), from: 0 };
-                None
-            }
-            Cursor::Drop { chunk, from } => {
-                self.cursor = Cursor::Drop { chunk, from: from + chunk };
+            Cursor::Hints => {
+                let Some(needed) = self.hints.next() else {
+                    self.cursor = List::Faults.start(&self.best);
+                    return None;
+                };
                 let mut plan = self.best.clone();
-                plan.faults.drain(from..(from + chunk).min(plan.faults.len()));
+                plan.skip.extend(operations(&self.best).filter(|operation| !needed.contains(operation)));
                 Some(plan)
+            }
+            Cursor::Drop { list, chunk: 0, .. } => {
+                self.cursor = match list {
+                    List::Faults => Cursor::Pass { pass: 0, item: 0, made: 0 },
+                    List::Operations if std::mem::take(&mut self.improved) => List::Faults.start(&self.best),
+                    List::Operations => Cursor::Done,
+                };
+                None
+            }
+            Cursor::Drop { list, chunk, from } if from >= list.len(&self.best) => {
+                self.cursor = Cursor::Drop { list, chunk: (chunk / 2).min(list.len(&self.best)), from: 0 };
+                None
+            }
+            Cursor::Drop { list, chunk, from } => {
+                self.cursor = Cursor::Drop { list, chunk, from: from + chunk };
+                Some(list.without(&self.best, from, chunk))
             }
             Cursor::Pass { pass, item, made } => {
                 let Some(proposals) = PASSES.get(pass) else {
-                    let again = Cursor::Drop { chunk: self.best.faults.len(), from: 0 };
-                    self.cursor = if std::mem::take(&mut self.improved) { again } else { Cursor::Done };
+                    self.cursor = List::Operations.start(&self.best);
                     return None;
                 };
                 match proposals(&self.best, item) {
@@ -128,7 +175,11 @@ impl Shrinker {
 /// Describes the size of a plan in one line.
 pub fn size(plan: &Plan) -> String {
     let (faults, servers) = (plan.faults.len(), plan.servers.len());
-    format!("{faults} faults, {servers} servers, {} clients with {} messages each", plan.clients, plan.messages)
+    let (operations, features) = (operations(plan).count(), plan.features.len());
+    format!(
+        "{faults} faults, {servers} servers, {} clients, {operations} operations, {features} features",
+        plan.clients
+    )
 }
 
 /// The progress or result of shrinking.
@@ -142,17 +193,16 @@ pub struct ShrinkProgress {
     pub finished: bool,
 }
 
-/// Shrinks `plan` on `jobs` threads. `on_progress` is called before each step and can stop early.
+/// Drives `shrinker` on `jobs` threads. `on_progress` is called before each step and can stop early.
 ///
 /// Candidates run speculatively in parallel. Results after the first failing one are discarded and not counted.
 pub fn shrink(
-    plan: &Plan,
+    mut shrinker: Shrinker,
     jobs: usize,
     fails: impl Fn(&Plan) -> bool + Sync,
     mut on_progress: impl FnMut(&ShrinkProgress) -> ControlFlow<()>,
 ) -> ShrinkProgress {
-    let mut shrinker = Shrinker::new(plan.clone());
-    let mut progress = ShrinkProgress { plan: plan.clone(), tried: 0, finished: false };
+    let mut progress = ShrinkProgress { plan: shrinker.best().clone(), tried: 0, finished: false };
     while on_progress(&progress).is_continue() {
         // Pair each candidate with the shrinker's state just after proposing it.
         let mut ahead = Vec::new();

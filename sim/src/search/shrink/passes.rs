@@ -2,15 +2,19 @@
 //!
 //! Settings are reset by deleting their line from the plan text, so new settings and fault kinds need no code here.
 
-use crate::plan::{Interval, LEADER, Millis, Plan};
+use strum::VariantArray as _;
+
+use crate::plan::{Feature, Interval, LEADER, Millis, Plan, Protocol};
 
 /// Returns the candidates for the item with this index, or `None` past the last item.
 type Pass = fn(&Plan, usize) -> Option<Vec<Plan>>;
 
-pub(super) const PASSES: [Pass; 8] = [
+pub(super) const PASSES: [Pass; 10] = [
     fewer_servers,
     fewer_clients,
-    fewer_messages,
+    fewer_protocols,
+    fewer_features,
+    fewer_operations,
     smaller_payloads,
     default_settings,
     fewer_fault_args,
@@ -19,11 +23,13 @@ pub(super) const PASSES: [Pass; 8] = [
 ];
 
 /// Keywords that `default_settings` leaves alone: the seed, and those that other passes shrink.
-const KEPT_SETTINGS: [&str; 7] = ["seed", "servers", "clients", "messages", "payload", "duration", "at"];
+const KEPT_SETTINGS: [&str; 10] =
+    ["seed", "servers", "clients", "features", "protocols", "operations", "skip", "payload", "duration", "at"];
 
 fn changed(plan: &Plan, change: impl FnOnce(&mut Plan)) -> Plan {
     let mut plan = plan.clone();
     change(&mut plan);
+    plan.skip.retain(|operation| *operation < plan.operations);
     let clients = plan.client_names();
     // Drop faults whose hosts no longer exist, or that start after the safety phase.
     let (servers, duration) = (plan.server_hosts(), plan.duration);
@@ -68,9 +74,22 @@ fn fewer_clients(plan: &Plan, item: usize) -> Option<Vec<Plan>> {
     (item == 0).then(|| smaller(plan.clients.into(), 1).into_iter().map(with).collect())
 }
 
-fn fewer_messages(plan: &Plan, item: usize) -> Option<Vec<Plan>> {
-    let with = |messages: u64| changed(plan, |candidate| candidate.messages = messages as u32);
-    (item == 0).then(|| smaller(plan.messages.into(), 1).into_iter().map(with).collect())
+/// Tries each protocol alone, and the others without it.
+fn fewer_protocols(plan: &Plan, item: usize) -> Option<Vec<Plan>> {
+    let protocol = Protocol::VARIANTS.get(item)?;
+    let with = |is_kept| changed(plan, |candidate| candidate.protocols.retain(|it| (it == protocol) == is_kept));
+    Some([true, false].into_iter().map(with).filter(|candidate| !candidate.protocols.is_empty()).collect())
+}
+
+/// Switches all features off, then each one separately.
+fn fewer_features(plan: &Plan, item: usize) -> Option<Vec<Plan>> {
+    let removed = if item == 0 { Feature::VARIANTS } else { Feature::VARIANTS.get(item - 1..item)? };
+    Some(vec![changed(plan, |candidate| candidate.features.retain(|feature| !removed.contains(feature)))])
+}
+
+fn fewer_operations(plan: &Plan, item: usize) -> Option<Vec<Plan>> {
+    let with = |operations: u64| changed(plan, |candidate| candidate.operations = operations as u32);
+    (item == 0).then(|| smaller(plan.operations.into(), 0).into_iter().map(with).collect())
 }
 
 fn smaller_payloads(plan: &Plan, item: usize) -> Option<Vec<Plan>> {

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::*;
-use crate::plan::Millis;
+use crate::plan::{Feature, Millis, Protocol};
 
 fn plan(text: &str) -> Plan {
     text.parse().unwrap()
@@ -14,7 +14,7 @@ fn has(plan: &Plan, kind: &str) -> bool {
 }
 
 fn shrink_fully(plan: &Plan, fails: impl Fn(&Plan) -> bool + Sync) -> ShrinkProgress {
-    let shrunk = shrink(plan, 2, fails, |_| ControlFlow::Continue(()));
+    let shrunk = shrink(Shrinker::new(plan.clone(), Vec::new()), 2, fails, |_| ControlFlow::Continue(()));
     assert!(shrunk.finished);
     shrunk
 }
@@ -23,9 +23,10 @@ const LARGE_PLAN: &str = "
 seed 42
 servers a b c d e
 clients 6
-messages 120
+operations 120
+features queues topics wills
+protocols library http mqtt5
 payload 30..20000
-send-interval 0s..77ms
 payload-cache 0
 cache-bytes 8192
 election-timeout 343ms..666ms
@@ -43,16 +44,37 @@ at 7.924s for 2.527s crash a
 at 8.1s for 1.2s pause client4
 ";
 
+fn large() -> Shrinker {
+    Shrinker::new(plan(LARGE_PLAN), Vec::new())
+}
+
+#[test]
+fn keeps_only_the_needed_operations_features_and_protocols() {
+    let fails = |plan: &Plan| {
+        let runs = |needed| operations(plan).any(|operation| operation == needed);
+        runs(5) && runs(77) && plan.has(Feature::Wills) && plan.protocols.contains(&Protocol::Mqtt5)
+    };
+    let small = shrink_fully(&plan(LARGE_PLAN), fails).plan;
+    assert_eq!(operations(&small).collect::<Vec<_>>(), [5, 77]);
+    assert_eq!((small.features, small.protocols), ([Feature::Wills].into(), [Protocol::Mqtt5].into()));
+}
+
+#[test]
+fn hints_are_tried_first() {
+    let mut shrinker = Shrinker::new(plan(LARGE_PLAN), vec![[5, 77].into()]);
+    assert_eq!(operations(shrinker.propose().unwrap()).collect::<Vec<_>>(), [5, 77]);
+}
+
 #[test]
 fn removes_everything_irrelevant() {
     let original = plan(LARGE_PLAN);
     let shrunk = shrink_fully(&original, |plan| {
         let long_cut =
             |interval: &crate::plan::Interval| interval.fault.kind() == "power-cut" && interval.duration >= Millis(300);
-        plan.faults.iter().any(long_cut) && has(plan, "partition") && plan.messages >= 37 && plan.clients >= 2
+        plan.faults.iter().any(long_cut) && has(plan, "partition") && plan.operations >= 37 && plan.clients >= 2
     });
     let small = &shrunk.plan;
-    assert_eq!((small.seed, small.messages, small.clients), (42, 37, 2));
+    assert_eq!((small.seed, small.operations, small.clients), (42, 37, 2));
     assert_eq!(small.servers.len(), 1);
     assert_eq!(*small.payload.end(), 16);
     assert_eq!(small.latency, Plan::default().latency);
@@ -78,7 +100,7 @@ fn shrinks_partition_groups() {
 #[test]
 fn unconditional_failure_shrinks_to_empty_plan() {
     let small = shrink_fully(&plan(LARGE_PLAN), |_| true).plan;
-    assert_eq!((small.servers.len(), small.clients, small.messages, small.faults.len()), (1, 1, 1, 0));
+    assert_eq!((small.servers.len(), small.clients, small.operations, small.faults.len()), (1, 1, 0, 0));
 }
 
 #[test]
@@ -89,7 +111,7 @@ fn minimal_plan_is_unchanged() {
 
 #[test]
 fn candidates_are_unique_and_valid() {
-    let mut shrinker = Shrinker::new(plan(LARGE_PLAN));
+    let mut shrinker = large();
     let mut seen = BTreeSet::new();
     while let Some(plan) = shrinker.propose().cloned() {
         assert!(seen.insert(plan.to_string()), "{plan}");
@@ -104,8 +126,8 @@ fn candidates_are_unique_and_valid() {
 
 #[test]
 fn result_is_independent_of_thread_count() {
-    let fails = |plan: &Plan| has(plan, "stop") && has(plan, "pause") && plan.messages > 20;
-    let with = |jobs| shrink(&plan(LARGE_PLAN), jobs, fails, |_| ControlFlow::Continue(()));
+    let fails = |plan: &Plan| has(plan, "stop") && has(plan, "pause") && plan.operations > 20;
+    let with = |jobs| shrink(large(), jobs, fails, |_| ControlFlow::Continue(()));
     assert_eq!(with(1), with(3));
     assert_eq!(with(1), with(8));
 }
@@ -116,7 +138,7 @@ fn early_stop_returns_best_plan() {
     let fails = |plan: &Plan| tried.fetch_add(1, Ordering::Relaxed) < 1000 && has(plan, "stop");
     let enough =
         |shrunk: &ShrinkProgress| if shrunk.tried < 5 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) };
-    let shrunk = shrink(&plan(LARGE_PLAN), 1, fails, enough);
+    let shrunk = shrink(large(), 1, fails, enough);
     assert_eq!((shrunk.tried, shrunk.finished), (5, false));
     assert!(has(&shrunk.plan, "stop") && shrunk.plan.faults.len() < plan(LARGE_PLAN).faults.len());
 }

@@ -1,0 +1,322 @@
+//! What must not happen: a command that acts for a client without a call, or claims more than the application did.
+//!
+//! The model derives attempts, redeliveries and presence from commands and timers. So those have a cause if every
+//! attach, settlement, detach, lost connection and expired lease has one. Sends are left to [`sends`](super::sends).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use restante_model::{Ending, Event, Need, Removal, needs};
+use restante_proto::access::{AccessChange, TokenKind};
+use restante_proto::command::Command;
+use restante_proto::internal::is_reply_name;
+use restante_proto::operation::Operation;
+use restante_proto::queue::{Nack, Settlement};
+use restante_proto::{Epoch, Id, Offset, Tag};
+
+use super::audit::{Audit, Checked, Record, ensure};
+use super::authorized::{check_permitted, needs_of};
+use super::deliveries::topics::skippable_end;
+use super::failures::{may_be_interrupted, may_change_sockets};
+use super::links::{Link, at_tag, commands_of, highest_received, is_command_of, settles_in};
+use super::log::Logged;
+use super::sends::sender_of;
+use crate::guarantee::{Guarantee, Subject, Violation};
+use crate::history::{Action, CallId, DeliveryId, Reply, Settle, Source};
+use crate::plan::Protocol;
+
+pub(super) fn check(audit: &Audit<'_>) -> Vec<Violation> {
+    let mut used = BTreeSet::new();
+    audit.log.commands.iter().filter_map(|logged| Suspect { audit, logged }.check(&mut used).err()).collect()
+}
+
+/// A command whose cause is sought.
+#[derive(Clone, Copy)]
+struct Suspect<'b, 'a> {
+    audit: &'b Audit<'a>,
+    logged: &'b Logged<'a>,
+}
+
+impl<'b, 'a> Suspect<'b, 'a> {
+    /// `used` has the calls whose operation has been applied.
+    fn check(self, used: &mut BTreeSet<CallId>) -> Checked {
+        let events = &self.logged.step.events;
+        let mut names = events.iter().filter_map(|event| event.place()?.address.name());
+        match self.logged.command {
+            _ if self.logged.is_forged => self.check_forged(),
+            Command::Send { producer, confirmed, .. }
+            | Command::SendBatch { producer, confirmed, .. }
+            | Command::SendWithOptions { producer, confirmed, .. }
+            | Command::Confirm { producer, confirmed } => self.check_claim(producer, confirmed.0, 0),
+            Command::CollectReceipts { producer, up_to } => self.check_claim(producer, 0, up_to),
+            // A reply inbox is part of a request, which is checked by its result.
+            _ if names.next().is_some_and(|name| is_reply_name(name)) => Ok(()),
+            Command::Operate { ref operation, .. } => self.check_operation(operation, used),
+            _ if self.logged.error().is_some() => Ok(()),
+            Command::Attach(_) | Command::Receive { .. } => self.check_attach(),
+            Command::Ack { registration, epoch, .. } => self.check_ack(registration, epoch),
+            Command::Settle { consumer, started, .. } => {
+                self.check_settle(consumer).and(self.check_started(consumer, started))
+            }
+            Command::Detach { consumer, epoch, delivered, .. } if events.len() > 1 => {
+                self.check_detach(consumer, epoch, delivered)
+            }
+            Command::ConsumerLost { .. } | Command::ReassignClients { .. } => self.check_disconnects(),
+            _ => Ok(()),
+        }
+    }
+
+    fn require(self, condition: bool, guarantee: Guarantee, rule: &str) -> Checked {
+        ensure(condition, || self.logged.violation(guarantee, rule))
+    }
+
+    /// The calls of the command's user that had started.
+    fn earlier(self) -> impl Iterator<Item = &'b Record<'a>> {
+        self.audit.judged().filter(move |record| record.may_cause(self.logged))
+    }
+
+    /// Checks that there is one among the `causes` whose user was permitted.
+    fn require_call(self, causes: impl Iterator<Item = &'b Record<'a>>, guarantee: Guarantee, rule: &str) -> Checked {
+        let Self { audit, logged } = self;
+        let mut denial = None;
+        for record in causes {
+            // Only a server may make the commands for credentials, so those have the needs of their call.
+            let needs = match record.action {
+                Action::SetPassword { .. } | Action::CreateToken { .. } => needs_of(audit, record),
+                _ => needs::command(&logged.command, &logged.content),
+            };
+            match check_permitted(audit, record, &needs, record.start.everywhere..=logged.state, record.start.at) {
+                Ok(()) => return Ok(()),
+                Err(violation) => denial = Some(violation),
+            }
+        }
+        Err(denial.unwrap_or_else(|| logged.violation(guarantee, rule)))
+    }
+
+    fn check_forged(self) -> Checked {
+        let is_same = |record: &&Record<'_>| matches!(record.action, Action::Forge(it) if Command::decode(it).is_ok_and(|(it, _)| it == self.logged.command));
+        // A server may have proposed the same command by itself.
+        let mut forgers = self.earlier().filter(is_same).peekable();
+        if (self.logged.actor.subject.is_none() && self.logged.operation().is_none()) || forgers.peek().is_none() {
+            return Ok(());
+        }
+        self.require_call(forgers, Guarantee::Authorized, "a forged command was admitted")
+    }
+
+    /// The cluster discards what a client claims to have, so a false claim causes a loss that is rarely noticed.
+    fn check_claim(self, producer: Id, sequence: u64, receipt: u64) -> Checked {
+        let before = self.audit.state(self.logged.state - 1).producers.get(&producer);
+        let is_true = before.is_none_or(|it| sequence <= it.last.0 && receipt <= it.last_receipt);
+        self.require(is_true, Guarantee::Honest, "a producer confirms more publish acks or receipts than were issued")
+    }
+
+    fn check_operation(self, operation: &Operation, used: &mut BTreeSet<CallId>) -> Checked {
+        let Self { audit, logged } = self;
+        if self.is_implied(operation) {
+            return Ok(());
+        }
+        let rule = "an operation in the log is not what a client asked for";
+        let mut calls = Vec::from_iter(self.earlier().filter(|record| is_command_of(audit, record, logged)));
+        if let Operation::CommitCursor { .. } = operation {
+            calls.retain(|record| matches!(record.action, Action::Operate(_)));
+        }
+        self.require_call(calls.iter().copied(), Guarantee::Honest, rule)?;
+        let is_repeated = logged.step.events.iter().any(|event| matches!(event, Event::Repeated));
+        // A registration over HTTP assigns a client that exists, and reports that it did.
+        let is_assignment = matches!(operation, Operation::AssignServer { .. });
+        if logged.error().is_some() || is_repeated || is_assignment || !operation.is_remembered() {
+            return Ok(());
+        }
+        // Giving the command to the call that ends first leaves the most for later commands.
+        let deadline = |record: &Record<'_>| match record.outcome {
+            Some(Ok(reply)) if *reply != Reply::Unconfirmed => record.end.known,
+            _ => usize::MAX,
+        };
+        let free = calls.iter().filter(|it| !it.has_failed() && !used.contains(&it.id) && logged.state <= deadline(it));
+        let cause = free.min_by_key(|record| deadline(record));
+        used.extend(cause.map(|record| record.id));
+        self.require(cause.is_some(), Guarantee::Deduplicated, "an operation took effect twice, or although it failed")
+            .map_err(|violation| {
+                calls.iter().rev().take(2).fold(violation, |violation, it| violation.about(Subject::Call(it.id.0)))
+            })
+    }
+
+    /// Whether an operation is the work of a server or an operator, or a step of a call that asks for something else.
+    fn is_implied(self, operation: &Operation) -> bool {
+        let Self { audit, logged } = self;
+        let before = audit.state(logged.state - 1);
+        match operation {
+            Operation::Membership(_) => before.meets(logged.actor, &Need::ClusterAdmin),
+            Operation::ReadClock | Operation::Access(AccessChange::InstallAdminToken { .. }) => true,
+            Operation::Access(AccessChange::AddToken {
+                kind: TokenKind::Session(login) | TokenKind::Ticket(login),
+                ..
+            }) => logged.actor.subject.as_ref() == Some(&login.subject),
+            Operation::Access(AccessChange::RevokeToken { token }) => {
+                before.tokens.get(token).is_none_or(|it| matches!(it.kind, TokenKind::Session(_)))
+            }
+            Operation::Register { name, .. } | Operation::Deregister { name, .. } => is_reply_name(name),
+            Operation::OpenProducer { name } => {
+                logged.command.request_id().is_some_and(restante_proto::internal::is_internal_request_id)
+                    || self.earlier().any(|record| sender_of(audit, record) == Some(name))
+            }
+            Operation::CloseProducer { producer } => {
+                before.producers.get(producer).is_none_or(|it| it.is_internal()) || self.may_close(*producer)
+            }
+            Operation::CommitCursor { cursor, up_to, close } => {
+                logged.error().is_some() || self.may_commit(cursor.epoch, *up_to, *close)
+            }
+            _ => false,
+        }
+    }
+
+    /// A producer that the application holds is closed only once it lets go.
+    fn may_close(self, producer: Id) -> bool {
+        let opens_only = |record: &&Record<'_>| {
+            let opened = BTreeSet::from_iter(commands_of(self.audit, record).filter_map(Logged::opened_producer));
+            opened == [producer].into()
+        };
+        self.earlier()
+            .filter(|it| matches!(it.action, Action::OpenProducer(_)))
+            .filter(opens_only)
+            .all(|it| self.may_have_left(it))
+    }
+
+    /// A commit passes no message that the application has not acked.
+    fn may_commit(self, epoch: Epoch, up_to: Offset, closes: bool) -> bool {
+        let Self { audit, logged } = self;
+        let acked = self.earlier().filter(|record| settles_in(audit, record, None, epoch)).filter_map(|record| {
+            match record.action {
+                Action::Settle { delivery: DeliveryId::Offset { offset, .. }, .. } => Some(*offset),
+                _ => None,
+            }
+        });
+        let acked = acked.max().unwrap_or_default();
+        self.earlier().flat_map(|record| record.links.iter().map(move |link| (record, link))).any(|(record, link)| {
+            let trimmed =
+                || audit.state(logged.state).destinations.get(&link.id).map_or(up_to, |log| log.topic.trimmed);
+            link.epoch == epoch
+                && (!closes || self.has_left(record))
+                && up_to <= skippable_end(audit, link.id, acked.max(link.acked).max(trimmed()), audit.moment(logged.at))
+        })
+    }
+
+    /// Whether the application had given up the handle that `record` opens, or never got it.
+    fn has_left(self, record: &Record<'_>) -> bool {
+        !matches!(record.outcome, Some(Ok(_))) || record.ended().applied < self.logged.state
+    }
+
+    /// Like [`Self::has_left`], or it may have lost the handle's connection.
+    fn may_have_left(self, record: &Record<'_>) -> bool {
+        self.has_left(record) || may_be_interrupted(self.audit, record, record.start, self.audit.moment(self.logged.at))
+    }
+
+    fn check_attach(self) -> Checked {
+        let Some(link) = self.logged.attached().map(|attached| attached.link) else { return Ok(()) };
+        let holders = self.audit.holders(link.consumer, link.epoch).map(|(record, _)| record);
+        self.require_call(holders, Guarantee::Exclusive, "a consumer in the log is not what a client asked for")?;
+        self.check_disconnects()
+    }
+
+    fn check_disconnects(self) -> Checked {
+        self.logged.step.events.iter().try_for_each(|event| {
+            let Event::Disconnected { link, .. } = event else { return Ok(()) };
+            let mut holders = self.audit.holders(link.consumer, link.epoch).map(|(record, _)| record).peekable();
+            let has_cause = holders.peek().is_none()
+                || holders.any(|it| {
+                    it.protocol() == Protocol::EventStream
+                        || self.may_have_left(it)
+                        || may_change_sockets(self.audit, it)
+                });
+            self.require(has_cause, Guarantee::Available, "a consumer lost its connection without a cause")
+        })
+    }
+
+    fn check_ack(self, inbox: Id, epoch: Epoch) -> Checked {
+        self.logged.step.events.iter().try_for_each(|event| {
+            let Event::Removed { offset: removed, cause: Removal::Acked, .. } = event else { return Ok(()) };
+            let acks = self.earlier().filter(|record| match record.action {
+                Action::Settle { delivery: DeliveryId::Offset { offset, .. }, settle: Settle::Ack, .. } => {
+                    offset == removed
+                }
+                Action::Settle { delivery: DeliveryId::Offset { offset, .. }, settle: Settle::AckUpTo, .. } => {
+                    offset >= removed
+                }
+                _ => false,
+            });
+            let acks = acks.filter(|record| !record.has_failed() && settles_in(self.audit, record, Some(inbox), epoch));
+            self.require_call(acks, Guarantee::Durable, "a message was acked, but not by the application")
+        })
+    }
+
+    fn check_settle(self, consumer: Id) -> Checked {
+        let Command::Settle { settlements, .. } = &self.logged.command else { return Ok(()) };
+        self.logged.step.events.iter().try_for_each(|event| {
+            let (Event::LeaseEnded { tag, cause: Ending::Acked | Ending::Nacked, .. } | Event::LeaseExtended { tag, .. }) = *event else {
+                return Ok(());
+            };
+            let is_automatic = |(holder, _): (&Record<'_>, &Link)| match at_tag(settlements, tag) {
+                Some(Settlement::Extend { lease_ms: None }) => matches!(holder.source(), Some(Source::Queue { auto_extend: true, .. })),
+                Some(Settlement::Nack(Nack::Release)) => self.may_release(holder, consumer, tag),
+                _ => false,
+            };
+            if self.audit.holders(consumer, Epoch(0)).any(is_automatic) {
+                return Ok(());
+            }
+            let calls = self.earlier().filter(|record| {
+                matches!(record.action, Action::Settle { delivery, .. } if *delivery == DeliveryId::Lease(consumer, tag))
+                    && !record.has_failed()
+                    && is_command_of(self.audit, record, self.logged)
+            });
+            self.require_call(calls, Guarantee::Honest, "a lease was settled, but not in this way by the application")
+        })
+    }
+
+    /// A message that the application never got is released if its consumer leaves, or its TTL or lease is over.
+    fn may_release(self, holder: &Record<'_>, consumer: Id, tag: Tag) -> bool {
+        let Some(grant) = self.audit.log.grants.get(&(consumer, tag)) else { return false };
+        let shortest =
+            self.audit.states(grant.state..=self.logged.state - 1).map(|state| state.lease_ms(consumer)).min();
+        let is_old =
+            self.logged.at - self.audit.time_of(grant.state) >= Duration::from_millis(shortest.unwrap_or(0) / 2);
+        !holder.deliveries().any(|(_, id, _)| id == DeliveryId::Lease(consumer, tag))
+            && (is_old || grant.stored.expires().is_some() || self.may_have_left(holder))
+    }
+
+    /// The highest offset or tag that the application had received when it could last have caused the command.
+    fn taken(self, holder: &Record<'_>, link: &Link) -> u64 {
+        highest_received(holder.received().filter(|(at, _)| at.applied < self.logged.state).map(|(_, it)| it), link)
+    }
+
+    /// Only a redelivered message is reported as started before the application has it.
+    fn check_started(self, consumer: Id, started: Tag) -> Checked {
+        let mut holders = self.audit.holders(consumer, Epoch(0));
+        let is_true = self.audit.log.grants.get(&(consumer, started)).is_none_or(|it| it.stored.history.deliveries > 0)
+            || holders
+                .any(|(holder, link)| holder.protocol() != Protocol::Library || started.0 <= self.taken(holder, link));
+        // Any connection may name a lease, and then vouches for its start.
+        let names_lease = |record: &Record<'_>| matches!(record.action, Action::Settle { delivery, .. } if *delivery == DeliveryId::Lease(consumer, started));
+        self.require(
+            is_true || self.earlier().any(names_lease),
+            Guarantee::Honest,
+            "a consumer reports a start that the application has not made",
+        )
+    }
+
+    fn check_detach(self, consumer: Id, epoch: Epoch, delivered: Option<u64>) -> Checked {
+        let holders = Vec::from_iter(self.audit.holders(consumer, epoch).filter(|(holder, _)| {
+            // A server detaches the consumer of a WebSocket that has closed.
+            self.has_left(holder) || (holder.protocol() == Protocol::WebSocket && self.may_have_left(holder))
+        }));
+        self.require(!holders.is_empty(), Guarantee::Exclusive, "a consumer was detached, but not by the application")?;
+        let Some(delivered) = delivered else { return Ok(()) };
+        let is_true = holders.iter().any(|(holder, link)| {
+            // A server counts all that it has written to a stream.
+            let (taken, is_exact) =
+                (self.taken(holder, link), holder.protocol() == Protocol::Library && epoch > Epoch(0));
+            taken <= delivered && (!is_exact || delivered <= taken.max(link.acked.0))
+        });
+        self.require(is_true, Guarantee::Deduplicated, "a detach misstates what the application has received")?;
+        self.check_started(consumer, Tag(delivered))
+    }
+}

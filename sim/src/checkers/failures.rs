@@ -1,0 +1,423 @@
+//! P5 (honest): every failure has a cause, and a rejection is what the model says in some state during the call.
+
+use bytes::Bytes;
+use restante_model::{Event, Model, Owner, Role};
+use restante_proto::access::{AccessChange, TokenKind};
+use restante_proto::auth::{Actor, TokenHash};
+use restante_proto::command::{Command, encode_content};
+use restante_proto::internal::requester_of;
+use restante_proto::operation::Operation;
+use restante_proto::query::Query;
+use restante_proto::queue::{LeaseStatus, QueueSettings, RetrySetting, check_lease};
+use restante_proto::retention::OpenCursor;
+use restante_proto::sharing::Address;
+use restante_proto::{ErrorCode, ExceededQuota, Id, Sequence, frame, limits};
+
+use super::audit::{Audit, Checked, Moment, Record, ensure};
+use super::authorized::{
+    has_failed_logins, is_throttled, login_errors, may_be_logged_out, may_be_revoked, may_deny, may_reach_rate,
+    needs_of, quotas,
+};
+use super::links::commands_of;
+use super::log::Logged;
+use super::sends::{outgoing, sender_of};
+use crate::guarantee::Guarantee;
+use crate::history::{Action, DeliveryId, Failure, Known, Settle, Source, brief};
+use crate::plan::{Feature, Protocol};
+
+/// The errors with which a server turns a client away for the moment.
+const TEMPORARY: [&str; 9] = [
+    "Stopping",
+    "NoLeader",
+    "Drained",
+    "DiskFull",
+    "Busy",
+    "TooManyConnections",
+    "PermissionsChanged",
+    "AttachedElsewhere",
+    "BackupAborted",
+];
+
+/// Whether the connection of `record` had a reason to break or to stall between two moments.
+pub(super) fn may_be_interrupted(audit: &Audit<'_>, record: &Record<'_>, from: Moment, to: Moment) -> bool {
+    audit.is_disturbed(record, from.at, to.at)
+        || may_be_revoked(audit, record, from, to)
+        || is_throttled(audit, record, from, to)
+}
+
+/// Whether the client of `record` may leave a socket of its own accord.
+pub(super) fn may_change_sockets(audit: &Audit<'_>, record: &Record<'_>) -> bool {
+    record.protocol() == Protocol::Native && audit.plan.has(Feature::Churn)
+}
+
+/// Checks the failure of a call, of one of its messages or of its consumer, which the client saw at `end`.
+pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>, failure: &Failure, end: Moment) -> Checked {
+    let case = Case { audit, record, handle: audit.call(record.handle()), end };
+    let (is_explained, rule) = match failure {
+        Failure::Rejected(code) => (case.may_reject(code), "a rejection is not what the model says"),
+        Failure::Invalid(_) => (case.may_be_invalid(), "valid arguments were refused as invalid"),
+        Failure::Closed(_) => (case.may_be_closed(), "a handle ended without a cause"),
+        Failure::Unavailable(_) => (case.may_be_unanswered(), "a call was turned away without a cause"),
+        Failure::Unknown(_) => {
+            (case.may_be_unanswered() || case.is_forgotten(), "an outcome is unknown without a cause")
+        }
+        Failure::Malformed(_) => (false, "a response violates the protocol"),
+    };
+    ensure(is_explained, || {
+        let is_denial =
+            matches!(failure, Failure::Rejected(it) if it.may_be("PermissionDenied") || it.may_be("Unauthenticated"));
+        let expected = case.errors().next().map_or("no error".to_owned(), |error| brief(&error));
+        let violation = record.violation(if is_denial { Guarantee::Authorized } else { Guarantee::Honest }, rule);
+        violation.at(end.at).answers(expected, failure.to_string())
+    })
+}
+
+/// Whether a client saw `error`. The model does not predict texts.
+fn agrees(seen: &Known<ErrorCode>, error: &ErrorCode) -> bool {
+    match error {
+        ErrorCode::InvalidSetting(_) | ErrorCode::Malformed(_) => {
+            seen.may_be("InvalidSetting") || seen.may_be("Malformed")
+        }
+        ErrorCode::InUse { .. } => seen.may_be("InUse"),
+        ErrorCode::PermissionDenied { .. } => seen.may_be("PermissionDenied"),
+        _ => seen.matches(error),
+    }
+}
+
+/// The error that an operation would get in `state`.
+fn error_of(state: &Model, actor: &Actor, operation: Operation) -> Option<ErrorCode> {
+    state.dry_run(actor, &frame::encode(&operation.command(0)))?.into_iter().find_map(|event| match event {
+        Event::Responded { result, .. } => result.err(),
+        _ => None,
+    })
+}
+
+/// Whether the arguments of a call are invalid in every state.
+pub(super) fn has_invalid_arguments(audit: &Audit<'_>, record: &Record<'_>) -> bool {
+    match record.action {
+        Action::Operate(Operation::SetInbox { settings, .. }) => {
+            settings.retain_messages > limits::RETAINED_MESSAGES_MAX
+        }
+        Action::Operate(Operation::SetRetention { retention: Some(retention), .. }) => retention.check().is_err(),
+        Action::Operate(Operation::CreateQueue { settings, .. } | Operation::UpdateQueue { settings, .. }) => {
+            settings.iter().any(|setting| QueueSettings::default().set(setting.clone()).is_err())
+        }
+        Action::Operate(Operation::UpdateInboxRetry { settings, .. }) => {
+            settings.contains(&RetrySetting::MaxAttempts(Some(0)))
+        }
+        Action::Operate(Operation::UpdateQuotas(quotas)) => quotas.iter().any(|quota| quota.check().is_err()),
+        Action::Operate(Operation::Redrive { queue, to, .. }) => to.as_ref() == Some(queue),
+        Action::Operate(operation) => operation.validate().is_err(),
+        // The state machine clamps what the client library and the HTTP API refuse.
+        Action::Consume(Source::Inbox { prefetch, .. } | Source::Queue { prefetch, .. })
+            if record.protocol() == Protocol::Library && !(1..=limits::PREFETCH_MAX).contains(prefetch) =>
+        {
+            true
+        }
+        Action::Settle { settle: Settle::Extend(Some(lease_ms)), .. } => {
+            record.protocol() != Protocol::Native && check_lease(*lease_ms).is_err()
+        }
+        Action::SetPassword { password: Some(password), .. } => {
+            !(limits::PASSWORD_BYTES_MIN..=limits::PASSWORD_BYTES_MAX).contains(&password.expose().len())
+        }
+        Action::CreateToken { description, .. } => {
+            description.len() > limits::DESCRIPTION_BYTES_MAX || description.contains(char::is_control)
+        }
+        Action::Consume(Source::Queue { lease_ms: Some(lease_ms), .. }) => check_lease(*lease_ms).is_err(),
+        _ => outgoing(record).iter().any(|(to, message)| {
+            let (producer, sequence, confirmed) = (Id(0), Sequence(1), Sequence(0));
+            let send =
+                Command::SendWithOptions { producer, sequence, confirmed, to: to.target(), options: message.options };
+            message.payload.len() > limits::PAYLOAD_BYTES_MAX
+                || encode_content(&message.headers, &Bytes::new()).len() > limits::HEADERS_BYTES_MAX
+                || audit.state(0).dry_run(&Actor::default(), &frame::encode(&send)).is_none()
+        }),
+    }
+}
+
+/// Why the consumer that `record` opens cannot attach, or has ended, in the state with this number.
+pub(super) fn consumer_errors(audit: &Audit<'_>, record: &Record<'_>, number: usize) -> Vec<ErrorCode> {
+    let state = audit.state(number);
+    let Some((source, actor)) = record.source().zip(record.actor(state)) else { return Vec::new() };
+    let address = match source {
+        Source::Inbox { client, .. } => Address::Inbox(client.clone()),
+        Source::Queue { queue, .. } => Address::Queue(queue.clone()),
+        Source::Topic { topic, .. } => Address::Topic(topic.clone()),
+        Source::Presence => return Vec::new(),
+    };
+    let found = state.resolve(actor.namespace, &address);
+    let mut errors = Vec::from_iter(found.as_ref().err().cloned());
+    if let (Source::Topic { topic, start, .. }, Ok(log)) = (source, found) {
+        errors.extend(log.position(*start).err().filter(|_| number <= record.opened().known));
+        let earlier = audit.state(record.start.applied).find(actor.namespace, Role::Topic, topic);
+        errors.extend(earlier.is_none_or(|earlier| earlier.id != log.id).then_some(ErrorCode::LogReplaced));
+    }
+    errors.extend(record.links.iter().filter(|link| link.state <= number).filter_map(|link| match source {
+        Source::Inbox { .. } => match state.destinations.get(&link.id).map(|it| &it.inbox) {
+            None => Some(ErrorCode::RegistrationEnded),
+            Some(inbox) if inbox.epoch != link.epoch => Some(ErrorCode::EpochMismatch { current: inbox.epoch }),
+            Some(inbox) => inbox.consumer.is_none().then_some(ErrorCode::ConsumerEnded),
+        },
+        Source::Topic { topic, cursor: Some(name), .. } => {
+            let cursor = OpenCursor { topic: topic.clone(), name: name.clone(), epoch: link.epoch };
+            state.open_cursor(&Owner::of(actor), &cursor).err()
+        }
+        _ if record.is_http() => None,
+        _ => state.consumers.get(&link.id).is_none_or(|it| it.has_ended()).then_some(ErrorCode::ConsumerEnded),
+    }));
+    errors
+}
+
+/// One failure, with its circumstances.
+struct Case<'b, 'a> {
+    audit: &'b Audit<'a>,
+    record: &'b Record<'a>,
+    /// The call that opened the producer, consumer or connection that `record` uses.
+    handle: &'b Record<'a>,
+    end: Moment,
+}
+
+impl Case<'_, '_> {
+    fn may_reject(&self, code: &Known<ErrorCode>) -> bool {
+        self.errors().any(|error| agrees(code, &error))
+            || self.may_refuse_user(code)
+            || self.may_exceed_quota(code)
+            || (agrees(code, &ErrorCode::Malformed(String::new())) && self.may_be_invalid())
+            || (code.may_be("NoSuchMessage") && self.is_settled())
+            || (code.may_be("NoSuchServer") && self.names_unknown_server())
+            || (code.may_be("TooManyBackups") && self.has_rival())
+            || (TEMPORARY.iter().any(|name| code.may_be(name)) && self.may_be_unanswered())
+    }
+
+    /// A connection or a handle repeats the error with which it has ended. An HTTP request logs in by itself.
+    fn may_refuse_user(&self, code: &Known<ErrorCode>) -> bool {
+        let Self { audit, record, handle, end } = *self;
+        let logs_in = record.is_http() && record.protocol() != Protocol::WebSocket;
+        let since = if logs_in { record.start } else { audit.call(record.connection).start };
+        let is_missing = |error: &ErrorCode| matches!(error, ErrorCode::NotFound { .. });
+        let is_throttle = code.pattern().to_string().contains("Throttled");
+        (code.may_be("Unauthenticated") && may_be_logged_out(audit, record, since, end))
+            || (is_throttle && has_failed_logins(audit, record, end))
+            || (code.may_be("NotFound") && login_errors(audit, record, since, end).iter().any(is_missing))
+            || (code.may_be("PermissionDenied")
+                && may_deny(audit, handle, &needs_of(audit, handle), handle.start.applied..=end.known))
+    }
+
+    /// The state machine assigns a client to any server, but the HTTP API looks it up first.
+    fn names_unknown_server(&self) -> bool {
+        matches!(self.record.action, Action::Operate(Operation::Register { server, .. } | Operation::AssignServer { server, .. })
+            if self.audit.states(self.record.window()).any(|state| !state.servers.members.contains_key(server)))
+    }
+
+    /// Only HTTP requests are rejected for their rate. Other sends wait.
+    fn may_exceed_quota(&self, code: &Known<ErrorCode>) -> bool {
+        let Self { audit, record, end, .. } = *self;
+        let is_limited = record.is_http() && !outgoing(record).is_empty() && may_reach_rate(audit, record);
+        let exceeded = quotas(audit, record, record.start, end).into_iter().flat_map(|quotas| {
+            let rate = quotas.messages_per_second.filter(|_| is_limited);
+            [rate.map(ExceededQuota::MessagesPerSecond), quotas.connections.map(ExceededQuota::Connections)]
+        });
+        exceeded.flatten().any(|quota| code.matches(&ErrorCode::QuotaExceeded(quota)))
+    }
+
+    /// The errors that the model has for the call: for its commands, or in a state in which it could have had one.
+    fn errors(&self) -> impl Iterator<Item = ErrorCode> {
+        let &Self { audit, record, end, .. } = self;
+        let needs = needs_of(audit, record);
+        // A status needs no leader, so it has no read barrier.
+        let oldest = if *record.action == Action::Status { record.start.everywhere } else { record.start.applied };
+        let predicted = audit.states(oldest..=end.known).filter_map(move |state| {
+            let actor = record.actor(state)?;
+            state.authorize(actor, &needs).err().or_else(|| self.predict(state, actor))
+        });
+        let steps =
+            audit.log.between(record.start.applied, end.known).iter().filter(|logged| self.is_prepared_by(logged));
+        commands_of(audit, record)
+            .chain(steps)
+            .filter_map(|logged| logged.error().cloned())
+            .chain(predicted)
+            .chain(self.endings())
+    }
+
+    fn predict(&self, state: &Model, actor: &Actor) -> Option<ErrorCode> {
+        let Self { audit, record, .. } = *self;
+        let operation = match record.action {
+            Action::Query { query, .. } => {
+                return state.answer(actor, query).err().or_else(|| self.replaced_log(state, actor, query));
+            }
+            // The state machine lets a repeated deregistration succeed, but the HTTP API looks the client up first.
+            Action::Operate(Operation::Deregister { name, registration: Some(id) }) if record.is_http() => {
+                let found = state.resolve(actor.namespace, &Address::Inbox(name.clone()));
+                return found.map_or_else(Some, |client| (client.id != *id).then_some(ErrorCode::RegistrationEnded));
+            }
+            Action::Operate(Operation::NackInbox { registration, epoch, .. })
+                if record.is_http()
+                    && state.link(*registration).is_some_and(|(_, link, it)| link.epoch == *epoch && it.is_pushed)
+                    && state.registration(actor.namespace, *registration).is_some() =>
+            {
+                return Some(ErrorCode::AttachedBySession);
+            }
+            Action::Operate(operation) => {
+                return operation.validate().err().or_else(|| error_of(state, actor, operation.clone()));
+            }
+            Action::CreateToken { user, description, expires_at } => {
+                let kind = TokenKind::Api { user: user.clone(), description: description.clone() };
+                Operation::Access(AccessChange::AddToken { hash: TokenHash([0; 32]), kind, expires_at: *expires_at })
+            }
+            _ => Operation::OpenProducer { name: sender_of(audit, record)?.clone() },
+        };
+        error_of(state, actor, operation)
+    }
+
+    /// Whether a command opens the producer or the reply inbox that the call needs.
+    fn is_prepared_by(&self, logged: &Logged<'_>) -> bool {
+        self.record.may_cause(logged)
+            && match (logged.operation(), self.record.action) {
+                (Some(Operation::OpenProducer { name }), _) => sender_of(self.audit, self.record) == Some(name),
+                (Some(Operation::Register { name, .. }), Action::Request { from, .. }) => {
+                    requester_of(name) == Some(from.as_str())
+                }
+                _ => false,
+            }
+    }
+
+    /// Whether the call settles a message that has left its inbox, or of which the client library knows that it will.
+    fn is_settled(&self) -> bool {
+        let Action::Settle { delivery: DeliveryId::Offset { offset, .. }, .. } = self.record.action else {
+            return false;
+        };
+        let mut inboxes =
+            self.handle.links.iter().map(|link| self.audit.state(self.end.known).destinations.get(&link.id));
+        inboxes.any(|inbox| inbox.is_none_or(|it| !it.messages.contains_key(offset))) || self.has_rival()
+    }
+
+    /// A long poll keeps to the log in which it started.
+    fn replaced_log(&self, state: &Model, actor: &Actor, query: &Query) -> Option<ErrorCode> {
+        let Query::Read { topic, .. } = query else { return None };
+        let id = |state: &Model| state.find(actor.namespace, Role::Topic, topic).map(|log| log.id);
+        (id(state) != id(self.audit.state(self.record.start.applied))).then_some(ErrorCode::LogReplaced)
+    }
+
+    /// The errors with which the consumer or the producer of the call may have ended.
+    fn endings(&self) -> impl Iterator<Item = ErrorCode> {
+        let &Self { audit, record, handle, end } = self;
+        let consumer = [record, handle].into_iter().find(|it| it.source().is_some());
+        let of_consumer = consumer.into_iter().flat_map(move |consumer| {
+            let fences = consumer.links.iter().flat_map(move |link| {
+                audit.log.events_of(link.id).filter_map(move |(state, event)| match *event {
+                    Event::Fenced { epoch, by: Some(current), .. } if epoch >= link.epoch && state <= end.known => {
+                        Some(ErrorCode::EpochMismatch { current })
+                    }
+                    _ => None,
+                })
+            });
+            fences.chain(
+                (consumer.start.applied..=end.known)
+                    .rev()
+                    .flat_map(move |state| consumer_errors(audit, consumer, state)),
+            )
+        });
+        let of_producer = [ErrorCode::RegistrationEnded, ErrorCode::NotRegistered];
+        of_consumer.chain(of_producer.into_iter().filter(|_| self.has_lost_producer()))
+    }
+
+    /// Whether the cluster has closed a producer of the call's user and sender.
+    fn has_lost_producer(&self) -> bool {
+        let Self { audit, record, handle, end } = *self;
+        let Some(name) = sender_of(audit, record).or(sender_of(audit, handle)) else { return false };
+        let since = if record.is_http() && handle.id == record.connection { record.start } else { handle.start };
+        audit.log.events_between(since.applied, end.known).iter().any(|(state, event)| {
+            let Event::ProducerClosed { owner, sender, producer } = event else { return false };
+            let is_temporary = audit.state(state - 1).producers.get(producer).is_some_and(|it| it.is_internal())
+                && audit.state(*state).destinations.contains_key(&sender.id);
+            sender.address.name() == Some(name)
+                && !is_temporary
+                && record.actors.iter().any(|it| Owner::of(it) == *owner)
+        })
+    }
+
+    /// Whether an earlier call may hold what this one needs: a backup slot, or the delivery in the client library.
+    fn has_rival(&self) -> bool {
+        let mut earlier = self.audit.calls().filter(|it| it.start < self.end && it.id != self.record.id);
+        earlier.any(|other| match (self.record.action, other.action) {
+            (Action::Backup, Action::Backup) => true,
+            (Action::Settle { consumer, delivery, .. }, Action::Settle { consumer: of, delivery: settled, settle }) => {
+                let is_cumulative =
+                    *settle == Settle::AckUpTo || matches!(self.handle.source(), Some(Source::Topic { .. }));
+                self.record.protocol() == Protocol::Library && consumer == of && (delivery == settled || is_cumulative)
+            }
+            _ => false,
+        })
+    }
+
+    /// An adapter or the client library may find an invalid setting before the model would find another error.
+    fn may_be_invalid(&self) -> bool {
+        has_invalid_arguments(self.audit, self.record)
+            || matches!(self.record.action, Action::Forge(_))
+            || (self.record.is_http() && self.exceeds_http_limit())
+            || self.errors().any(|error| {
+                matches!(error, ErrorCode::InvalidSetting(_) | ErrorCode::Malformed(_) | ErrorCode::ReservedName)
+            })
+    }
+
+    /// Whether the call breaks a rule that only the HTTP API has, or that it checks first.
+    fn exceeds_http_limit(&self) -> bool {
+        let Self { audit, record, end, .. } = *self;
+        match record.action {
+            Action::Send { from: crate::history::Sender::Name(_), messages, .. } => audit
+                .states(record.start.everywhere..=end.known)
+                .any(|state| messages.len() > state.quotas.producer_max_in_flight as usize),
+            Action::CreateToken { expires_at: Some(at), .. } => {
+                at.0 <= super::authorized::utc(end.at).saturating_add(audit.clock_error_ms)
+            }
+            _ => false,
+        }
+    }
+
+    fn is_released(&self) -> bool {
+        let is_close = matches!(self.record.action, Action::Close(..));
+        self.record.released <= self.end || self.handle.ended() < if is_close { self.record.start } else { self.end }
+    }
+
+    fn may_be_closed(&self) -> bool {
+        let Self { audit, record, handle, end } = *self;
+        self.is_released()
+            || self.endings().next().is_some()
+            || self.has_rival()
+            || may_be_logged_out(audit, record, audit.call(record.connection).start, end)
+            || may_be_interrupted(
+                audit,
+                record,
+                if handle.id == record.connection { record.start } else { handle.start },
+                end,
+            )
+    }
+
+    fn may_be_unanswered(&self) -> bool {
+        let Self { audit, record, end, .. } = *self;
+        let has_timed_out = matches!(record.action, Action::Request { timeout_ms, .. }
+            if (end.at - record.start.at).as_millis() as u64 + audit.clock_error_ms >= *timeout_ms);
+        self.is_released()
+            || has_timed_out
+            || may_be_interrupted(audit, record, record.start, end)
+            || may_change_sockets(audit, record)
+            || (record.source() == Some(&Source::Presence) && audit.has_small_buffers())
+            || (*record.action == Action::Backup && self.has_rival())
+    }
+
+    /// Whether the cluster no longer has the outcome, because it went with a producer, a consumer or a lease.
+    fn is_forgotten(&self) -> bool {
+        let state = self.audit.state(self.end.known);
+        match (self.record.action, self.record.actor(state)) {
+            (Action::Settle { delivery: DeliveryId::Lease(id, tag), .. }, Some(actor))
+                if state.lease_status(&Owner::of(actor), *id, *tag) == LeaseStatus::Forgotten =>
+            {
+                true
+            }
+            (Action::Settle { delivery: DeliveryId::Offset { .. }, .. } | Action::Close(..), _) => {
+                self.endings().next().is_some()
+            }
+            _ => self.has_lost_producer(),
+        }
+    }
+}

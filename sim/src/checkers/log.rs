@@ -1,0 +1,200 @@
+//! The commands and events of the ledger, decoded once.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::time::Duration;
+
+use bytes::Bytes;
+use restante_model::{Cause, Event, Response, Step, Stored};
+use restante_proto::auth::Actor;
+use restante_proto::command::Command;
+use restante_proto::consumer::{Attach, Attached, ConsumerSource};
+use restante_proto::operation::{Operation, Outcome};
+use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, ProducerId, RequestId, Tag};
+
+use crate::guarantee::{Guarantee, Subject, Violation};
+use crate::history::{Action, History, Observation};
+
+/// The request ids of an MQTT connection count up from a random one, by less than this.
+const SESSION_REQUEST_IDS: u128 = 1 << 32;
+
+/// A command in the log.
+pub(super) struct Logged<'a> {
+    /// The first state that reflects it.
+    pub state: usize,
+    pub at: Duration,
+    pub actor: &'a Actor,
+    pub command: Command<'a>,
+    pub content: Bytes,
+    pub step: &'a Step,
+    /// Whether it is the command of an [`Action::Forge`].
+    pub is_forged: bool,
+    index: u64,
+}
+
+impl<'a> Logged<'a> {
+    /// The model's result, if the command is a request.
+    pub fn result(&self) -> Option<&'a Result<Response, ErrorCode>> {
+        self.step.events.iter().rev().find_map(|event| match event {
+            Event::Responded { result, .. } => Some(result),
+            _ => None,
+        })
+    }
+
+    pub fn error(&self) -> Option<&'a ErrorCode> {
+        self.result()?.as_ref().err()
+    }
+
+    pub fn attached(&self) -> Option<&'a Attached> {
+        if let Ok(Response::Attached(attached)) = self.result()? { Some(attached) } else { None }
+    }
+
+    pub fn operation(&self) -> Option<&Operation> {
+        if let Command::Operate { operation, .. } = &self.command { Some(operation) } else { None }
+    }
+
+    pub fn opened_producer(&self) -> Option<ProducerId> {
+        match self.result()? {
+            Ok(Response::Operated(Outcome::ProducerOpened { producer, .. })) => Some(*producer),
+            _ => None,
+        }
+    }
+
+    /// Whether it detaches this consumer, or closes its cursor.
+    pub fn closes(&self, id: Id, of: Epoch) -> bool {
+        matches!(self.command, Command::Detach { consumer, epoch, .. } if (consumer, epoch) == (id, of))
+            || matches!(self.operation(), Some(Operation::CommitCursor { cursor, close: true, .. }) if cursor.epoch == of)
+    }
+
+    /// A violation of `rule` by this command.
+    pub fn violation(&self, guarantee: Guarantee, rule: impl Display) -> Violation {
+        let mut violation = Violation::new(guarantee, format!("{rule}: {}", self.step.cause)).at(self.at);
+        violation
+            .subjects
+            .extend(self.step.events.iter().find_map(Event::place).map(|place| Subject::Object(place.id)));
+        violation.about(Subject::Entry(self.index))
+    }
+}
+
+/// A lease as it was granted.
+pub(super) struct Grant<'a> {
+    /// The first state that has it.
+    pub state: usize,
+    pub queue: Id,
+    pub offset: Offset,
+    pub stored: &'a Stored,
+}
+
+/// What the ledger holds.
+#[derive(Default)]
+pub(super) struct Log<'a> {
+    /// All commands but those of MQTT connections, in order.
+    pub commands: Vec<Logged<'a>>,
+    /// All events in order, each with the first state that reflects it.
+    pub events: Vec<(usize, &'a Event)>,
+    /// The states in which users, roles, tokens or namespaces changed.
+    pub access_changes: Vec<usize>,
+    /// Every lease, by consumer and tag.
+    pub grants: BTreeMap<(Id, Tag), Grant<'a>>,
+    /// The name under which each producer sends.
+    pub senders: BTreeMap<ProducerId, Name>,
+    /// The largest number of messages in one command.
+    pub longest_run: u64,
+    by_place: BTreeMap<Id, Vec<(usize, &'a Event)>>,
+}
+
+impl<'a> Log<'a> {
+    pub fn new(history: &'a History) -> Self {
+        let forged = Vec::from_iter(history.entries.iter().filter_map(|entry| {
+            let Observation::Called(call) = &entry.observation else { return None };
+            if let Action::Forge(payload) = &call.action { Some(payload) } else { None }
+        }));
+        let (mut log, mut sessions) = (Self::default(), Sessions::default());
+        for (state, entry) in (1..).zip(&history.ledger) {
+            for step in &entry.steps {
+                log.events.extend(step.events.iter().map(|event| (state, event)));
+                let Cause::Command(applied) = &step.cause else { continue };
+                let ((command, content), is_forged) = (applied.command(), forged.contains(&&applied.payload));
+                let (at, index, actor) = (entry.at, entry.index, &applied.actor);
+                let logged = Logged { state, at, actor, command, content, step, is_forged, index };
+                if matches!(logged.operation(), Some(Operation::Access(_))) && logged.error().is_none() {
+                    log.access_changes.push(state);
+                }
+                if let (Some(Operation::OpenProducer { name }), Some(id)) =
+                    (logged.operation(), logged.opened_producer())
+                {
+                    log.senders.insert(id, name.clone());
+                }
+                log.longest_run = log.longest_run.max(logged.command.id_count().into());
+                if is_forged || !sessions.claim(&logged) {
+                    log.commands.push(logged);
+                }
+            }
+        }
+        log.access_changes.dedup();
+        for &(state, event) in &log.events {
+            if let Event::Leased { place, consumer, tag, lease, stored } = event {
+                log.grants.insert((*consumer, *tag), Grant { state, queue: place.id, offset: lease.offset, stored });
+            }
+            if let Some(place) = event.place() {
+                log.by_place.entry(place.id).or_default().push((state, event));
+            }
+        }
+        log
+    }
+
+    /// The commands that lead from the state `from` to the state `to`.
+    pub fn between(&self, from: usize, to: usize) -> &[Logged<'a>] {
+        let count = |state| self.commands.partition_point(|logged| logged.state <= state);
+        &self.commands[count(from)..count(to.max(from))]
+    }
+
+    /// The events that lead from the state `from` to the state `to`.
+    pub fn events_between(&self, from: usize, to: usize) -> &[(usize, &'a Event)] {
+        let count = |state| self.events.partition_point(|(of, _)| *of <= state);
+        &self.events[count(from)..count(to.max(from))]
+    }
+
+    /// The events of an inbox, a queue or a retained topic.
+    pub fn events_of(&self, place: Id) -> impl DoubleEndedIterator<Item = (usize, &'a Event)> + Clone {
+        self.by_place.get(&place).into_iter().flatten().copied()
+    }
+}
+
+/// The ids by which the commands of MQTT connections are recognized.
+#[derive(Default)]
+struct Sessions {
+    requests: BTreeSet<RequestId>,
+    producers: BTreeSet<ProducerId>,
+    consumers: BTreeSet<(Id, Epoch)>,
+}
+
+impl Sessions {
+    /// Whether the next command of the log belongs to an MQTT connection.
+    fn claim(&mut self, logged: &Logged<'_>) -> bool {
+        let is_claimed = match logged.command {
+            Command::Attach(Attach { request_id, source: ConsumerSource::Session { .. }, .. }) => {
+                self.requests.insert(request_id);
+                true
+            }
+            Command::Send { producer, .. }
+            | Command::SendBatch { producer, .. }
+            | Command::SendWithOptions { producer, .. }
+            | Command::DenySends { producer, .. }
+            | Command::Confirm { producer, .. } => self.producers.contains(&producer),
+            Command::Ack { registration, epoch, request_id: None, .. } => {
+                self.consumers.contains(&(registration, epoch))
+            }
+            Command::ConsumerLost { link, .. } => self.consumers.contains(&(link.consumer, link.epoch)),
+            _ => logged
+                .command
+                .request_id()
+                .is_some_and(|id| self.requests.range(id.saturating_sub(SESSION_REQUEST_IDS)..=id).next().is_some()),
+        };
+        if let Some(attached) = logged.attached().filter(|_| is_claimed) {
+            self.consumers.insert((attached.link.consumer, attached.link.epoch));
+            self.producers.extend(attached.session.as_ref().map(|session| session.producer));
+        }
+        is_claimed
+    }
+}

@@ -1,0 +1,197 @@
+//! Follows the committed log with the reference model, and writes the ledger.
+//!
+//! Clients see few effects: wrongly accepting an ack, for example, usually goes unnoticed. This checker compares every
+//! effect as soon as the first server applies the entry. The Raft checker compares the digests of the other servers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use restante_model::conformance::{self, Counts, Mismatch};
+use restante_model::{Message, Model};
+use restante_proto::Id;
+use restante_runtime::Event;
+use restante_runtime::event::EntryEffects;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::sends::label_of;
+use crate::guarantee::{Guarantee, Subject, Violation};
+use crate::history::{Applied, Journal};
+use crate::scenario::StoredMessage;
+
+/// Counters are compared only every this many entries. A comparison costs about as much as an entry, and a wrong
+/// counter stays wrong.
+const COUNTER_CHECK_INTERVAL: u64 = 8;
+
+/// Checks applied entries against the reference model.
+#[derive(Default)]
+pub(super) struct ModelChecker {
+    journal: Journal,
+    /// `None` before bootstrap.
+    model: Option<Model>,
+    /// When a server failed in the middle of the next entry. Its clients may know of that entry since then.
+    partly_applied_at: Option<Duration>,
+    /// The highest index that each server has applied.
+    progress: BTreeMap<String, u64>,
+    /// Every copy that was ever stored, by destination and offset.
+    stored: BTreeMap<(u64, u64), Arc<Message>>,
+    /// For each server process: the producers now in its pool, and all that ever were.
+    pooled: BTreeMap<String, [BTreeSet<u64>; 2]>,
+}
+
+impl ModelChecker {
+    /// A restored cluster must act at once if its backup has connected sessions or queue consumers.
+    pub fn check_restored_timer(&self, restored: &crate::scenario::Restored) -> Result<(), String> {
+        let entry = self.journal.read(|it| it.ledger.iter().rfind(|entry| entry.index <= restored.applied).cloned());
+        let Some(state) = entry.as_ref().map(|entry| &entry.state) else { return Ok(()) };
+        let is_due =
+            state.sessions.values().any(|it| it.is_connected) || state.consumers.values().any(|it| !it.has_ended());
+        match is_due == restored.is_due {
+            true => Ok(()),
+            false => Err(format!("the first timer after a restore is wrong: due at once should be {is_due}")),
+        }
+    }
+
+    pub fn new(journal: &Journal) -> Self {
+        Self { journal: journal.clone(), ..Self::default() }
+    }
+
+    /// Checks one event from a host.
+    pub fn read(&mut self, host: &str, event: &Event, now: Duration) -> Result<(), Violation> {
+        let last = self.model.as_ref().map_or(0, |model| model.applied);
+        match event {
+            // A cluster that has applied nothing may be replaced by a second bootstrap.
+            Event::MembershipApplying { applied: 0, id_base, quotas, members } if last == 0 => {
+                let state = self.model.insert(conformance::bootstrap(*id_base, quotas.as_deref(), members)).clone();
+                self.journal.record_applied(Applied { index: 0, at: now, steps: Vec::new(), state });
+            }
+            Event::EntryEffects(entry) if entry.index > last => {
+                return self
+                    .follow(entry, now)
+                    .map_err(|violation| violation.at(now).about(Subject::Entry(entry.index)));
+            }
+            Event::ApplyFailed { index } if *index > last => _ = self.partly_applied_at.get_or_insert(now),
+            Event::Applied { index, .. } | Event::StateLoaded { index } => {
+                self.progress.insert(host.to_owned(), *index);
+                self.journal
+                    .record_applied_everywhere(self.progress.values().fold(*index, |min, it| min.min(*it)), now);
+            }
+            // The producers of a previous process stay open until their idle timeout.
+            Event::ReplicaStarted { .. } => _ = self.pooled.remove(host),
+            Event::PooledProducers(ids) => {
+                let [current, ever] = self.pooled.entry(host.to_owned()).or_default();
+                *current = ids.iter().copied().collect();
+                ever.extend(current.iter());
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn follow(&mut self, entry: &EntryEffects, now: Duration) -> Result<(), Violation> {
+        let Some(model) = &mut self.model else { return Ok(()) };
+        let followed = conformance::follow(model, entry.index, &Bytes::copy_from_slice(&entry.entry), &entry.effects);
+        let (verdict, steps) = match followed {
+            Ok(steps) if entry.index.is_multiple_of(COUNTER_CHECK_INTERVAL) => (check_counts(model, entry), steps),
+            Ok(steps) => (Ok(()), steps),
+            Err(mismatch) => (Err(describe(&mismatch)), mismatch.steps),
+        };
+        for event in steps.iter().flat_map(|step| &step.events) {
+            if let restante_model::Event::Stored { place, offset, stored, .. } = event {
+                self.stored.insert((place.id.0, offset.0), stored.message.clone());
+            }
+        }
+        let at = self.partly_applied_at.take().unwrap_or(now);
+        self.journal.record_applied(Applied { index: entry.index, at, steps, state: model.clone() });
+        verdict
+    }
+
+    /// Checks that these servers closed every producer that they dropped from their pools. A leaked one counts against
+    /// the sender's quota.
+    pub fn check_no_leaked_producers(&self, servers: &[&str]) -> Result<(), String> {
+        let Some(model) = &self.model else { return Ok(()) };
+        for (server, [current, ever]) in self.pooled.iter().filter(|(server, _)| servers.contains(&server.as_str())) {
+            if let Some(producer) = ever.difference(current).find(|id| model.producers.contains_key(&Id(**id))) {
+                return Err(format!("{server} dropped producer {producer} from its pool without closing it"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the messages that were read from a disk or a backup.
+    pub fn check_contents(&self, contents: &[StoredMessage]) -> Result<(), String> {
+        for &StoredMessage { registration, offset, digest } in contents {
+            if self.stored.get(&(registration, offset)).is_none_or(|message| xxh3_64(&message.content) != digest) {
+                return Err(format!(
+                    "a stored message differs from the one that was sent: offset {offset} of {registration}"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn check_counts(model: &Model, entry: &EntryEffects) -> Result<(), Violation> {
+    let counted = entry.counters;
+    let counts = Counts {
+        clients: counted.clients,
+        producers: counted.producers,
+        topics: counted.topics,
+        backlog: counted.backlog,
+        backlog_bytes: counted.backlog_bytes,
+        messages: counted.messages,
+        tracked: counted.tracked,
+        delayed: counted.delayed,
+        ttl_timers: counted.ttl_timers,
+        retention_timers: counted.retention_timers,
+    };
+    conformance::check_counts(model, counts, entry.next_timer_ms)
+        .map_err(|text| Violation::new(Guarantee::Bounded, text))
+}
+
+fn describe(mismatch: &Mismatch) -> Violation {
+    let [expected, actual] =
+        [&mismatch.expected, &mismatch.actual].map(|effect| effect.as_deref().unwrap_or("nothing"));
+    let cause = mismatch.cause.as_ref().map(|cause| format!(", {cause}")).unwrap_or_default();
+    let text = format!("an entry has other effects than in the model: entry {}{cause}", mismatch.index);
+    let mut violation = Violation::new(guarantee_of(expected, actual), text).answers(expected, actual);
+    let label = mismatch.message.as_ref().and_then(|message| label_of(&message.content));
+    violation.subjects.extend(label.map(|label| Subject::Message(label.0)));
+    violation.subjects.extend(mismatch.place.as_ref().map(|place| Subject::Object(place.id)));
+    violation
+}
+
+/// The guarantee that the differing effects serve.
+fn guarantee_of(expected: &str, actual: &str) -> Guarantee {
+    let kinds = [expected, actual].map(|effect| effect.split([' ', '(']).next().unwrap_or_default());
+    match kinds {
+        _ if expected.contains("duplicate: true") => Guarantee::Deduplicated,
+        ["Batch", "Batch"] | [_, "Appended"] => Guarantee::Deduplicated,
+        ["Appended", _] => Guarantee::Durable,
+        _ if kinds.iter().any(|kind| ["Acked", "Fenced", "ConsumerDetached", "Leased"].contains(kind)) => {
+            Guarantee::Exclusive
+        }
+        _ => Guarantee::Honest,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use restante_proto::batch::EntryHeader;
+    use restante_proto::frame;
+
+    use super::*;
+
+    #[test]
+    fn extra_effect_and_unknown_content_are_violations() {
+        let mut checker = ModelChecker { model: Some(conformance::bootstrap(0, None, &[])), ..ModelChecker::default() };
+        let mut apply = |index, effects| {
+            let entry = frame::encode(&EntryHeader { time: Default::default(), batches: 0 }).to_vec();
+            checker.follow(&EntryEffects { index, entry, effects, ..EntryEffects::default() }, Duration::ZERO)
+        };
+        assert!(apply(1, Vec::new()).is_ok());
+        assert!(apply(2, vec!["AccessChanged".to_owned()]).is_err());
+        assert!(checker.check_contents(&[StoredMessage { registration: 1, offset: 1, digest: 0 }]).is_err());
+    }
+}

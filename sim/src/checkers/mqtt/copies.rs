@@ -1,0 +1,249 @@
+//! The messages that the model holds for a connection, and what the server must do with each.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mqtt_proto::Pid;
+use mqtt_proto::v5::{Packet, Publish, PublishProperties};
+use restante_model::{Event, Removal, Stored, covers};
+use restante_proto::command::{Command, decode_content};
+use restante_proto::queue::{Nack, Settlement};
+use restante_proto::session::{SessionChange, SessionSubscription, Source};
+use restante_proto::sharing::Address;
+use restante_proto::{Id, Name};
+
+use super::mapping::{publish_of, qos_pid, topic_of};
+use super::stay::Logged;
+use super::subscriptions::{Options, Version};
+use super::{Checked, Pair};
+use crate::guarantee::Guarantee::Durable;
+use crate::history::brief;
+
+/// The inbox and an offset, or a consumer and a tag.
+pub(super) type Key = (Id, u64);
+
+/// A message in the session's inbox, or leased to one of the connection's consumers.
+pub(super) struct Held<'a> {
+    pub stored: &'a Stored,
+    pub is_leased: bool,
+    /// The one subscription that it is for, if it is leased, was claimed or is a last value.
+    pub source: Option<&'a Source>,
+    /// Whether an earlier consumer of the inbox may have received it.
+    pub is_redelivered: bool,
+    /// The position of the log entry from which the connection holds it.
+    pub since: usize,
+    /// The position of the entry that took it away.
+    pub until: Option<usize>,
+    /// What the connection's commands did with it.
+    pub fate: Option<(&'a Logged<'a>, Fate<'a>)>,
+}
+
+/// What a command does with a message.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Fate<'a> {
+    Acked,
+    /// It is acked together with this packet id, for which a PUBREL is then due.
+    Recorded(u16),
+    Nacked(&'a Nack),
+    Claimed(&'a Source),
+}
+
+/// What the server must do with a message.
+#[derive(Debug, PartialEq)]
+pub(super) enum Duty {
+    /// Send this packet. Its packet id is the default, and its expiry is 0 if it has one.
+    Send(Box<Publish>),
+    /// Ack it without sending it.
+    Discard,
+    DeadLetter,
+    Release,
+    /// Move it into the inbox.
+    Claim,
+}
+
+impl Held<'_> {
+    /// Whether doing `duty` without sending a packet explains the fate.
+    pub fn follows(&self, duty: &Duty) -> bool {
+        match (duty, self.fate.map(|(_, fate)| fate)) {
+            (Duty::Send(_), _) => false,
+            (Duty::Claim, Some(Fate::Claimed(source))) => self.source == Some(source),
+            (_, None)
+            | (Duty::Discard, Some(Fate::Acked))
+            | (Duty::DeadLetter, Some(Fate::Nacked(Nack::DeadLetter { .. })))
+            | (Duty::Release, Some(Fate::Nacked(Nack::Release))) => true,
+            _ => false,
+        }
+    }
+}
+
+/// A leading wildcard never matches a leading `$`.
+fn is_hidden(topic: Option<&Name>, source: &Source) -> bool {
+    topic.zip(source.filter()).is_some_and(|(topic, filter)| topic.starts_with('$') && filter.starts_with(['*', '>']))
+}
+
+fn feeds(topic: &str, source: &Source, subscription: &SessionSubscription) -> bool {
+    let Source::Topics(filter) = source else { return false };
+    let parent = filter.strip_suffix(".>").filter(|_| subscription.includes_parent);
+    covers(filter, topic) || parent.is_some_and(|parent| covers(parent, topic))
+}
+
+impl<'a> Pair<'a> {
+    /// All messages that the connection has held.
+    pub(super) fn held(&self) -> Checked<BTreeMap<Key, Held<'a>>> {
+        let (stay, inbox, mut held) = (self.stay, self.stay.session.registration, BTreeMap::<Key, Held<'a>>::new());
+        let ledger = &self.socket.audit.history.ledger;
+        let end = stay.end.map_or(ledger.len(), |end| end.position);
+        let last = stay.commands.last().map_or(0, |it| it.position).max(end).max(self.socket.closed.applied);
+        for (position, entry) in ledger.iter().enumerate().take(last + 1).skip(stay.attach.position) {
+            let new = |stored, source| Held {
+                stored,
+                is_leased: true,
+                source,
+                is_redelivered: false,
+                since: position,
+                until: None,
+                fate: None,
+            };
+            let mut has_arrivals = position == stay.attach.position;
+            for event in entry.steps.iter().flat_map(|step| &step.events) {
+                let mut remove = |key| _ = held.entry(key).and_modify(|it| it.until = Some(position));
+                match event {
+                    Event::Stored { place, .. } => has_arrivals |= place.id == inbox,
+                    Event::Removed { place, offset, .. } => remove((place.id, offset.0)),
+                    Event::LeaseEnded { consumer, tag, .. } => remove((*consumer, tag.0)),
+                    Event::Leased { consumer, tag, stored, .. } => {
+                        let own = stay.consumers.iter().find(|it| it.id == *consumer);
+                        held.extend(own.map(|own| ((own.id, tag.0), new(stored, own.source.as_ref()))));
+                    }
+                    _ => {}
+                }
+            }
+            if has_arrivals && position < end {
+                let (destination, session) = (&entry.state.destinations[&inbox], &entry.state.sessions[&inbox]);
+                for (offset, stored) in destination.messages.iter() {
+                    held.entry((inbox, offset.0)).or_insert_with(|| {
+                        let copies = session.copies.iter().find(|it| (it.first..=it.last).contains(offset));
+                        let is_redelivered = destination.delivery(*offset).is_some_and(|it| it.redelivered);
+                        Held { is_leased: false, is_redelivered, ..new(stored, copies.map(|it| &it.source)) }
+                    });
+                }
+            }
+        }
+        for logged in &stay.commands {
+            for (key, fate) in self.fates(logged) {
+                let Some(held) = held.get_mut(&key).filter(|held| held.fate.is_none()) else {
+                    let rule = "a message was settled twice, or before it could be sent";
+                    return Err(self.violation(Durable, logged.at, rule, brief(&logged.command)));
+                };
+                held.fate = Some((logged, fate));
+            }
+        }
+        Ok(held)
+    }
+
+    fn fates(&self, logged: &'a Logged<'a>) -> Vec<(Key, Fate<'a>)> {
+        let (inbox, mut fates) = (self.stay.session.registration, Vec::new());
+        match &logged.command {
+            Command::Ack { .. } => fates.extend(logged.step.events.iter().filter_map(|event| match event {
+                Event::Removed { offset, cause: Removal::Acked, .. } => Some(((inbox, offset.0), Fate::Acked)),
+                _ => None,
+            })),
+            Command::UpdateSession { change: SessionChange::Progress { delivered, .. }, .. } => {
+                fates.extend(delivered.iter().map(|(offset, id)| ((inbox, offset.0), Fate::Recorded(*id))));
+            }
+            Command::UpdateSession { change: SessionChange::Claim { source, consumer, tag }, .. } => {
+                fates.push(((*consumer, tag.0), Fate::Claimed(source)));
+            }
+            Command::Settle { consumer, settlements, .. } => {
+                for (tags, settlement) in settlements {
+                    let fate = match settlement {
+                        Settlement::Ack => Fate::Acked,
+                        Settlement::Nack(nack) => Fate::Nacked(nack),
+                        Settlement::Extend { .. } => continue,
+                    };
+                    fates.extend((tags.first.0..=tags.last.0).map(|tag| ((*consumer, tag), fate)));
+                }
+            }
+            _ => {}
+        }
+        fates
+    }
+
+    /// The duties that the server may have had for a message, by any of `versions` before `applied` log entries.
+    pub(super) fn duties(&self, held: &Held<'_>, versions: &[Version], applied: usize) -> Vec<Duty> {
+        let first = versions.iter().rposition(|version| version.position <= held.since).unwrap_or(0);
+        let versions = versions[first..].iter().take_while(|version| version.position < applied);
+        let options = versions.map(|version| self.options(held, version));
+        let duties = options.flat_map(|options| match options {
+            Ok(options) => options.into_iter().flat_map(|options| self.duties_under(held, options)).collect(),
+            Err(duty) => vec![duty],
+        });
+        duties.collect()
+    }
+
+    /// The options that a message may be sent with, or what to do with it instead.
+    fn options(&self, held: &Held<'_>, Version { subscriptions, .. }: &Version) -> Result<Vec<Options>, Duty> {
+        let (message, topic) = (&held.stored.message, held.stored.message.topic.as_ref());
+        let plain = |qos| Ok(vec![Options { qos, ..Options::default() }]);
+        let matching: Vec<_> = match (held.source, topic) {
+            (Some(source), _) if is_hidden(topic, source) => return Err(Duty::Discard),
+            (Some(source), _) => subscriptions.get_key_value(source).into_iter().collect(),
+            (None, Some(topic)) => subscriptions.iter().filter(|(source, it)| feeds(topic, source, it)).collect(),
+            (None, None) if message.receipt.is_some() => return Err(Duty::Discard),
+            (None, None) => return plain(1),
+        };
+        if matching.is_empty() {
+            // An exchange at QoS 2 that began before an UNSUBSCRIBE must end as one.
+            return if held.is_leased { Err(Duty::Release) } else { plain(1 + u8::from(held.is_redelivered)) };
+        }
+        let is_own = held.source.is_none() && *message.from == *self.stay.client;
+        let visible = matching.iter().filter(|(source, _)| !is_hidden(topic, source));
+        let wanted: Vec<_> = visible.map(|(_, it)| Options::of(it)).filter(|it| !(is_own && it.no_local)).collect();
+        let qos = wanted.iter().map(|it| it.qos).max().ok_or(Duty::Discard)?;
+        let (keeps_retain, has_id) = (wanted.iter().any(|it| it.keeps_retain), wanted.iter().any(|it| it.id > 0));
+        Ok(wanted
+            .into_iter()
+            .filter(|it| (it.id > 0) == has_id)
+            .map(|it| Options { qos, keeps_retain, ..it })
+            .collect())
+    }
+
+    fn duties_under(&self, held: &Held<'_>, options: Options) -> Vec<Duty> {
+        let message = &held.stored.message;
+        let address = match (held.source, message.topic.clone()) {
+            (Some(Source::Queue(queue)), _) => Some(Address::Queue(queue.clone())),
+            (_, Some(topic)) => Some(Address::Topic(topic)),
+            (Some(group), None) => group.queue().ok().flatten().map(Address::Queue),
+            (None, None) => Name::new(self.stay.client).ok().map(Address::Inbox),
+        };
+        let unsendable = if held.is_leased { Duty::DeadLetter } else { Duty::Discard };
+        let Some(topic) = address.as_ref().and_then(topic_of) else { return vec![unsendable, Duty::Claim] };
+        let (headers, payload) = decode_content(&message.content).unwrap_or_default();
+        let mut publish = publish_of(topic, &headers, payload);
+        match options.qos.min(publish.qos_pid.qos() as u8) {
+            0 if held.is_redelivered => return vec![Duty::Discard],
+            2 if held.is_leased => return vec![Duty::Claim],
+            qos => publish.qos_pid = qos_pid(qos, Pid::default()),
+        }
+        publish.dup = held.is_redelivered;
+        publish.retain = matches!(held.source, Some(Source::Topics(_))) || (publish.retain && options.keeps_retain);
+        publish.properties.subscription_id = options.id.try_into().ok().filter(|_| options.id > 0);
+        publish.properties.message_expiry_interval = held.stored.expires().map(|_| 0);
+        if !self.socket.is_v5() {
+            publish.properties = PublishProperties::default();
+        }
+        // A topic alias can make it fit. The client checks the size of what arrives.
+        let bytes = Packet::Publish(publish.clone()).encode_len().unwrap_or(usize::MAX);
+        let is_too_large = self.socket.options.max_packet_bytes.is_some_and(|limit| bytes > limit as usize);
+        [Duty::Send(Box::new(publish))].into_iter().chain(is_too_large.then_some(unsendable)).collect()
+    }
+
+    /// The least and the most milliseconds that a message with a TTL had left if the server handled it shortly before `at`.
+    pub(super) fn ttl_range(&self, held: &Held<'_>, at: Duration) -> Option<(i64, i64)> {
+        let (entry, slack) = (&self.socket.audit.history.ledger[held.since], self.socket.round_trip.as_millis() as i64);
+        let initial = held.stored.expires()?.remaining_ms(entry.state.now);
+        let left = initial.saturating_sub(at.saturating_sub(entry.at).as_millis() as i64);
+        let range = (left.saturating_sub(slack), left.saturating_add(slack).min(initial));
+        Some(if self.socket.is_disturbed(entry.at..at) { (0, i64::MAX) } else { range })
+    }
+}

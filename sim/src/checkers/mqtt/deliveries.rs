@@ -1,0 +1,363 @@
+//! The server's publishes: each is a message that the connection holds, in order, and only an ack removes one.
+//!
+//! A message can be in the inbox and in the queues of several groups, so a packet does not always tell which copy it
+//! is. The check follows every reading of the packets so far, and fails once none is left.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+use mqtt_proto::v5::{Packet, Publish};
+use mqtt_proto::{Pid, QosPid};
+use restante_proto::command::{Command, decode_content};
+use restante_proto::queue::Nack;
+use restante_proto::session::{SessionChange, Source};
+use restante_proto::{Id, Offset};
+
+use super::copies::{Duty, Fate, Held, Key};
+use super::mapping::qos_pid;
+use super::socket::{Moment, ack_of, disconnect, first_after};
+use super::subscriptions::Version;
+use super::{Checked, Pair};
+use crate::guarantee::Guarantee::{self, Authorized, Bounded, Deduplicated, Durable, Honest, OnTime};
+use crate::guarantee::{Subject, Violation};
+use crate::history::{Hangup, Label, Wire, brief};
+
+/// The server claims no further message from a group while this many are unacked.
+const CLAIMS_MAX: usize = 64;
+
+/// A PUBLISH that the client has read.
+type Arrival<'a> = (Moment, &'a Publish);
+
+/// The messages that a connection has held, and its subscriptions over time.
+struct Holdings<'a, 'b> {
+    held: BTreeMap<Key, Held<'a>>,
+    versions: &'b [Version],
+}
+
+/// One way to explain the packets so far.
+#[derive(Clone, Default)]
+struct Reading {
+    /// For the inbox and each consumer, the last offset or tag that has arrived.
+    last: BTreeMap<Id, u64>,
+    /// Number of acks that are not in the log. Among readings that got equally far, that with the fewest is kept.
+    lost_acks: usize,
+    /// The message of each packet.
+    keys: Vec<Key>,
+}
+
+impl Reading {
+    fn last(&self, holder: Id) -> u64 {
+        self.last.get(&holder).copied().unwrap_or(0)
+    }
+}
+
+impl<'a> Pair<'a> {
+    pub(super) fn check_deliveries(&mut self, versions: &[Version]) -> Checked {
+        let (holdings, full) = (Holdings { held: self.held()?, versions }, self.check_window()?);
+        let (mut arrivals, mut readings) = (Vec::new(), vec![Reading::default()]);
+        for &(moment, packet) in &self.socket.received {
+            if let Packet::Publish(publish) = packet {
+                readings = self.read(&holdings, &readings, (moment, publish))?;
+                arrivals.push((moment, publish));
+            }
+        }
+        let complete = |reading| {
+            let mut pair = self.clone();
+            pair.check_rest(&holdings, reading)?;
+            pair.owe_deliveries(&holdings, reading, &arrivals, &full).map(|()| pair)
+        };
+        readings.sort_by_key(|reading| reading.lost_acks);
+        *self = complete(&readings[0])
+            .or_else(|first| readings[1..].iter().find_map(|it| complete(it).ok()).ok_or(first))?;
+        self.check_pubrels()
+    }
+
+    fn about(&self, held: &Held<'_>, guarantee: Guarantee, at: Duration, rule: &str) -> Violation {
+        let label = decode_content(&held.stored.message.content).ok().and_then(|(_, payload)| Label::of(&payload));
+        let mut violation = self.violation(guarantee, at, rule, brief(&(label, held.source, held.fate.map(|it| it.1))));
+        violation.subjects.splice(..0, label.map(|label| Subject::Message(label.0)));
+        violation
+    }
+
+    /// Extends `readings` by one packet, in every possible way.
+    fn read(
+        &mut self,
+        holdings: &Holdings<'a, '_>,
+        readings: &[Reading],
+        arrival: Arrival<'_>,
+    ) -> Checked<Vec<Reading>> {
+        let (moment, publish) = arrival;
+        let is_acked = ack_of(&self.socket.sent, arrival).is_some();
+        let (mut extended, mut failures) = (Vec::new(), Vec::new());
+        let has_payload = |held: &Held<'_>| held.stored.message.content.ends_with(&publish.payload);
+        for (&key, held) in holdings.held.iter().filter(|(_, held)| held.since < moment.applied && has_payload(held)) {
+            for reading in readings.iter().filter(|reading| reading.last(key.0) < key.1) {
+                let mut skipped = holdings.held.range((key.0, reading.last(key.0) + 1)..key).map(|(_, held)| held);
+                // Of several failures, that of the closest match explains most.
+                if let Err(violation) = self.check_packet(holdings, held, arrival) {
+                    failures.push((2, violation));
+                } else if let Some(lost) = skipped.find(|held| !self.may_skip(holdings, held, moment)) {
+                    failures.push((1, self.about(lost, Durable, moment.at, "a message was skipped")));
+                } else if let Err(violation) =
+                    self.check_timing(held, arrival).and_then(|()| self.check_fate(held, arrival))
+                {
+                    failures.push((0, violation));
+                } else {
+                    let mut reading = reading.clone();
+                    reading.last.insert(key.0, key.1);
+                    reading.lost_acks += usize::from(is_acked && held.fate.is_none());
+                    reading.keys.push(key);
+                    extended.push(reading);
+                }
+            }
+        }
+        let Some(&key) = extended.first().and_then(|reading| reading.keys.last()) else {
+            let rule = "a PUBLISH is repeated, out of order or not for this session";
+            let unknown = self.violation(Deduplicated, moment.at, rule, Wire::describe(&publish.clone().into()));
+            return Err(failures.into_iter().min_by_key(|(rank, _)| *rank).map_or(unknown, |(_, violation)| violation));
+        };
+        if key.0 == self.stay.session.registration && extended.iter().all(|reading| reading.keys.ends_with(&[key])) {
+            self.packet_ids.extend(publish.qos_pid.pid().map(|id| (Offset(key.1), id.value(), moment.at)));
+        }
+        extended.sort_by(|one, other| (&one.last, one.lost_acks).cmp(&(&other.last, other.lost_acks)));
+        extended.dedup_by(|one, other| one.last == other.last);
+        Ok(extended)
+    }
+
+    /// A packet follows the subscriptions that the server has confirmed before it, or later ones.
+    fn check_packet(
+        &self,
+        Holdings { versions, .. }: &Holdings<'_, '_>,
+        held: &Held<'_>,
+        (moment, publish): Arrival<'_>,
+    ) -> Checked {
+        let first = versions.iter().rposition(|it| it.confirmed.is_some_and(|at| at < moment)).unwrap_or(0);
+        let mut actual = Publish { qos_pid: qos_pid(publish.qos_pid.qos() as u8, Pid::default()), ..publish.clone() };
+        actual.properties.message_expiry_interval = publish.properties.message_expiry_interval.map(|_| 0);
+        let (duties, actual) = (self.duties(held, &versions[first..], moment.applied), Duty::Send(Box::new(actual)));
+        if duties.contains(&actual) {
+            return Ok(());
+        }
+        let describe = |duty: &Duty| match duty {
+            Duty::Send(publish) => Wire::describe(&Packet::Publish(*publish.clone())),
+            other => brief(other),
+        };
+        let violation = self.about(held, Honest, moment.at, "a PUBLISH does not follow from the subscriptions");
+        Err(violation.answers(duties.first().map(describe).unwrap_or_default(), describe(&actual)))
+    }
+
+    fn check_timing(&self, held: &Held<'_>, (moment, publish): Arrival<'_>) -> Checked {
+        let earlier = moment.at.saturating_sub(self.socket.round_trip);
+        let was_gone = held.until.is_some_and(|until| until < self.socket.audit.state_at(earlier));
+        if was_gone && held.fate.is_none() && !self.socket.is_disturbed(earlier..moment.at) {
+            return Err(self.about(held, Honest, moment.at, "a message was sent after its removal"));
+        }
+        if self.socket.states(held.since + 1..=moment.applied).all(|state| self.is_revoked(state)) {
+            return Err(self.about(held, Authorized, moment.at, "a message was sent after a revocation"));
+        }
+        let seconds = |millis: i64| (millis.max(1) as u64).div_ceil(1000).min(u32::MAX.into());
+        match (self.ttl_range(held, moment.at), publish.properties.message_expiry_interval) {
+            (Some((least, most)), Some(actual)) if !(seconds(least)..=seconds(most)).contains(&actual.into()) => {
+                let violation = self.about(held, OnTime, moment.at, "a PUBLISH has the wrong Message Expiry Interval");
+                Err(violation.answers(format!("{least} to {most} ms"), format!("{actual} s")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// What the log does with a message that was sent must be what the client's ack asks for.
+    fn check_fate(&self, held: &Held<'_>, arrival: Arrival<'_>) -> Checked {
+        let Some((logged, fate)) = held.fate else { return Ok(()) };
+        let ack = ack_of(&self.socket.sent, arrival).filter(|(sent, _)| sent.applied <= logged.position).map(|it| it.1);
+        let is_plain_queue = matches!(held.source, Some(Source::Queue(_)));
+        let is_right = match (arrival.1.qos_pid, ack, fate) {
+            (QosPid::Level0, ..) | (QosPid::Level1(_), Some((0, _)), _) => fate == Fate::Acked,
+            (QosPid::Level2(id), Some((0, _)), _) => fate == Fate::Recorded(id.value()),
+            (_, Some(_), Fate::Acked) => !held.is_leased,
+            (_, Some((_, given)), Fate::Nacked(Nack::Retry { delay_ms: None, error: Some(reason) }))
+                if is_plain_queue =>
+            {
+                given.is_none_or(|given| given.starts_with(reason))
+            }
+            (_, Some((_, given)), Fate::Nacked(Nack::DeadLetter { reason })) if !is_plain_queue => {
+                given.is_none_or(|given| given.starts_with(reason))
+            }
+            _ => false,
+        };
+        if is_right {
+            Ok(())
+        } else {
+            Err(self.about(held, Durable, logged.at, "a message was not settled as its ack asks"))
+        }
+    }
+
+    /// Whether the server had a reason not to send a message before `moment`.
+    fn may_skip(&self, holdings: &Holdings<'_, '_>, held: &Held<'_>, moment: Moment) -> bool {
+        let has_expired = held.is_leased && self.ttl_range(held, moment.at).is_some_and(|(least, _)| least <= 0);
+        (held.fate.is_none() && held.until.is_some_and(|until| until < moment.applied))
+            || (has_expired && held.follows(&Duty::Release))
+            || self.duties(held, holdings.versions, moment.applied).iter().any(|duty| held.follows(duty))
+    }
+
+    /// Checks the messages after the last that has arrived, and what the server reports as sent when it closes.
+    fn check_rest(&mut self, holdings: &Holdings<'a, '_>, reading: &Reading) -> Checked {
+        let socket = self.socket;
+        let has_read_all = disconnect(&socket.received).is_some()
+            || (socket.hangup == Some(&Hangup::Server) && !socket.is_disturbed(socket.opened.at..socket.closed.at));
+        for (_, held) in holdings.held.iter().filter(|(key, _)| key.1 > reading.last(key.0)) {
+            let Some((logged, fate)) = held.fate else { continue };
+            if self.may_skip(holdings, held, Moment { index: 0, at: logged.at, applied: logged.position }) {
+                continue;
+            }
+            let needs_no_ack = |duty: &Duty| matches!(duty, Duty::Send(publish) if publish.qos_pid == QosPid::Level0);
+            if has_read_all
+                || fate != Fate::Acked
+                || !self.duties(held, holdings.versions, logged.position).iter().any(needs_no_ack)
+            {
+                return Err(self.about(held, Durable, logged.at, "a message was settled without being sent"));
+            }
+            self.owe("a PUBLISH at QoS 0", logged.at, None)?;
+        }
+        // Too little hides a redelivery. Too much counts attempts, and drops messages at QoS 0.
+        for logged in &self.stay.commands {
+            let (reported, arrived) = match logged.command {
+                Command::Detach { consumer, delivered, .. } => (delivered.unwrap_or(u64::MAX), reading.last(consumer)),
+                Command::Settle { consumer, started, .. } => (started.0, reading.last(consumer).min(started.0)),
+                Command::UpdateSession { change: SessionChange::Close { delivered, .. }, .. } => {
+                    (delivered.0, reading.last(self.stay.session.registration).max(self.stay.session.acked.0))
+                }
+                _ => continue,
+            };
+            if reported < arrived || (reported > arrived && has_read_all) {
+                let violation =
+                    self.violation(Honest, logged.at, "the log misstates what was sent", brief(&logged.command));
+                return Err(violation.answers(arrived.to_string(), reported.to_string()));
+            }
+        }
+        Ok(())
+    }
+
+    /// The server owes each message while the client has room for it, and then the settlement that its ack asks for.
+    fn owe_deliveries(
+        &mut self,
+        holdings: &Holdings<'a, '_>,
+        reading: &Reading,
+        arrivals: &[Arrival<'_>],
+        full: &[Range<Duration>],
+    ) -> Checked {
+        let (socket, ledger) = (self.socket, &self.socket.audit.history.ledger);
+        let arrived: BTreeMap<_, _> = reading.keys.iter().zip(arrivals).collect();
+        for (key, held) in &holdings.held {
+            let (arrival, gone) = (arrived.get(key), held.until.map(|position| ledger[position].at));
+            let done = arrival.map(|it| it.0.at).or(gone).map_or(socket.closed.at, |at| at.min(socket.closed.at));
+            let room = full.iter().rfind(|period| period.start < done).map(|period| period.end);
+            let previous = arrivals.iter().map(|it| it.0.at).rfind(|at| *at < done);
+            let since = room.max(previous).unwrap_or_default().max(ledger[held.since].at);
+            self.owe("the delivery of a message", since, Some(done))?;
+
+            let Some(&&(moment, publish)) = arrival else { continue };
+            let ack = ack_of(&socket.sent, (moment, publish)).map(|(sent, _)| sent);
+            let Some(acked) = ack.or((publish.qos_pid == QosPid::Level0).then_some(moment)) else { continue };
+            // Closing the connection ends its leases too, but must settle those that were acked.
+            let is_unsubscribed = held.source.is_some_and(|source| self.unsubscribes(source).any(|sent| sent < acked));
+            let closed = self.stay.detach_of(key.0).map(|it| it.position).or(self.stay.end.map(|end| end.position));
+            let settled =
+                held.fate.map(|(logged, _)| logged.at).or(gone.filter(|_| is_unsubscribed || held.until != closed));
+            self.owe_command("the settlement of an acked message", acked.at, settled)?;
+        }
+        Ok(())
+    }
+
+    /// Checks the Receive Maximum and that no packet id is in use twice. Returns when the client had no room.
+    fn check_window(&self) -> Checked<Vec<Range<Duration>>> {
+        let socket = self.socket;
+        let window = socket.options.receive_maximum.unwrap_or(u16::MAX).into();
+        let (sent, received) =
+            (socket.sent.iter().map(|it| (it.0, true, it.1)), socket.received.iter().map(|it| (it.0, false, it.1)));
+        let mut packets: Vec<_> = sent.chain(received).collect();
+        packets.sort_by_key(|(moment, ..)| *moment);
+        let mut in_use: BTreeSet<u16> = self.stay.session.releasing.iter().copied().collect();
+        let (mut full, mut previous) = (Vec::new(), socket.opened.at);
+        for (moment, is_sent, packet) in packets {
+            full.extend((in_use.len() >= CLAIMS_MAX.min(window)).then_some(previous..moment.at));
+            previous = moment.at;
+            match (is_sent, packet) {
+                (false, Packet::Publish(Publish { qos_pid: QosPid::Level1(id) | QosPid::Level2(id), .. })) => {
+                    let fail =
+                        |guarantee, rule| Err(self.violation(guarantee, moment.at, rule, Wire::describe(packet)));
+                    if !in_use.insert(id.value()) {
+                        return fail(Deduplicated, "a PUBLISH has a packet id that is in use");
+                    } else if in_use.len() > window {
+                        return fail(Bounded, "a PUBLISH exceeds the Receive Maximum");
+                    }
+                }
+                (true, Packet::Puback(ack)) => _ = in_use.remove(&ack.pid.value()),
+                (true, Packet::Pubcomp(ack)) => _ = in_use.remove(&ack.pid.value()),
+                (true, Packet::Pubrec(ack)) if ack.reason_code as u8 >= 0x80 => _ = in_use.remove(&ack.pid.value()),
+                _ => {}
+            }
+        }
+        full.extend((in_use.len() >= CLAIMS_MAX.min(window)).then_some(previous..socket.closed.at));
+        Ok(full)
+    }
+
+    /// Whether the client has an ack that proves that the server has handled the log entry at `position`.
+    fn has_acked_after(&self, position: usize) -> bool {
+        let mut later = self.new_publishes().into_iter().filter(|(sent, _)| sent.applied > position);
+        later.any(|publish| ack_of(&self.socket.received, publish).is_some())
+    }
+
+    /// A PUBREL is due exactly from the log's record of a PUBREC, on every connection, until that of the PUBCOMP.
+    fn check_pubrels(&mut self) -> Checked {
+        let (socket, stay) = (self.socket, self.stay);
+        let (mut due, mut completions) = (BTreeMap::new(), BTreeMap::new());
+        due.extend(stay.session.releasing.iter().map(|id| (*id, &stay.attach)));
+        for (logged, change) in stay.changes().filter(|(logged, _)| logged.error().is_none()) {
+            if let SessionChange::Progress { delivered, completed, .. } = change {
+                due.extend(delivered.iter().map(|(_, id)| (*id, logged)));
+                completions.extend(completed.iter().map(|id| (*id, logged)));
+            }
+        }
+        for (index, &(moment, packet)) in socket.received.iter().skip(1).enumerate() {
+            let id = if let Packet::Pubrel(release) = packet { Some(release.pid.value()) } else { None };
+            if let Some(resent) = stay.session.releasing.get(index).filter(|resent| id != Some(**resent)) {
+                return Err(self.violation(
+                    Guarantee::Available,
+                    moment.at,
+                    "a PUBREL was not resent in order",
+                    resent,
+                ));
+            }
+            if let Some(id) = id.filter(|id| due.get(id).is_none_or(|logged| logged.position >= moment.applied)) {
+                return Err(self.violation(
+                    Deduplicated,
+                    moment.at,
+                    "a PUBREL came before its PUBREC was recorded",
+                    id,
+                ));
+            }
+        }
+        for (id, recorded) in due {
+            let is_pubrel =
+                |packet: &Packet| matches!(packet, Packet::Pubrel(it) if it.pid.value() == id).then_some(());
+            let is_pubcomp =
+                |packet: &Packet| matches!(packet, Packet::Pubcomp(it) if it.pid.value() == id).then_some(());
+            let released = first_after(&socket.received, socket.opened, is_pubrel).map(|(moment, ())| moment.at);
+            if released.is_none() && self.has_acked_after(recorded.position) {
+                return Err(self.violation(Guarantee::Available, recorded.at, "a PUBREL was left out", id));
+            }
+            self.owe("a PUBREL", recorded.at, released)?;
+            match (first_after(&socket.sent, socket.opened, is_pubcomp), completions.get(&id)) {
+                (sent, Some(logged)) if sent.is_none_or(|(sent, ())| sent.applied > logged.position) => {
+                    return Err(self.violation(Honest, logged.at, "an exchange was completed without a PUBCOMP", id));
+                }
+                (Some((sent, ())), logged) => {
+                    self.owe_command("the record of a PUBCOMP", sent.at, logged.map(|it| it.at))?
+                }
+                (None, _) => {}
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,165 @@
+//! CONNECT and CONNACK: a session is opened with the client's options, or refused for a reason that the model has too.
+
+use bytes::Bytes;
+use mqtt_proto::v5::{ConnectReasonCode as Code, DisconnectReasonCode};
+use restante_model::{Model, Need, needs};
+use restante_proto::auth::{Actor, AuthFailure, Credentials};
+use restante_proto::command::{Command, decode_content, encode_content};
+use restante_proto::consumer::{Attach, ConsumerSource, Transport};
+use restante_proto::permission::{Action, Kind};
+use restante_proto::session::{ASSIGNED_PREFIX, is_assigned_name};
+use restante_proto::sharing::Address;
+use restante_proto::{Epoch, ErrorCode, Name};
+
+use super::mapping::topic_of;
+use super::socket::Socket;
+use super::stay::Logged;
+use super::{Checked, Pair};
+use crate::checkers::authorized::has_failed_logins;
+use crate::guarantee::Guarantee::{Authorized, Available, Honest};
+use crate::history::{Hangup, Label, brief};
+
+/// Converts a Session Expiry Interval. Its highest value means for ever.
+pub(super) fn expiry_ms(seconds: u32) -> Option<u64> {
+    (seconds < u32::MAX).then_some(u64::from(seconds) * 1000)
+}
+
+fn code_of(error: &ErrorCode) -> Option<Code> {
+    Some(match error {
+        ErrorCode::Unauthenticated(AuthFailure::WrongPassword | AuthFailure::UnknownToken) => {
+            Code::BadUserNameOrPassword
+        }
+        ErrorCode::Unauthenticated(_) | ErrorCode::PermissionDenied { .. } | ErrorCode::NotFound { .. } => {
+            Code::NotAuthorized
+        }
+        ErrorCode::ReservedName | ErrorCode::AlreadyRegistered { .. } => Code::ClientIdentifierNotValid,
+        ErrorCode::QuotaExceeded(_) | ErrorCode::TooManyClients { .. } => Code::QuotaExceeded,
+        _ => return None,
+    })
+}
+
+impl Socket<'_> {
+    /// Whether `logged` opens a session for this client id at this server, between the CONNECT and its CONNACK.
+    pub(super) fn may_have_sent(&self, logged: &Logged<'_>) -> bool {
+        let Command::Attach(attach @ Attach { source: ConsumerSource::Session { .. }, .. }) = &logged.command else {
+            return false;
+        };
+        let assigned = self.connack().and_then(|(_, connack)| connack.properties.assigned_client_id.as_deref());
+        let client = self.options.client.as_deref().or(assigned);
+        client.map_or(is_assigned_name(attach.name), |client| client == attach.name)
+            && attach.transport == Transport::Push(self.server)
+            && logged.position >= self.opened.applied
+            && self.connack().is_none_or(|(moment, _)| {
+                logged.position < moment.applied && self.is_accepted() == logged.error().is_none()
+            })
+    }
+
+    /// What the CONNECT asks for under the id `client`, and the content of its will.
+    fn request(&self, state: &Model, actor: &Actor, client: &str) -> (ConsumerSource, Bytes) {
+        let is_temporary = is_assigned_name(client) && !state.permits(actor, Action::Manage, Kind::Client, client);
+        let (is_clean, will) = (self.options.is_clean, self.options.will.as_ref());
+        let expiry_ms = expiry_ms(if is_temporary { 0 } else { self.options.expiry_s });
+        let content = will.map(|(_, message)| encode_content(&message.headers, &message.payload)).unwrap_or_default();
+        (ConsumerSource::Session { is_clean, expiry_ms, will: will.map(|(will, _)| Box::new(will.clone())) }, content)
+    }
+
+    fn needs(&self, state: &Model, actor: &Actor) -> Vec<Need> {
+        let client = self.options.client.as_deref().unwrap_or(ASSIGNED_PREFIX);
+        let (source, content) = self.request(state, actor, client);
+        let session = state.inbox(actor.namespace, client).and_then(|inbox| state.sessions.get(&inbox.id));
+        let expected = Epoch(session.map_or(0, |session| session.producer.0));
+        needs::attach(&Attach { expected, ..Attach::new(0, client, source, Transport::Poll, 0) }, &content)
+    }
+
+    /// The reason codes with which the server may have refused the CONNECT.
+    fn refusals(&self) -> Vec<Code> {
+        let (opened, closed, mut codes) = (self.opened, self.closed, Vec::new());
+        for (state, login) in self.logins(opened.applied..=closed.applied, opened.at..closed.at) {
+            let error = login.and_then(|actor| state.authorize(&actor, &self.needs(state, &actor))).err();
+            codes.extend(error.as_ref().and_then(code_of));
+        }
+        let commands = Logged::since(&self.audit.history.ledger[..closed.applied], opened.applied);
+        codes
+            .extend(commands.filter(|logged| self.may_have_sent(logged)).filter_map(|logged| code_of(logged.error()?)));
+        codes.extend(self.may_exceed_connections().then_some(Code::QuotaExceeded));
+        // The login may have ended just after it was accepted.
+        let is_revoked = self.revocations(closed.applied, closed.at).contains(&DisconnectReasonCode::NotAuthorized);
+        let record = self.audit.call(self.call);
+        let has_password = matches!(self.connect.credentials, Some(Credentials::Password { .. }));
+        let is_throttled = has_password && has_failed_logins(self.audit, record, record.end);
+        codes.extend((is_revoked || is_throttled).then_some(Code::NotAuthorized));
+        codes.dedup();
+        codes
+    }
+
+    /// Checks that the server's packets are well formed, and that a CONNECT that has failed had a reason to.
+    pub(super) fn check_handshake(&self) -> Checked {
+        let (at, applied) = (self.closed.at, self.closed.applied);
+        match (self.hangup, self.connack()) {
+            (Some(Hangup::Malformed(reason)), _) => Err(self.violation(Honest, at, "a server violates MQTT", reason)),
+            (_, Some((_, connack))) if !self.is_accepted() && !self.refusals().contains(&connack.reason_code) => {
+                let violation = self.violation(Authorized, at, "a CONNECT was refused without a cause", brief(connack));
+                Err(violation.answers(brief(&self.refusals()), brief(&connack.reason_code)))
+            }
+            (Some(Hangup::Server | Hangup::Timeout), None) => {
+                let serves =
+                    |state: &Model| state.servers.members.get(self.server).is_some_and(|server| !server.drained);
+                let has_cause = self.is_disturbed(self.opened.at..at)
+                    || !self.states(self.opened.applied..=applied).all(serves)
+                    || self.revocations(applied, at).contains(&DisconnectReasonCode::AdministrativeAction)
+                    || (!self.is_v5() && self.refusals().contains(&Code::QuotaExceeded));
+                if has_cause { Ok(()) } else { Err(self.violation(Available, at, "a CONNECT got no CONNACK", "")) }
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Pair<'_> {
+    pub(super) fn check_connect(&self) -> Checked {
+        let (socket, logged) = (self.socket, &self.stay.attach);
+        let Command::Attach(attach) = &logged.command else { unreachable!("a stay starts with an attach") };
+        let fail = |guarantee, rule| self.violation(guarantee, socket.opened.at, rule, brief(logged.actor));
+        let logins = socket.logins(socket.applied_by(socket.opened.at)..=logged.position, socket.opened.at..logged.at);
+        let mut states = logins.filter(|(_, login)| login.as_ref() == Ok(logged.actor)).map(|(state, _)| state);
+        let Some(latest) = states.clone().next() else {
+            return Err(fail(Authorized, "a session was opened for another login than that of its CONNECT"));
+        };
+        let actual = (attach.source.clone(), logged.content.clone());
+        if !states.clone().any(|state| socket.request(state, logged.actor, attach.name) == actual) {
+            let describe = |(source, content): (ConsumerSource, Bytes)| {
+                brief(&(source, decode_content(&content).ok().map(|(headers, payload)| (headers, Label::of(&payload)))))
+            };
+            let violation = fail(Honest, "a session was opened with other options than those of its CONNECT");
+            return Err(
+                violation.answers(describe(socket.request(latest, logged.actor, attach.name)), describe(actual))
+            );
+        }
+        if !states.any(|state| state.authorize(logged.actor, &needs::attach(attach, &logged.content)).is_ok()) {
+            return Err(fail(Authorized, "a forbidden CONNECT was admitted"));
+        }
+        self.check_connack()
+    }
+
+    fn check_connack(&self) -> Checked {
+        let (socket, stay, options) = (self.socket, self.stay, self.socket.options);
+        let Some((moment, connack)) = socket.connack() else { return Ok(()) };
+        let mut expected = connack.clone();
+        expected.session_present = stay.session.is_resumed && socket.version != mqtt_proto::Protocol::V310;
+        if socket.is_v5() {
+            let inbox = Name::new(stay.client).ok().and_then(|client| topic_of(&Address::Inbox(client)));
+            let properties = &mut expected.properties;
+            properties.assigned_client_id = options.client.is_none().then(|| stay.client.into());
+            properties.session_expiry_interval = (stay.expiry_ms != expiry_ms(options.expiry_s)).then_some(0);
+            // The client asks for it unless it limits the size of packets.
+            properties.response_info = inbox.filter(|_| options.max_packet_bytes.is_none()).map(|it| (*it).into());
+            (properties.topic_alias_max, properties.server_keep_alive) = (Some(64), None);
+        }
+        if expected == *connack {
+            return Ok(());
+        }
+        Err(self
+            .violation(Honest, moment.at, "a CONNACK misstates the session", "")
+            .answers(brief(&expected), brief(connack)))
+    }
+}

@@ -1,0 +1,200 @@
+//! The client's publishes: each is stored once, in order and unchanged, and is acked as the model says.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use mqtt_proto::QosPid;
+use mqtt_proto::v5::{DisconnectReasonCode as Code, Packet, Publish};
+use restante_model::{Event, needs};
+use restante_proto::command::{Command, decode_content, encode_content};
+use restante_proto::session::SessionChange;
+use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::{SendOutcome, SendRejection};
+
+use super::mapping::{address_of, headers_of, options_of};
+use super::socket::{Moment, ack_of, first_after};
+use super::stay::Logged;
+use super::{Checked, Pair};
+use crate::guarantee::Guarantee::{Authorized, Deduplicated, Durable, Honest};
+use crate::history::{Label, Wire, brief};
+
+/// A message in a command: its recipients, its options and its content.
+type Sent<'a> = (Target<'a>, SendOptions, Bytes);
+
+/// The sends of a command, by sequence. One that was denied has no message.
+fn sends<'a>(logged: &Logged<'a>) -> Vec<(u64, Option<Sent<'a>>)> {
+    let (mut content, plain) = (logged.content.clone(), SendOptions::default());
+    match &logged.command {
+        Command::Send { sequence, to, .. } => vec![(sequence.0, Some((Target::Client(to), plain, content)))],
+        Command::SendWithOptions { sequence, to, options, .. } => {
+            vec![(sequence.0, Some((to.clone(), *options, content)))]
+        }
+        Command::SendBatch { sequence, to, sizes, .. } => (sequence.0..)
+            .zip(sizes.iter().map(|size| Some((to.clone(), plain, content.split_to(*size as usize)))))
+            .collect(),
+        Command::DenySends { sequence, count, .. } => {
+            (sequence.0..).take(*count as usize).map(|it| (it, None)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn describe((to, options, content): &Sent<'_>) -> String {
+    let (headers, payload) = decode_content(content).unwrap_or_default();
+    brief(&(Label::of(&payload), payload.len(), to, options, headers))
+}
+
+/// How the server answers a publish.
+#[derive(Debug, PartialEq)]
+enum Answer {
+    /// With this reason code, unless its QoS is 0.
+    Ack(u8),
+    Disconnect(Code),
+}
+
+impl<'a> Pair<'a> {
+    /// The publishes that must reach the log, in the order of their sequences. That leaves out those at QoS 2 whose
+    /// packet id an earlier connection has stored.
+    pub(super) fn new_publishes(&self) -> Vec<(Moment, &'a Publish)> {
+        let (mut stored, mut publishes) = (self.stay.session.received.clone(), Vec::new());
+        for &(moment, packet) in &self.socket.sent {
+            match packet {
+                Packet::Publish(Publish { qos_pid: QosPid::Level2(id), .. }) if stored.contains(&id.value()) => {}
+                Packet::Publish(publish) => publishes.push((moment, publish)),
+                Packet::Pubrel(release) => stored.retain(|id| *id != release.pid.value()),
+                _ => {}
+            }
+        }
+        publishes
+    }
+
+    /// For each sequence that has an outcome, the command that decided it.
+    fn outcomes(&self) -> BTreeMap<u64, (&'a Logged<'a>, SendOutcome)> {
+        let events = self.stay.commands.iter().flat_map(|logged| logged.step.events.iter().map(move |it| (logged, it)));
+        let outcomes = events.filter_map(|(logged, event)| match event {
+            Event::Sent { sequence, result: Ok(outcome), duplicate: false, .. } => {
+                Some((sequence.0, (logged, *outcome)))
+            }
+            _ => None,
+        });
+        outcomes.collect()
+    }
+
+    fn answer(&self, publish: &Publish, outcome: SendOutcome) -> Answer {
+        let code = match outcome {
+            SendOutcome::Rejected(SendRejection::PermissionDenied) => Code::NotAuthorized,
+            SendOutcome::Rejected(SendRejection::NoSuchClient | SendRejection::NoSuchQueue) => Code::TopicNameInvalid,
+            SendOutcome::Rejected(_) => Code::QuotaExceeded,
+            _ => return Answer::Ack(0),
+        };
+        let disconnects = match publish.qos_pid {
+            QosPid::Level0 => code == Code::NotAuthorized,
+            _ => code == Code::QuotaExceeded || !self.socket.is_v5(),
+        };
+        if disconnects { Answer::Disconnect(code) } else { Answer::Ack(code as u8) }
+    }
+
+    /// The first publish that the server must reject by closing the connection.
+    pub(super) fn fatal_publish(&self) -> Option<(&'a Logged<'a>, Code)> {
+        let mut publishes = self.new_publishes().into_iter().zip(self.outcomes().into_values());
+        publishes.find_map(|((_, publish), (logged, outcome))| match self.answer(publish, outcome) {
+            Answer::Disconnect(code) => Some((logged, code)),
+            Answer::Ack(_) => None,
+        })
+    }
+
+    pub(super) fn check_publishes(&mut self) -> Checked {
+        let (publishes, outcomes) = (self.new_publishes(), self.outcomes());
+        for logged in &self.stay.commands {
+            for (sequence, sent) in sends(logged) {
+                let Some(publish) = publishes.get(sequence as usize - 1).filter(|it| it.0.applied <= logged.position)
+                else {
+                    let details = sent.as_ref().map(describe).unwrap_or_default();
+                    return Err(self.violation(
+                        Deduplicated,
+                        logged.at,
+                        "a message was sent without a new PUBLISH",
+                        details,
+                    ));
+                };
+                self.check_send(*publish, logged, sent)?;
+            }
+        }
+        let (mut previous, mut is_closing) = (self.socket.opened.at, false);
+        for (sequence, &(moment, publish)) in (1..).zip(&publishes) {
+            let outcome = outcomes.get(&sequence).map(|(logged, outcome)| (logged, self.answer(publish, *outcome)));
+            // After a rejection without an ack, the ack of a later publish would stand for both.
+            is_closing |= matches!(outcome, Some((_, Answer::Disconnect(_))));
+            if let Some((acked, (code, _))) = ack_of(&self.socket.received, (moment, publish)) {
+                let expected =
+                    outcome.as_ref().filter(|it| it.0.position < acked.applied && !is_closing).map(|it| &it.1);
+                if expected != Some(&Answer::Ack(code)) {
+                    let (guarantee, details) =
+                        (if code == 0 { Durable } else { Honest }, Wire::describe(&publish.clone().into()));
+                    let violation =
+                        self.violation(guarantee, acked.at, "the ack of a PUBLISH is not its outcome", details);
+                    return Err(violation.answers(format!("{expected:x?}"), format!("{code:#x}")));
+                }
+            }
+            let done = outcome.map(|(logged, _)| logged.at);
+            self.owe_command("the send of a PUBLISH", moment.at.max(previous), done)?;
+            previous = done.unwrap_or(self.socket.closed.at);
+        }
+        self.check_releases()
+    }
+
+    fn check_send(
+        &self,
+        (moment, publish): (Moment, &Publish),
+        logged: &Logged<'_>,
+        sent: Option<Sent<'_>>,
+    ) -> Checked {
+        let to = address_of(&publish.topic_name).expect("the client publishes to valid topics");
+        let packet_id = if let QosPid::Level2(id) = publish.qos_pid { Some(id.value()) } else { None };
+        let content = encode_content(&headers_of(publish), &publish.payload);
+        let needs = needs::message(&to.target(), &content);
+        let expected = (to.target(), SendOptions { packet_id, ..options_of(publish) }, content);
+        let fail = |guarantee, rule| Err(self.violation(guarantee, logged.at, rule, describe(&expected)));
+        match sent {
+            None if !self.may_deny(&needs, moment, logged.position) => {
+                fail(Authorized, "a permitted PUBLISH was denied")
+            }
+            Some(sent) if sent != expected => {
+                fail(Honest, "a send is not its PUBLISH").map_err(|it| it.answers(describe(&expected), describe(&sent)))
+            }
+            Some(_) if !self.may_admit(&needs, moment, logged.position) => {
+                fail(Authorized, "a forbidden PUBLISH was admitted")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A packet id is released only by a PUBREL, and before the PUBCOMP that lets the client reuse it.
+    fn check_releases(&mut self) -> Checked {
+        let mut releases = Vec::new();
+        for (logged, change) in self.stay.changes() {
+            if let SessionChange::Progress { released, .. } = change {
+                releases.extend(released.iter().map(|id| (logged, *id)));
+            }
+        }
+        for &(moment, packet) in &self.socket.sent {
+            let Packet::Pubrel(release) = packet else { continue };
+            let index = releases
+                .iter()
+                .position(|(logged, id)| *id == release.pid.value() && logged.position >= moment.applied);
+            let logged = index.map(|index| releases.remove(index).0).filter(|logged| logged.error().is_none());
+            let completes =
+                |packet: &Packet| matches!(packet, Packet::Pubcomp(it) if it.pid == release.pid).then_some(());
+            if let Some((completed, ())) = first_after(&self.socket.received, moment, completes)
+                && logged.is_none_or(|logged| logged.position >= completed.applied)
+            {
+                let rule = "a PUBCOMP came before its packet id was released";
+                return Err(self.violation(Durable, completed.at, rule, release.pid.value()));
+            }
+            self.owe_command("the release of a packet id", moment.at, logged.map(|logged| logged.at))?;
+        }
+        releases.first().map_or(Ok(()), |(logged, id)| {
+            Err(self.violation(Deduplicated, logged.at, "a packet id was released without a PUBREL", id))
+        })
+    }
+}

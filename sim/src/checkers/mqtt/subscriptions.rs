@@ -1,0 +1,258 @@
+//! SUBSCRIBE and UNSUBSCRIBE, and the consumers of shared subscriptions.
+
+use std::collections::BTreeMap;
+
+use mqtt_proto::v5::{Packet, RetainHandling};
+use restante_model::{Model, needs};
+use restante_proto::ErrorCode;
+use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source};
+use restante_proto::sharing::WhenFull;
+
+use super::mapping::source_of;
+use super::socket::{Moment, first_after};
+use super::stay::Logged;
+use super::{Checked, Pair};
+use crate::guarantee::Guarantee::{Authorized, Honest};
+use crate::history::brief;
+
+/// The options of a subscription, which [`SessionSubscription::options`] stores in a fixed format.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Options {
+    pub qos: u8,
+    pub no_local: bool,
+    pub keeps_retain: bool,
+    /// The Subscription Identifier, or 0.
+    pub id: u32,
+}
+
+impl Options {
+    pub fn of(SessionSubscription { options: bits, .. }: &SessionSubscription) -> Self {
+        Self { qos: *bits as u8 & 3, no_local: bits & 4 > 0, keeps_retain: bits & 8 > 0, id: (bits >> 8) as u32 }
+    }
+
+    fn bits(self) -> u64 {
+        u64::from(self.qos)
+            | u64::from(self.no_local) << 2
+            | u64::from(self.keeps_retain) << 3
+            | u64::from(self.id) << 8
+    }
+}
+
+/// The subscriptions of a session between two changes.
+pub(super) struct Version {
+    /// The position of the log entry that began it.
+    pub position: usize,
+    /// When the client learned of it.
+    pub confirmed: Option<Moment>,
+    pub subscriptions: BTreeMap<Source, SessionSubscription>,
+}
+
+/// One filter of a packet, or a shared subscription that a resumed session renews.
+struct Request {
+    sent: Moment,
+    /// For a SUBSCRIBE, the change that needs the fewest permissions.
+    change: SessionChange,
+    /// The answer and its reason code, which an UNSUBACK of MQTT 3 does not have.
+    answer: Option<(Moment, Option<u8>)>,
+}
+
+/// `change` with other settings, if it subscribes.
+fn with_settings(change: &SessionChange, includes_parent: bool, when_full: WhenFull) -> SessionChange {
+    let mut change = change.clone();
+    if let SessionChange::Subscribe { subscription, .. } = &mut change {
+        (subscription.includes_parent, subscription.when_full) = (includes_parent, when_full);
+    }
+    change
+}
+
+/// `change` without the settings that depend on permissions.
+fn plain(change: &SessionChange) -> SessionChange {
+    with_settings(change, false, WhenFull::Skip)
+}
+
+impl<'a> Pair<'a> {
+    fn requests(&self) -> Vec<Request> {
+        let shared = self.stay.session.subscriptions.iter().filter(|(source, _)| !matches!(source, Source::Topics(_)));
+        let renew = |(source, subscription)| SessionChange::Subscribe { source, subscription, replay: Replay::Never };
+        let mut requests: Vec<_> =
+            shared.cloned().map(|it| Request { sent: self.socket.opened, change: renew(it), answer: None }).collect();
+        for &(sent, packet) in &self.socket.sent {
+            for (index, change) in self.changes_of(packet).into_iter().enumerate() {
+                let answer = first_after(&self.socket.received, sent, |answer| match (packet, answer) {
+                    (Packet::Subscribe(it), Packet::Suback(ack)) if it.pid == ack.pid => {
+                        Some(ack.topics.get(index).map(|code| *code as u8))
+                    }
+                    (Packet::Unsubscribe(it), Packet::Unsuback(ack)) if it.pid == ack.pid => {
+                        Some(ack.topics.get(index).map(|code| *code as u8))
+                    }
+                    _ => None,
+                });
+                requests.push(Request { sent, change, answer });
+            }
+        }
+        requests
+    }
+
+    fn changes_of(&self, packet: &Packet) -> Vec<SessionChange> {
+        let source = |filter: &str| source_of(filter).expect("the client sends valid filters");
+        let packet = match packet {
+            Packet::Subscribe(packet) => packet,
+            Packet::Unsubscribe(it) => {
+                return it.topics.iter().map(|it| SessionChange::Unsubscribe(source(it))).collect();
+            }
+            _ => return Vec::new(),
+        };
+        let changes = packet.topics.iter().map(|(filter, wanted)| {
+            let source = source(filter);
+            let qos_max = if matches!(source, Source::Queue(_)) && self.stay.expiry_ms == Some(0) { 1 } else { 2 };
+            let options = Options {
+                qos: (wanted.max_qos as u8).min(qos_max),
+                no_local: wanted.no_local,
+                keeps_retain: wanted.retain_as_published,
+                id: packet.properties.subscription_id.map_or(0, |id| id.value()),
+            };
+            let replay = match wanted.retain_handling {
+                RetainHandling::SendAtSubscribe => Replay::Always,
+                RetainHandling::SendAtSubscribeIfNotExist => Replay::IfNew,
+                RetainHandling::DoNotSend => Replay::Never,
+            };
+            let subscription =
+                SessionSubscription { includes_parent: false, when_full: WhenFull::Skip, options: options.bits() };
+            SessionChange::Subscribe { source, subscription, replay }
+        });
+        changes.collect()
+    }
+
+    /// Checks that the log has the permitted requests in order and nothing else. Returns what they subscribed to.
+    pub(super) fn check_subscriptions(&mut self) -> Checked<Vec<Version>> {
+        let stay = self.stay;
+        let is_requested =
+            |change: &SessionChange| matches!(change, SessionChange::Subscribe { .. } | SessionChange::Unsubscribe(_));
+        let mut changes = stay.changes().filter(|(_, change)| is_requested(change)).peekable();
+        let mut current: BTreeMap<_, _> = stay.session.subscriptions.iter().cloned().collect();
+        let mut versions =
+            vec![Version { position: stay.attach.position, confirmed: None, subscriptions: current.clone() }];
+        for request in self.requests() {
+            let confirmed = request.answer.map(|(moment, _)| moment);
+            let window = request.sent.applied..confirmed.map_or(usize::MAX, |moment| moment.applied);
+            let Some((logged, change)) = changes.next_if(|(logged, change)| {
+                let is_same = *change == &request.change
+                    || (request.sent != self.socket.opened && plain(change) == request.change);
+                is_same && window.contains(&logged.position)
+            }) else {
+                self.check_denied(&request, changes.peek().map(|(_, next)| *next))?;
+                continue;
+            };
+            self.check_admitted(&request, logged, change)?;
+            let code = match (change, logged.error()) {
+                (SessionChange::Subscribe { source, subscription, .. }, None) => {
+                    current.insert(source.clone(), *subscription);
+                    self.owe_consumer(logged, source)?;
+                    Some(Options::of(subscription).qos)
+                }
+                (SessionChange::Unsubscribe(source), None) => {
+                    Some(current.remove(source).map_or(0x11, |_| 0)).filter(|_| self.socket.is_v5())
+                }
+                (_, Some(ErrorCode::QuotaExceeded(_) | ErrorCode::TooManySubscriptions { .. })) => {
+                    self.failure_code(0x97)
+                }
+                _ => self.failure_code(0x8f),
+            };
+            self.check_code(&request, code)?;
+            versions.push(Version { position: logged.position, confirmed, subscriptions: current.clone() });
+        }
+        if let Some((logged, change)) = changes.next() {
+            return Err(self.violation(Honest, logged.at, "a subscription changed without a request", brief(change)));
+        }
+        self.check_consumers().map(|()| versions)
+    }
+
+    fn failure_code(&self, code: u8) -> Option<u8> {
+        Some(if self.socket.is_v5() { code } else { 0x80 })
+    }
+
+    fn check_code(&self, request: &Request, expected: Option<u8>) -> Checked {
+        let Some((moment, code)) = request.answer.filter(|(_, code)| *code != expected) else { return Ok(()) };
+        let violation = self.violation(Honest, moment.at, "a filter got the wrong reason code", brief(&request.change));
+        Err(violation.answers(format!("{expected:x?}"), format!("{code:x?}")))
+    }
+
+    /// Checks a request that is not in the log, where `next` follows instead.
+    fn check_denied(&mut self, request: &Request, next: Option<&SessionChange>) -> Checked {
+        let until = request.answer.map_or(self.socket.audit.history.ledger.len(), |(moment, _)| moment.applied);
+        if self.may_deny(&needs::session_change(&request.change), request.sent, until) {
+            return self.check_code(request, self.failure_code(0x87));
+        }
+        if request.answer.is_none() && next.is_none() {
+            return self.owe_command("a change to a subscription", request.sent.at.max(self.stay.attach.at), None);
+        }
+        let violation =
+            self.violation(Honest, request.sent.at, "a permitted change to a subscription is not in the log", "");
+        Err(violation.answers(brief(&request.change), brief(&next)))
+    }
+
+    /// `a/#` includes `a`, and a full subscriber at QoS 1 or 2 rejects publishes, exactly if the user may ask for that.
+    fn check_admitted(&self, request: &Request, logged: &Logged<'_>, change: &SessionChange) -> Checked {
+        if !self.may_admit(&needs::session_change(change), request.sent, logged.position) {
+            return Err(self.violation(Authorized, logged.at, "a forbidden SUBSCRIBE was admitted", brief(change)));
+        }
+        let SessionChange::Subscribe { source, subscription, .. } = change else { return Ok(()) };
+        let Some(filter) = source.filter().filter(|_| request.sent != self.socket.opened) else { return Ok(()) };
+        let topics = SessionChange::Subscribe {
+            source: Source::Topics(filter.clone()),
+            subscription: *subscription,
+            replay: Replay::Never,
+        };
+        let has_settings = |state: &Model| {
+            let allows = |change| state.authorize(logged.actor, &needs::session_change(&change)).is_ok();
+            let includes_parent = allows(with_settings(&topics, true, WhenFull::Skip));
+            let rejects =
+                Options::of(subscription).qos > 0 && allows(with_settings(&topics, includes_parent, WhenFull::Reject));
+            (includes_parent, rejects) == (subscription.includes_parent, subscription.when_full == WhenFull::Reject)
+        };
+        if !self.socket.states(self.applied_by(request.sent.at)..=logged.position).any(has_settings) {
+            let rule = "the settings of a subscription do not follow from the permissions";
+            return Err(self.violation(Honest, logged.at, rule, brief(change)));
+        }
+        Ok(())
+    }
+
+    /// When the client has sent an UNSUBSCRIBE for `source`.
+    pub(super) fn unsubscribes(&self, source: &Source) -> impl Iterator<Item = Moment> {
+        let change = SessionChange::Unsubscribe(source.clone());
+        self.socket.sent.iter().filter(move |(_, packet)| self.changes_of(packet).contains(&change)).map(|it| it.0)
+    }
+
+    /// A shared subscription needs a consumer from its SUBSCRIBE on.
+    fn owe_consumer(&mut self, subscribed: &Logged<'_>, source: &Source) -> Checked {
+        if matches!(source, Source::Topics(_)) {
+            return Ok(());
+        }
+        let consumers = self.stay.consumers.iter().filter(|consumer| {
+            consumer.source.as_ref() == Some(source)
+                && self.stay.detach_of(consumer.id).is_none_or(|detach| detach.position > subscribed.position)
+        });
+        let later = self.stay.commands.iter().skip_while(|logged| !std::ptr::eq(logged.step, subscribed.step));
+        let ends =
+            later.filter(|logged| matches!(logged.change(), Some(SessionChange::Unsubscribe(it)) if it == source));
+        let done = consumers.map(|consumer| &consumer.attach).chain(ends).map(|logged| logged.at).min();
+        self.owe("the consumer of a shared subscription", subscribed.at, done)
+    }
+
+    /// A consumer needs a subscription. Closing it redelivers its messages, so that needs a cause too.
+    fn check_consumers(&self) -> Checked {
+        for consumer in &self.stay.consumers {
+            let (attach, details) = (&consumer.attach, brief(&consumer.attach.command));
+            let Some(source) = &consumer.source else {
+                return Err(self.violation(Honest, attach.at, "a consumer belongs to no subscription", details));
+            };
+            let Some(detach) = self.stay.detach_of(consumer.id) else { continue };
+            let has_twin = self.stay.consumers.iter().any(|it| it.source == consumer.source && it.id < consumer.id);
+            let is_unsubscribed = self.unsubscribes(source).any(|moment| moment.applied <= detach.position);
+            if !has_twin && !is_unsubscribed && !self.may_end(detach.position, detach.at) {
+                return Err(self.violation(Honest, detach.at, "a consumer was closed without a cause", details));
+            }
+        }
+        Ok(())
+    }
+}

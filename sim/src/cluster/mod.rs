@@ -1,0 +1,265 @@
+//! Runs Restante's real servers and clients on simulated hosts.
+//!
+//! Servers and clients are the production code on a simulated runtime. Their settings, such as sizes and timeouts, come
+//! from the plan.
+
+mod decoder;
+mod operator;
+mod recovery;
+mod restore;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use futures::future::{Either, select};
+use rand::Rng as _;
+use restante_broker::{AuthSettings, BatchLimits, PasswordCost, PoolSizes, ServerError, Settings, hash_token};
+use restante_proto::{Name, Quotas, ServerAddress};
+use restante_runtime::event::{Resources, ServerSet};
+use restante_runtime::{BoxFuture, Disk};
+use restante_storage::{OpenError, is_message_segment};
+
+use crate::env::disk::Drive;
+use crate::env::offline::OfflineRuntime;
+use crate::history::Journal;
+use crate::plan::{Feature, Plan};
+use crate::rng::seeded_rng;
+use crate::scenario::{
+    ClientContext, ClusterView, ExitError, FrameDecoder, OperatorContext, Oracle, Recovery, Restored, Scenario,
+    ServerContext, address,
+};
+use crate::{checkers, workload};
+
+/// Short enough that an abandoned backup is released within a run.
+const BACKUP_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The scenario that runs a Restante cluster with the generated workload.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Cluster;
+
+impl Scenario for Cluster {
+    fn oracle(&self, plan: &Plan, journal: &Journal) -> Box<dyn Oracle> {
+        checkers::oracle(plan, journal)
+    }
+
+    fn server(&self, ctx: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
+        start_server(ctx)
+    }
+
+    fn client(&self, ctx: ClientContext) -> BoxFuture<'static, Result<(), String>> {
+        Box::pin(workload::run(ctx).map(Ok))
+    }
+
+    fn decoder(&self) -> Box<dyn FrameDecoder> {
+        Box::new(decoder::FrameInterpreter::default())
+    }
+
+    fn restart(
+        &self,
+        disk: Arc<dyn Disk>,
+        server: &str,
+        plan: &Plan,
+        is_committed: &dyn Fn(u64, u64) -> bool,
+    ) -> Option<Result<Recovery, String>> {
+        let seed = seeded_rng(plan.seed, &format!("restarts of {server}")).next_u64();
+        let settings = settings(plan, server, &plan.servers);
+        Some(settings.and_then(|settings| OfflineRuntime::run(seed, recovery::restart(disk, settings, is_committed))))
+    }
+
+    fn restore_backup(&self, backup: &[u8], seed: u64, plan: &Plan) -> Option<Result<Restored, String>> {
+        let settings = settings(plan, "new", &["new".to_owned()]);
+        Some(settings.and_then(|settings| OfflineRuntime::run(seed, restore::begin_with(backup, &settings))))
+    }
+
+    /// Returns the server that currently claims leadership in the highest term.
+    fn leader(&self, view: &ClusterView) -> Option<String> {
+        let leaders = view.observed.iter().filter_map(|(host, state)| Some((state.leads?, host)));
+        leaders.max().map(|(_, host)| host.clone())
+    }
+
+    fn operator(&self, ctx: OperatorContext) -> BoxFuture<'static, Result<(), String>> {
+        operator::start(ctx)
+    }
+
+    /// Bootstrap needs all initial servers. Once any entry is applied, a majority has joined and can bring in the rest.
+    fn is_bootstrapped(&self, view: &ClusterView) -> bool {
+        view.observed.values().any(|state| state.applied.is_some())
+    }
+
+    fn is_member(&self, view: &ClusterView, server: &str) -> bool {
+        latest_servers(view).is_some_and(|servers| servers.listed.iter().any(|name| name == server))
+    }
+
+    /// Checks that the Raft membership matches the server list and that all healthy voters have applied the same
+    /// entries, which implies equal states.
+    fn check_converged(&self, view: &ClusterView) -> Result<(), String> {
+        let Some(reference) = most_advanced_server(view) else { return Ok(()) };
+        let Some(servers) = latest_servers(view) else { return Err(format!("{reference} has applied nothing")) };
+        // A membership change does not have to finish while some servers are unhealthy.
+        let all_healthy = view.healthy.len() == view.plan.server_hosts().len();
+        let done = sorted(&servers.listed) == sorted(&servers.voters) && servers.learners.is_empty() && !servers.joint;
+        if all_healthy && !done {
+            return Err(format!("the requested membership change did not finish: {servers}"));
+        }
+        let expected = view.observed.get(reference).and_then(|state| state.applied);
+        for server in servers.voters.iter().filter(|voter| view.healthy.contains(voter)) {
+            let Some(state) = view.observed.get(server).filter(|state| state.is_voter) else {
+                return Err(format!("{server} is not a voter"));
+            };
+            if all_healthy && let Some(resources) = &state.resources {
+                if let count @ 1.. = resources.removed_servers_with_clients {
+                    return Err(format!("clients are assigned to {count} servers that are not in the cluster"));
+                }
+                // By now every backup has been completed or abandoned.
+                if let count @ 1.. = resources.backups {
+                    return Err(format!("{server} still holds {count} abandoned backups"));
+                }
+            }
+            let Some(applied) = state.applied else { return Err(format!("{server} has applied nothing")) };
+            if Some(applied) != expected {
+                return Err(format!("{server} has applied {applied:?}, but {reference} has applied {expected:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that healthy voters hold no leaked resources. Removed servers are skipped because their state may be
+    /// arbitrarily stale.
+    fn check_released(&self, view: &ClusterView) -> Result<(), String> {
+        let voters = latest_servers(view).map_or(&[][..], |servers| &servers.voters);
+        for server in view.healthy.iter().filter(|server| voters.contains(server)) {
+            let Some(resources) = view.observed.get(server).and_then(|state| state.resources.as_ref()) else {
+                continue;
+            };
+            // Clients would not reveal this, because they fail over to another server.
+            if resources.lost_leader_contact {
+                return Err(format!("{server} still has no contact with the leader and cannot serve clients"));
+            }
+            if let Some((name, count)) = leaked_resource(resources) {
+                return Err(format!("{server} has no clients but still holds {name}={count} ({resources:?})"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Skips servers that are not voters, or that may have stopped compacting because of damage.
+    fn check_space(&self, view: &ClusterView, server: &str, drive: &Drive) -> Result<(), String> {
+        let is_voter = latest_servers(view).is_some_and(|servers| servers.voters.iter().any(|voter| voter == server));
+        let resources = view.observed.get(server).and_then(|state| state.resources.as_ref());
+        let Some(resources) = resources.filter(|_| is_voter && drive.is_intact()) else { return Ok(()) };
+        let on_disk = drive.file_bytes(is_message_segment);
+        checkers::storage::check_space(on_disk, resources, view.plan.mix.message_segment_bytes)
+            .map_err(|reason| format!("{server} does not give back disk space: {reason}"))
+    }
+}
+
+/// Returns the first non-zero resource counter of a server that has no clients. While it has a session or a request,
+/// nothing counts as leaked, because that connection may be half open.
+fn leaked_resource(resources: &Resources) -> Option<(&'static str, u64)> {
+    let named = [
+        ("backups", resources.backups as u64),
+        ("removed_servers_with_clients", resources.removed_servers_with_clients as u64),
+    ];
+    resources.others.iter().copied().chain(named).find(|(_, count)| resources.clients == 0 && *count > 0)
+}
+
+/// Returns the healthy server that has applied the most.
+fn most_advanced_server(view: &ClusterView) -> Option<&String> {
+    view.healthy.iter().max_by_key(|host| view.observed.get(*host)?.applied.map(|applied| applied.index))
+}
+
+/// Returns the most recent membership that a healthy server knows.
+fn latest_servers(view: &ClusterView) -> Option<&ServerSet> {
+    view.observed.get(most_advanced_server(view)?)?.servers.as_ref()
+}
+
+fn sorted(names: &[String]) -> Vec<&String> {
+    let mut names: Vec<_> = names.iter().collect();
+    names.sort_unstable();
+    names
+}
+
+/// Runs one server process until it is shut down or fails.
+fn start_server(ctx: ServerContext) -> BoxFuture<'static, Result<(), ExitError>> {
+    Box::pin(async move {
+        let settings = settings(&ctx.plan, &ctx.name, &ctx.cluster)?;
+        let ServerContext { host, shutdown, start: begin, retired, .. } = ctx;
+        let stop = shutdown.clone();
+        if let Either::Right(_) = select(Box::pin(begin.raised()), Box::pin(stop.raised())).await {
+            return Ok(());
+        }
+        let stop = shutdown.clone();
+        match restante_server::run(settings, host, async move { stop.raised().await }).await {
+            Err(ServerError::Retired(_)) => {
+                // A retired server exits, but its host stays up.
+                retired.raise();
+                shutdown.raised().await;
+                Ok(())
+            }
+            ended => ended.map_err(|error| match error {
+                ServerError::Disk(_) | ServerError::Data(OpenError::Io(_)) => ExitError::Disk(error.to_string()),
+                other => ExitError::Other(other.to_string()),
+            }),
+        }
+    })
+}
+
+fn settings(plan: &Plan, name: &str, cluster: &[String]) -> Result<Settings, String> {
+    let cluster: Result<Vec<_>, _> = cluster
+        .iter()
+        .map(|server| Name::new(server).map(|name| ServerAddress { name, address: address(server) }))
+        .collect();
+    let bad = |error: restante_proto::BadName| error.to_string();
+    let mut settings = Settings::new(Name::new(name).map_err(bad)?, address(name), cluster.map_err(bad)?);
+    if let Some(timeout) = &plan.election_timeout {
+        settings.election_timeout = ((*timeout.start()).into(), (*timeout.end()).into());
+        settings.heartbeat = (settings.election_timeout.0 / 3).max(Duration::from_millis(1));
+    }
+    settings.segment_bytes = plan.segment_bytes;
+    settings.checkpoint_interval_bytes = plan.segment_bytes * 2;
+    settings.log_entries_kept = plan.retain_entries;
+    settings.unflushed_bytes = plan.payload_cache;
+    settings.log_bytes_kept = plan.segment_bytes / 2;
+    // Limit a follower's unwritten appends to half a WAL segment, as in production. Plans without a full disk skip
+    // this, because their tiny segments would prevent pipelined appends.
+    if plan.fills_disks() {
+        settings.append_bytes = settings.append_bytes.min(plan.segment_bytes as usize / 2);
+    }
+    settings.idle_delay = Duration::from_millis(plan.mix.idle_delay_ms);
+    settings.run_cache_bytes = plan.cache_bytes;
+    settings.log_cache_bytes = plan.cache_bytes;
+    settings.checkpoint.cache_bytes = usize::try_from(plan.cache_bytes).unwrap_or(usize::MAX);
+    if plan.mix.message_segment_bytes < settings.checkpoint.segment_bytes {
+        settings.checkpoint.segment_bytes = plan.mix.message_segment_bytes;
+        // Compacting a segment takes several steps, and segments are closed and opened again.
+        settings.checkpoint.compaction_step_bytes = plan.mix.message_segment_bytes.div_ceil(2);
+        settings.checkpoint.open_segments = 2;
+    }
+    settings.max_pending_bytes = usize::try_from(plan.mix.max_pending_bytes).unwrap_or(usize::MAX);
+    settings.batch_commands = usize::try_from(plan.mix.max_batch).unwrap_or(usize::MAX);
+    settings.quotas = plan.quotas();
+    settings.connections = usize::try_from(plan.mix.max_connections).unwrap_or(usize::MAX);
+    settings.snapshot_chunk_bytes = usize::try_from(plan.mix.snapshot_chunk).unwrap_or(usize::MAX);
+    settings.batch_limits = BatchLimits::capped_at(usize::try_from(plan.mix.read_batch_bytes).unwrap_or(usize::MAX));
+    if plan.mix.slow_clients > 0 {
+        settings.batch_limits.pools = PoolSizes::capped_at(workload::POOL_BYTES);
+    }
+    settings.auth = plan.has(Feature::Users).then(auth_settings);
+    settings.mqtt.topic_aliases = (seeded_rng(plan.seed, &format!("topic aliases of {name}")).next_u32() % 4) as u16;
+    settings.scrub_period = Duration::from_millis(plan.mix.scrub_ms);
+    settings.backup_idle_timeout = BACKUP_IDLE_TIMEOUT;
+    if plan.mix.mismatched_quotas > 0 && plan.servers.iter().any(|other| other.as_str() < name) {
+        settings.quotas = Quotas { inbox_messages: 2, producer_max_in_flight: 3, ..settings.quotas };
+    }
+    Ok(settings)
+}
+
+/// Authentication with the cheapest password hashes, which take no simulated time whatever they cost.
+fn auth_settings() -> AuthSettings {
+    AuthSettings {
+        admin_token_hash: Some(hash_token(&workload::admin_token())),
+        password_cost: PasswordCost::MIN,
+        ..AuthSettings::default()
+    }
+}

@@ -1,0 +1,286 @@
+//! Checks that a cluster restored from a backup has all of the old cluster's data and none of its servers, consumers
+//! or ids.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rand::RngExt as _;
+use restante_broker::backup::{check, restore};
+use restante_broker::{self as broker, Settings};
+use restante_proto::backup::{Header, Parser, Part};
+use restante_proto::client::{ClientInfo, Delivery};
+use restante_proto::peer::{BootstrapMember, BootstrapRecord};
+use restante_proto::query::{Query, QueueInfo, Scheduled, Stats};
+use restante_proto::{ClusterId, Id, NamespaceId, Offset, ServerAddress, Time};
+use restante_runtime as runtime;
+use restante_runtime::{Disk as _, File, OpenMode};
+use restante_state::{ConsumerKind, MemoryStore, PendingRun, StateMachine};
+use restante_storage::{DataDirectory, Identity, Wal, WalSettings};
+
+use super::recovery::{contents, quarantine, verify};
+use crate::checkers::cursors::Held;
+use crate::checkers::listings;
+use crate::env::disk::Drive;
+use crate::scenario::{Restored, StoredMessage};
+
+/// Restore must advance the log index by at least this much, more than the old cluster can have used after the backup.
+const ID_GAP: u64 = 1 << 30;
+/// The share of backups that are restored twice.
+const SECOND_RESTORE_PROBABILITY: f64 = 0.2;
+
+/// Restores a backup once or twice, and checks each new cluster's state and that it rejects the cursors of all earlier
+/// ones. Also checks that a corrupted copy of the backup is rejected.
+///
+/// # Errors
+/// Returns a description of the first failed check.
+pub(super) async fn begin_with(backup: &[u8], settings: &Settings) -> Result<Restored, String> {
+    let (header, records) = read(backup)?;
+    let load = || StateMachine::load(records.clone()).map_err(to_message);
+    let before = load()?;
+    check_corruption_is_detected(backup)?;
+    let mut earlier = vec![Held::after_progress(&mut load()?)];
+    let (contents, is_due) = restore_cluster(backup, &before, settings, &mut earlier).await?;
+    if runtime::rng().random_bool(SECOND_RESTORE_PROBABILITY) {
+        restore_cluster(backup, &before, settings, &mut earlier).await?;
+    }
+    Ok(Restored { cluster: header.cluster.0, applied: header.applied, digest: before.digest(), contents, is_due })
+}
+
+/// Restores a backup, cuts the power, bootstraps a single-server cluster and compares its state with `before`. The
+/// cluster must reject the cursors in `earlier`, and adds its own. Returns its pending messages under their old
+/// registrations, and [`Restored::is_due`].
+async fn restore_cluster(
+    backup: &[u8],
+    before: &StateMachine,
+    settings: &Settings,
+    earlier: &mut Vec<Held>,
+) -> Result<(Vec<StoredMessage>, bool), String> {
+    let drive = Drive::new("a bootstrap server", runtime::rng().random(), 0..=0);
+    restore(&*file(backup)?, Arc::new(drive.attach())).map_err(|error| format!("restore failed: {error}"))?;
+    drive.power_cut();
+    let disk = Arc::new(drive.attach());
+    let mut directory = DataDirectory::open(disk.clone()).map_err(to_message)?;
+    // Create the WAL before the identity, as bootstrap does: a directory with an identity must have a WAL.
+    let log = WalSettings { segment_bytes: settings.segment_bytes, cache_bytes: 0, shard: 0, reserve_bytes: 0 };
+    Wal::open(disk.clone(), log).await.map_err(to_message)?;
+    let identity = bootstrap_cluster(&mut directory, settings).map_err(to_message)?;
+    let opened = broker::RecoveredState::open(disk.clone(), settings, directory.restore_info(), &identity).await;
+    let stored = opened.map_err(|error| format!("a server cannot start from the restored data: {error}"))?;
+    let broker::RecoveredState { state_machine: mut after, checkpoint, log, .. } = stored;
+    verify(&checkpoint).map_err(to_message)?;
+    compare(before, &after)?;
+    let is_due = after.next_due() == Some(Time(0));
+    let mut contents = contents(&after, &checkpoint).map_err(to_message)?;
+    contents.iter_mut().for_each(|message| message.registration = renewed(Id(message.registration), &after, before).0);
+    let held = Held::after_progress(&mut after);
+    earlier.iter().try_for_each(|held| held.check_rejected_by(&mut after))?;
+    earlier.push(held);
+    // After quarantine the server must rejoin its cluster instead of claiming to hold the restored state.
+    drop((log, checkpoint, after));
+    quarantine(directory, disk, "simulated corruption")?;
+    Ok((contents, is_due))
+}
+
+/// Translates a registration or producer id of the cluster `from` to the cluster `to`.
+fn renewed(id: Id, from: &StateMachine, to: &StateMachine) -> Id {
+    to.id_base().apply(from.id_base().strip(id))
+}
+
+fn to_message(error: impl std::fmt::Display) -> String {
+    error.to_string()
+}
+
+fn file(bytes: &[u8]) -> Result<Arc<dyn File>, String> {
+    let disk = Drive::new("backup storage", 0, 0..=0).attach();
+    let file = disk.open("backup", OpenMode::CreateNew).map_err(to_message)?;
+    file.write_at(0, bytes).map_err(to_message)?;
+    Ok(file)
+}
+
+/// Reads and verifies the old cluster's records directly from the backup.
+fn read(backup: &[u8]) -> Result<(Header, Arc<MemoryStore>), String> {
+    let (mut parser, mut header, mut records) = (Parser::default(), None, Vec::<(Bytes, Bytes)>::new());
+    parser.feed(backup);
+    while let Some(part) = parser.next_part().map_err(to_message)? {
+        match part {
+            Part::Header(found) => header = Some(found),
+            Part::Records(more) => records.extend(more),
+            Part::End(_) => {}
+        }
+    }
+    parser.finish().map_err(to_message)?;
+    let records = records.into_iter().map(|(key, value)| (key.to_vec(), value));
+    StateMachine::verify(records.clone()).map_err(to_message)?;
+    Ok((header.ok_or("the backup has no header")?, Arc::new(records.collect())))
+}
+
+/// Flips a bit in the backup or truncates it, and expects verification to fail.
+fn check_corruption_is_detected(backup: &[u8]) -> Result<(), String> {
+    let (mut random, mut corrupted) = (runtime::rng(), backup.to_vec());
+    let at = random.random_range(0..backup.len());
+    let how = if random.random_bool(0.8) {
+        corrupted[at] ^= 1 << random.random_range(0..8);
+        "with a bit flipped in"
+    } else {
+        corrupted.truncate(at);
+        "truncated at"
+    };
+    match check(&*file(&corrupted)?) {
+        Ok(_) => Err(format!("a backup {how} byte {at} of {} passed verification", backup.len())),
+        Err(_) => Ok(()),
+    }
+}
+
+/// Writes the identity of a new single-server cluster.
+fn bootstrap_cluster(directory: &mut DataDirectory, settings: &Settings) -> std::io::Result<Identity> {
+    let name = settings.name.clone();
+    let server = ServerAddress { name: name.clone(), address: settings.address().to_owned() };
+    let members = vec![BootstrapMember { server, replica_id: 1, disk: directory.disk_id() }];
+    let bootstrap = BootstrapRecord { members, quotas: settings.quotas };
+    let (cluster, bootstrap) = (ClusterId(runtime::rng().random()), Some(bootstrap));
+    let identity = Identity { cluster, name, replica_id: 1, bootstrap };
+    directory.set_identity(identity.clone())?;
+    Ok(identity)
+}
+
+/// Checks that all clients and pending messages survived, that no consumer is attached, and that pending messages are
+/// flagged as redelivered.
+fn compare(before: &StateMachine, after: &StateMachine) -> Result<(), String> {
+    expect_equal("the last stamp", &before.stamp(), &after.stamp())?;
+    // Only the model shows whether an entry must be due at once.
+    if after.next_due() != Some(Time(0)) {
+        expect_equal("next timer", &before.next_due(), &after.next_due())?;
+    }
+    expect_equal("quotas", before.quotas(), after.quotas())?;
+    let totals = |state: &StateMachine| restante_state::Totals { unflushed_bytes: 0, ..state.totals() };
+    expect_equal("state totals", &totals(before), &totals(after))?;
+    if after.applied() < before.applied() + ID_GAP {
+        return Err(format!(
+            "message ids may be reused: the restored cluster continues at entry {}, too close to {}",
+            after.applied(),
+            before.applied()
+        ));
+    }
+    let listed = after.servers().count();
+    if listed != 1 {
+        return Err(format!("a restored single-server cluster lists {listed} servers"));
+    }
+    let namespaces = |state: &StateMachine| Vec::from_iter(state.namespaces().map(|id| (id, state.namespace_info(id))));
+    expect_equal("namespaces", &namespaces(before), &namespaces(after))?;
+    before.namespaces().try_for_each(|namespace| compare_namespace(namespace, before, after))
+}
+
+fn compare_namespace(namespace: NamespaceId, before: &StateMachine, after: &StateMachine) -> Result<(), String> {
+    expect_equal("users, roles and tokens", &listings::access(before, namespace), &listings::access(after, namespace))?;
+    expect_equal("topics", &listings::topics(before, namespace), &listings::topics(after, namespace))?;
+    let rows = |state: &StateMachine| -> Vec<ClientInfo> {
+        let rows = listings::clients(state, namespace).into_iter();
+        rows.map(|row| ClientInfo { online: false, registration: renewed(row.registration, state, before), ..row })
+            .collect()
+    };
+    expect_equal("clients", &rows(before), &rows(after))?;
+    compare_queues(namespace, before, after)?;
+    compare_retained_topics(namespace, before, after)?;
+    let totals = |state| listings::answer(state, namespace, &Query::Totals).0;
+    expect_equal("counters and idempotency keys", &totals(before), &totals(after))?;
+    let scheduled = |state| {
+        let all = listings::scheduled(state, namespace).into_iter();
+        Vec::from_iter(
+            all.map(|(item, run)| (Scheduled { id: renewed(item.id, state, before), ..item }, run.deliveries)),
+        )
+    };
+    expect_equal("scheduled messages", &scheduled(before), &scheduled(after))?;
+    rows(before).iter().try_for_each(|client| compare_inboxes(namespace, client, before, after))
+}
+
+fn compare_queues(namespace: NamespaceId, before: &StateMachine, after: &StateMachine) -> Result<(), String> {
+    if let Some(queue) = listings::queues(after, namespace).iter().find(|queue| queue.stats.consumers > 0) {
+        return Err(format!("an old consumer of the queue {} is still connected", queue.name));
+    }
+    let queues = |state| {
+        Vec::from_iter(listings::queues(state, namespace).into_iter().map(|queue| {
+            let messages = single_messages(listings::queued(state, namespace, &queue.name));
+            let (id, stats) = (renewed(queue.id, state, before), Stats { consumers: 0, ..queue.stats });
+            (QueueInfo { id, stats, ..queue }, messages)
+        }))
+    };
+    expect_equal("queues", &queues(before), &queues(after))
+}
+
+fn compare_retained_topics(namespace: NamespaceId, before: &StateMachine, after: &StateMachine) -> Result<(), String> {
+    let retained = listings::topics(before, namespace).into_iter().filter(|topic| topic.retained.is_some());
+    retained.map(|topic| topic.name).try_for_each(|topic| {
+        let messages = |state| single_messages(listings::retained(state, namespace, &topic));
+        expect_equal(&format!("messages of the topic {topic}"), &messages(before), &messages(after))?;
+        let cursors = |state| {
+            let all = listings::cursors(state, namespace, &topic).into_iter();
+            Vec::from_iter(all.map(|cursor| (cursor.name, cursor.bookmark.after, cursor.missed)))
+        };
+        expect_equal(&format!("cursors of the topic {topic}"), &cursors(before), &cursors(after))
+    })
+}
+
+/// The messages of `runs` without their redelivery flags, which a restore sets.
+fn single_messages(runs: Vec<PendingRun>) -> Vec<Delivery> {
+    runs.iter()
+        .flat_map(|run| run.deliveries.iter())
+        .map(|message| Delivery { redelivered: false, ..message })
+        .collect()
+}
+
+fn compare_inboxes(
+    namespace: NamespaceId,
+    client: &ClientInfo,
+    before: &StateMachine,
+    after: &StateMachine,
+) -> Result<(), String> {
+    let (name, id) = (&client.name, client.registration);
+    let (Some(old), Some(new)) = (before.consumer(id), after.consumer(renewed(id, before, after))) else {
+        return Err(format!("{name} has no inbox"));
+    };
+    if new.attached || new.kind != ConsumerKind::None {
+        return Err(format!("an old consumer of {name} is still attached: {old:?} before the restore, {new:?} after"));
+    }
+    expect_equal(&format!("ack floor and end offset of {name}"), &(old.acked, old.end), &(new.acked, new.end))?;
+    if new.redelivered_below <= new.end {
+        return Err(format!(
+            "pending messages of {name} may have been delivered, but are not flagged as redelivered \
+                 from offset {}",
+            new.redelivered_below
+        ));
+    }
+    let subscriptions = |state: &StateMachine| state.subscriptions(namespace, name);
+    expect_equal(&format!("subscriptions of {name}"), &subscriptions(before), &subscriptions(after))?;
+    expect_equal(
+        &format!("inbox settings of {name}"),
+        &before.inbox_settings_of(namespace, name),
+        &after.inbox_settings_of(namespace, name),
+    )?;
+    let waiting = |state: &StateMachine| -> Result<_, String> {
+        let all = state.backlog(renewed(id, before, state), Offset(1), usize::MAX, usize::MAX).map_err(to_message)?;
+        // Runs end where the redelivery flag changes, so compare single messages.
+        let messages = all.iter().flat_map(|run| {
+            let options = (run.wants_receipt, run.visible_since, run.expires_at);
+            run.deliveries.iter().map(move |delivery| (Delivery { redelivered: false, ..delivery }, options))
+        });
+        Ok(messages.collect::<Vec<_>>())
+    };
+    let backlog = waiting(before)?;
+    expect_equal(&format!("backlog of {name}"), &backlog, &waiting(after)?)?;
+    for producer in backlog.iter().map(|(delivery, _)| delivery.producer) {
+        let last = |state: &StateMachine| state.producer(renewed(producer, before, state)).map(|open| open.last);
+        expect_equal(&format!("last sequence of producer {producer}"), &last(before), &last(after))?;
+    }
+    let retained = |state: &StateMachine| -> Result<_, String> {
+        Ok(state.retained(namespace, name, Offset(1), usize::MAX, usize::MAX).map_err(to_message)?.map(|page| page.1))
+    };
+    expect_equal(&format!("retained messages of {name}"), &retained(before)?, &retained(after)?)
+}
+
+fn expect_equal<T: PartialEq + std::fmt::Debug>(what: &str, before: &T, after: &T) -> Result<(), String> {
+    if before == after {
+        Ok(())
+    } else {
+        Err(format!("{what}: {before:?} in the old cluster, {after:?} in the new one"))
+    }
+}

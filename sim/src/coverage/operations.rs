@@ -1,0 +1,189 @@
+//! Every kind of call, and the results that it can have. A new operation does not compile until it is listed here.
+
+use restante_proto::access::{AccessChange as Change, AccessQuery as Ask};
+use restante_proto::operation::Operation as Op;
+use restante_proto::query::Query as Q;
+use restante_proto::queue::Nack;
+use restante_proto::session;
+use restante_proto::sharing::Recipients;
+use serde_json::Value;
+
+use self::Class::{Denied, Rejected, Succeeded};
+use crate::history::Action::{self, Consume, Operate, Query};
+use crate::history::{Connect, Failure, Outcome, Reply, Settle, Source};
+
+/// The class of a definite result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, strum::Display, strum::VariantArray)]
+#[strum(serialize_all = "lowercase")]
+pub(super) enum Class {
+    Succeeded,
+    /// It failed because of its arguments, or of the state of what they name.
+    Rejected,
+    /// The user lacks a permission, or a login has failed.
+    Denied,
+}
+
+/// Classes that a kind of call cannot have, and the reason.
+pub(super) type Impossible = (&'static [Class], &'static str);
+
+const FOR_ANYONE: Impossible = (&[Denied], "it needs no permission");
+const FILTERED: Impossible = (&[Denied], "it leaves out what the user may not see");
+const INFALLIBLE: Impossible = (&[Rejected], "it has no argument that can be wrong");
+const WITHIN_LIMITS: Impossible = (&[Rejected], "its filter is valid, and no run reaches the limit of subscriptions");
+const FOR_OPERATOR: Impossible = (&[Succeeded], "clients name no real server; faults change the membership");
+const UNANSWERED: Impossible = (&[Succeeded, Denied], "its client records only whether it is malformed");
+
+macro_rules! operations {
+    ($($pattern:pat => $name:literal $(, $impossible:ident)*;)*) => {
+        /// The name of each kind of call, and the results that it cannot have.
+        pub(super) const OPERATIONS: &[(&str, &[Impossible])] = &[$(($name, &[$($impossible),*])),*];
+
+        pub(super) fn name(action: &Action) -> &'static str {
+            match action {
+                $($pattern => $name,)*
+            }
+        }
+    };
+}
+
+operations! {
+    Action::Connect(Connect { session: None, .. }) => "connect";
+    Action::Connect(Connect { session: Some(_), .. }) => "connect a session";
+    Action::Close(..) => "close";
+    Action::SetPassword { .. } => "set password";
+    Action::CreateToken { .. } => "create token";
+    Action::Forge(_)
+    | Operate(Op::Access(Change::SetPasswordHash { .. } | Change::AddToken { .. } | Change::InstallAdminToken { .. }))
+        => "forge a command", UNANSWERED;
+    Action::Status => "status", INFALLIBLE;
+    Action::Backup => "backup";
+
+    Action::OpenProducer(_) | Operate(Op::OpenProducer { .. }) => "open producer";
+    Operate(Op::CloseProducer { .. }) => "close producer", FOR_ANYONE, INFALLIBLE;
+    Action::Send { to: Recipients::Client(_), .. } => "send to a client";
+    Action::Send { to: Recipients::Clients(_), .. } => "send to clients";
+    Action::Send { to: Recipients::Queue(_), .. } => "send to a queue";
+    Action::Send { to: Recipients::Topic(_), .. } => "publish";
+    Action::Send { to: Recipients::Broadcast, .. } => "broadcast";
+    Action::Request { .. } => "request";
+
+    Consume(Source::Inbox { .. }) => "consume an inbox";
+    Consume(Source::Queue { .. }) => "consume a queue";
+    Consume(Source::Topic { cursor: None, .. }) => "consume a topic";
+    Consume(Source::Topic { cursor: Some(_), .. }) => "consume a cursor";
+    Consume(Source::Presence) => "consume presence", FILTERED, INFALLIBLE;
+    Action::Settle { settle: Settle::Ack, .. } => "ack";
+    Action::Settle { settle: Settle::AckUpTo, .. } => "ack up to";
+    Action::Settle { settle: Settle::Nack(Nack::Release), .. } => "release";
+    Action::Settle { settle: Settle::Nack(Nack::Retry { .. }), .. } => "retry";
+    Action::Settle { settle: Settle::Nack(Nack::DeadLetter { .. }), .. } => "dead-letter";
+    Action::Settle { settle: Settle::Extend(_), .. } => "extend";
+    Action::Settle { settle: Settle::AckAndSend { .. }, .. }
+    | Action::Send { to: Recipients::AckAndSend(_), .. } => "ack and send";
+
+    Action::Subscribe(session::Source::Topics(_), _) => "subscribe a session to topics", WITHIN_LIMITS;
+    Action::Subscribe(session::Source::Group { .. }, _) => "subscribe a session to a group";
+    Action::Subscribe(session::Source::Queue(_), _) => "subscribe a session to a queue";
+    Action::Unsubscribe(_) => "unsubscribe a session", FOR_ANYONE, INFALLIBLE;
+
+    Operate(Op::Register { .. }) => "register";
+    Operate(Op::Deregister { .. }) => "deregister";
+    Operate(Op::AssignServer { .. }) => "assign server";
+    Operate(Op::SetInbox { .. }) => "set inbox";
+    Operate(Op::UpdateInboxRetry { .. }) => "update inbox retry";
+    Operate(Op::NackInbox { .. }) => "nack inbox";
+    Operate(Op::CreateQueue { .. }) => "create queue";
+    Operate(Op::UpdateQueue { .. }) => "update queue";
+    Operate(Op::DeleteQueue { .. }) => "delete queue";
+    Operate(Op::DeleteMessage { .. }) => "delete message";
+    Operate(Op::Purge(_)) => "purge";
+    Operate(Op::Redrive { .. }) => "redrive";
+    Operate(Op::CreateTopic { .. }) => "create topic";
+    Operate(Op::DeleteTopic { .. }) => "delete topic";
+    Operate(Op::Subscribe { .. }) => "subscribe";
+    Operate(Op::Unsubscribe { .. }) => "unsubscribe";
+    Operate(Op::SetRetention { .. }) => "set retention";
+    Operate(Op::MoveCursor { .. }) => "move cursor";
+    Operate(Op::CommitCursor { .. }) => "commit cursor";
+    Operate(Op::DeleteCursor { .. }) => "delete cursor";
+    Operate(Op::CancelScheduled { .. }) => "cancel scheduled";
+    Operate(Op::UpdateQuotas(_)) => "update quotas";
+    Operate(Op::ReadClock) => "read clock", FOR_ANYONE, INFALLIBLE;
+    Operate(Op::Membership(_)) => "membership", FOR_OPERATOR;
+
+    Operate(Op::Access(Change::CreateUser { .. })) => "create user";
+    Operate(Op::Access(Change::UpdateUser { .. })) => "update user";
+    Operate(Op::Access(Change::DeleteUser { .. })) => "delete user";
+    Operate(Op::Access(Change::CreateRole { .. })) => "create role";
+    Operate(Op::Access(Change::UpdateRole { .. })) => "update role";
+    Operate(Op::Access(Change::DeleteRole { .. })) => "delete role";
+    Operate(Op::Access(Change::RevokeToken { .. })) => "revoke token";
+    Operate(Op::Access(Change::CreateNamespace { .. })) => "create namespace";
+    Operate(Op::Access(Change::UpdateNamespace { .. })) => "update namespace";
+    Operate(Op::Access(Change::DeleteNamespace { .. })) => "delete namespace";
+
+    Query { query: Q::Clients { .. }, .. } => "query clients", FILTERED, INFALLIBLE;
+    Query { query: Q::Inbox(_), .. } => "query inbox";
+    Query { query: Q::Backlog { .. }, .. } => "query backlog";
+    Query { query: Q::Retained { .. }, .. } => "query retained";
+    Query { query: Q::Presence { .. }, .. } => "query presence", FILTERED, INFALLIBLE;
+    Query { query: Q::Queues { .. }, .. } => "query queues", FILTERED, INFALLIBLE;
+    Query { query: Q::Queue(_), .. } => "query queue";
+    Query { query: Q::Consumers { .. }, .. } => "query consumers";
+    Query { query: Q::Peek { .. }, .. } => "query peek";
+    Query { query: Q::Topics { .. }, .. } => "query topics", FILTERED, INFALLIBLE;
+    Query { query: Q::Topic(_), .. } => "query topic";
+    Query { query: Q::Subscribers { .. }, .. } => "query subscribers";
+    Query { query: Q::Subscriptions { .. }, .. } => "query subscriptions";
+    Query { query: Q::Read { .. }, .. } => "query read";
+    Query { query: Q::Cursors { .. }, .. } => "query cursors";
+    Query { query: Q::Cursor { .. }, .. } => "query cursor";
+    Query { query: Q::Scheduled { .. }, .. } => "query scheduled";
+    Query { query: Q::Overview(_), .. } => "query overview", FILTERED, INFALLIBLE;
+    Query { query: Q::History { .. }, .. } => "query history";
+    Query { query: Q::Totals, .. } => "query totals", INFALLIBLE;
+    Query { query: Q::Quotas, .. } => "query quotas", INFALLIBLE;
+
+    Query { query: Q::Access(Ask::Users { .. }), .. } => "query users", INFALLIBLE;
+    Query { query: Q::Access(Ask::User(_)), .. } => "query user";
+    Query { query: Q::Access(Ask::Roles { .. }), .. } => "query roles", INFALLIBLE;
+    Query { query: Q::Access(Ask::Role(_)), .. } => "query role";
+    Query { query: Q::Access(Ask::Tokens { .. }), .. } => "query tokens";
+    Query { query: Q::Access(Ask::Namespaces { .. }), .. } => "query namespaces", FILTERED, INFALLIBLE;
+    Query { query: Q::Access(Ask::Namespace(_)), .. } => "query namespace", FILTERED;
+    Query { query: Q::Access(Ask::Identity), .. } => "query identity", FOR_ANYONE, INFALLIBLE;
+    Query { query: Q::Access(Ask::Check { .. }), .. } => "query check";
+}
+
+/// The classes of the results in `outcome`. An unknown outcome or a lost connection has none.
+pub(super) fn classes(action: &Action, outcome: &Outcome) -> Vec<Class> {
+    let of_error = |error: &Value| {
+        let mentions = |codes: &[&str]| codes.iter().any(|code| error.to_string().contains(code));
+        let is_login = matches!(action, Action::Connect(_));
+        if mentions(&["PermissionDenied"]) || (is_login && mentions(&["Unauthenticated"])) {
+            return Some(Denied);
+        }
+        // Any call can get these, so they say nothing about this one.
+        let is_general = mentions(&["Unauthenticated", "PermissionsChanged", "Connections", "Busy", "NoLeader"]);
+        // Over HTTP, any call finds out that its namespace was deleted or has too many connections.
+        let is_access = matches!(action, Operate(Op::Access(_)) | Query { query: Q::Access(_), .. });
+        let is_general = is_general || error == "QuotaExceeded" || (error == "NotFound" && !is_access);
+        (is_login || !is_general).then_some(Rejected)
+    };
+    let of_failure = |failure: &Failure| match failure {
+        Failure::Rejected(code) => of_error(code.pattern()),
+        Failure::Invalid(_) => Some(Rejected),
+        _ => None,
+    };
+    match outcome {
+        Ok(Reply::Sent(outcomes)) => Vec::from_iter(outcomes.iter().filter_map(|sent| match sent {
+            Ok(sent) if sent.pattern().to_string().contains("Rejected") => of_error(sent.pattern()),
+            Ok(_) => Some(Succeeded),
+            Err(failure) => of_failure(failure),
+        })),
+        Ok(Reply::DeliveryEnded(_)) => vec![Rejected],
+        Ok(Reply::Unconfirmed) => Vec::new(),
+        Ok(_) => vec![Succeeded],
+        Err(failure) => Vec::from_iter(of_failure(failure)),
+    }
+}

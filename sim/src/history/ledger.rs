@@ -1,0 +1,18 @@
+//! The committed log as the reference model has applied it.
+
+use std::time::Duration;
+
+use restante_model::{Model, Step};
+
+/// One committed log entry, with what it did according to the model.
+#[derive(Debug)]
+pub struct Applied {
+    /// The entry's index.
+    pub index: u64,
+    /// The simulated time at which the first server applied it.
+    pub at: Duration,
+    /// Its commands and timers, with their results.
+    pub steps: Vec<Step>,
+    /// The state after it.
+    pub state: Model,
+}

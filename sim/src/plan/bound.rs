@@ -1,0 +1,106 @@
+//! The liveness bound. It follows from the settings, the network, the disks and the load, and never from the faults.
+
+use std::time::Duration;
+
+use restante_broker::Settings;
+use restante_client::ClientSettings;
+use restante_proto::Name;
+use restante_proto::limits::PAYLOAD_BYTES_MAX;
+
+use super::Plan;
+
+/// One-way trips of a commit through a follower: forward, append, reply and commit notice.
+const TRIPS_PER_COMMIT: u32 = 4;
+/// The time of one call in commits, which includes connecting, logging in and opening a producer.
+const COMMITS_PER_CALL: u32 = 6;
+/// Number of messages that a call may queue behind.
+const BURST_MESSAGES: u64 = 24;
+/// Number of checkpoint syncs in the installation of a snapshot.
+const SYNCS_PER_SNAPSHOT: u32 = 32;
+
+impl Plan {
+    /// The longest that anything may wait while progress is required. It is the time to recover from one fault:
+    ///
+    /// 1. A leader that still sends heartbeats is found to be stalled.
+    /// 2. Another server is elected.
+    /// 3. A follower that the new majority needs installs a snapshot.
+    /// 4. The client notices that its server is silent, and tries a minority of servers in vain.
+    /// 5. The call is repeated.
+    pub fn liveness_bound(&self) -> Duration {
+        let (client, election) = (shipped_client(), self.longest_election_timeout());
+        let detection = shipped_server().disk_stall_timeout.max(2 * election);
+        let failover = client.heartbeat_timeout + client.connect_timeout * (self.servers.len() as u32 / 2);
+        detection + election + self.snapshot_time() + failover + self.round_trip()
+    }
+
+    /// A generous time for one call to a healthy cluster, at the end of a burst of the largest messages.
+    pub fn round_trip(&self) -> Duration {
+        let sync = Duration::from(*self.sync_time.end()) + Duration::from(*self.blocking_delay.end());
+        let bytes = self.bytes_of(BURST_MESSAGES);
+        // A server commits the burst in parts if its limit on pending bytes is lower.
+        let commits = COMMITS_PER_CALL + (bytes / self.mix.max_pending_bytes).min(BURST_MESSAGES) as u32;
+        let bandwidth = self.mix.client_bandwidth.min(self.mix.peer_bandwidth);
+        shipped_client().connect_timeout
+            + (TRIPS_PER_COMMIT * self.trip() + sync) * commits
+            + self.transfer_time(bytes, bandwidth)
+    }
+
+    /// The servers' maximum election timeout.
+    pub fn longest_election_timeout(&self) -> Duration {
+        self.election_timeout
+            .as_ref()
+            .map_or_else(|| shipped_server().election_timeout.1, |range| (*range.end()).into())
+    }
+
+    /// The time to transfer and install a snapshot with a message of half the largest size for each operation.
+    fn snapshot_time(&self) -> Duration {
+        let mean_sync =
+            (Duration::from(*self.sync_time.end()) + Duration::from_millis(self.mix.checkpoint_sync_ms)) / 2;
+        let bytes = self.bytes_of(u64::from(self.operations) / 2);
+        mean_sync * SYNCS_PER_SNAPSHOT + self.transfer_time(bytes, self.mix.peer_bandwidth)
+    }
+
+    /// The longest time from a write until the peer can read it.
+    fn trip(&self) -> Duration {
+        Duration::from(*self.latency.end()) + Duration::from(self.tick)
+    }
+
+    /// The most payload that this many messages are expected to have. A large one counts twice, because it must be
+    /// forwarded in full before it is replicated.
+    fn bytes_of(&self, messages: u64) -> u64 {
+        let large = (messages * self.mix.large_payloads).div_ceil(1000);
+        messages * (*self.payload.end()).min(PAYLOAD_BYTES_MAX as u64) + 2 * large * PAYLOAD_BYTES_MAX as u64
+    }
+
+    /// The time to send `bytes` at `bandwidth` bytes per second, and one socket buffer per trip.
+    fn transfer_time(&self, bytes: u64, bandwidth: u64) -> Duration {
+        let trips = u32::try_from(bytes / self.mix.socket_buffer).unwrap_or(u32::MAX);
+        Duration::from_millis(bytes.saturating_mul(1000) / bandwidth) + self.trip() * trips
+    }
+}
+
+fn shipped_server() -> Settings {
+    Settings::new(Name::new("server").expect("the name is valid"), "", Vec::new())
+}
+
+fn shipped_client() -> ClientSettings {
+    ClientSettings::new(["server"])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bound(lines: &str) -> Duration {
+        format!("election-timeout default\n{lines}").parse::<Plan>().unwrap().liveness_bound()
+    }
+
+    #[test]
+    fn bound_follows_the_environment_and_not_the_faults() {
+        assert_eq!(bound(""), Duration::from_millis(6810), "the documentation states this value");
+        assert_eq!(bound("core a b\nat 1s for 9s mtu 300 a | c\nat 2s for 1s ambush a"), bound(""));
+        for slower in ["latency 50ms..60ms", "peer-bandwidth 100000", "socket-buffer 2000", "checkpoint-sync-ms 20"] {
+            assert!(bound(slower) > bound(""), "{slower}");
+        }
+    }
+}

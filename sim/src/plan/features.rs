@@ -1,0 +1,84 @@
+//! The features and protocols that a plan switches on, each independently of the others.
+
+use strum::{Display, EnumString, VariantArray};
+
+/// A group of operations, options or client behaviours that the workload draws only if it is on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display, EnumString, VariantArray)]
+#[strum(serialize_all = "kebab-case")]
+pub enum Feature {
+    /// Queues, their consumers and their leases.
+    Queues,
+    /// Topics, subscriptions and filters.
+    Topics,
+    /// Retained topics, their readers and their cursors.
+    Retention,
+    /// Sends to several clients or to all.
+    Multicast,
+    /// Several messages in one send.
+    Batches,
+    /// Message keys and priorities.
+    Ordering,
+    /// Idempotency keys.
+    IdempotencyKeys,
+    /// Delayed and scheduled messages.
+    Delays,
+    /// TTLs and deadlines.
+    Expiry,
+    /// Delivery receipts.
+    Receipts,
+    /// Request/reply.
+    Requests,
+    /// Nacks, retry policies, dead-letter queues and redrives.
+    Retries,
+    /// Atomic ack-and-send.
+    AckAndSend,
+    /// MQTT wills.
+    Wills,
+    /// MQTT retained messages.
+    LastValues,
+    /// MQTT shared subscriptions.
+    Groups,
+    /// Deregistering, deleting and purging.
+    Deletion,
+    /// Size limits, overflow policies, and the quotas of the cluster and its namespaces.
+    Quotas,
+    /// Queries, presence and status.
+    Queries,
+    /// Backups.
+    Backups,
+    /// Authentication, with several users whose permissions differ.
+    Users,
+    /// Changes to users, roles, passwords and tokens.
+    AccessChanges,
+    /// Several namespaces with the same names.
+    Namespaces,
+    /// Handles and ids that have ended, or belong to someone else.
+    StaleHandles,
+    /// Consumers that pause, keep messages unacked or stop reading.
+    SlowConsumers,
+    /// Connections, producers and consumers that are closed or dropped with calls in flight.
+    Churn,
+}
+
+/// How a client talks to the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display, EnumString, VariantArray)]
+#[strum(serialize_all = "kebab-case")]
+pub enum Protocol {
+    /// The Rust client library.
+    Library,
+    /// Native frames without the library, which are also repeated at other servers.
+    Native,
+    /// `/v1`, with consumers that poll.
+    Http,
+    /// `/v1`, with consumers that read server-sent events.
+    EventStream,
+    /// `/v1`, over a WebSocket wherever it has one.
+    #[strum(serialize = "websocket")]
+    WebSocket,
+    /// The frozen HTTP routes.
+    LegacyHttp,
+    /// MQTT 3.1 and 3.1.1, over TCP or a WebSocket.
+    Mqtt3,
+    /// MQTT 5, over TCP or a WebSocket.
+    Mqtt5,
+}

@@ -1,0 +1,248 @@
+//! Constructs situations that need several faults and settings at once, which independent draws rarely combine.
+
+use rand::RngExt;
+use rand::seq::SliceRandom;
+
+use super::faults::{partial_failure, victim};
+use super::pick;
+use crate::plan::{
+    DiskFault, Fault, Files, HostFault, LEADER, MembershipFault, Millis, NetworkFault, Operation, Plan, Rate,
+};
+use crate::rng::SeededRng;
+
+/// Enough flips that one of them hits a page that is read later.
+const FLIP_COUNT: u64 = 12;
+/// A plan with a longer liveness bound gets no outage, which would cost too much CPU time.
+const OUTAGE_BOUND_MAX_MS: u64 = 12_000;
+
+/// Picks an initial server, if the cluster can serve without it.
+fn dispensable(plan: &Plan, rng: &mut SeededRng) -> Option<String> {
+    (plan.servers.len() >= 3).then(|| pick(rng, &plan.servers))
+}
+
+/// A fault after which `server` answers nothing.
+fn silence(rng: &mut SeededRng, server: String) -> Fault {
+    match rng.random_range(0..3) {
+        0 => HostFault::Pause(server).into(),
+        1 => HostFault::Crash(server).into(),
+        _ => NetworkFault::Isolate(server).into(),
+    }
+}
+
+/// Drops the packets between `server` and `others`, in one direction or both.
+fn cut(rng: &mut SeededRng, server: String, others: Vec<String>) -> Fault {
+    Fault::Network(match rng.random_range(0..3) {
+        0 => NetworkFault::OneWay(others, vec![server]),
+        1 => NetworkFault::OneWay(vec![server], others),
+        _ => NetworkFault::Partition(vec![vec![server], others]),
+    })
+}
+
+/// Any fault of one server that the others must work around for as long as it lasts.
+fn lasting_failure(plan: &Plan, rng: &mut SeededRng, server: String) -> Fault {
+    match rng.random_range(0..10) {
+        0..3 => silence(rng, server),
+        3..6 => cut(rng, server.clone(), plan.peers_of(&server)),
+        _ => partial_failure(rng, plan, server).into(),
+    }
+}
+
+/// Damages the checkpoint of a server that caches nothing. Often another is down, so that the quarantine has to wait.
+pub(super) fn damaged_cold_reads(plan: &mut Plan, rng: &mut SeededRng) {
+    let Some(victim) = victim(rng, plan).filter(|victim| victim != LEADER) else { return };
+    (plan.payload_cache, plan.cache_bytes, plan.operations) = (0, 0, plan.operations.min(150));
+    let at = rng.random_range(3000..=6000);
+    if rng.random_bool(0.7) {
+        let files = pick(rng, &[Files::Checkpoint, Files::Messages]);
+        (0..FLIP_COUNT).for_each(|n| plan.schedule(at + n, 1, DiskFault::Flip(victim.clone(), files)));
+    } else {
+        plan.schedule(
+            at,
+            3000,
+            DiskFault::IoErrors(victim.clone(), Operation::Read, Rate(rng.random_range(500..=5000))),
+        );
+    }
+    if rng.random_bool(0.6) {
+        let other = pick(rng, &plan.peers_of(&victim));
+        plan.schedule(at - rng.random_range(0..=2500), rng.random_range(4000..=6000), silence(rng, other));
+    }
+}
+
+/// Fills a disk for several seconds, so that its server rejects sends in the middle of a pipeline.
+pub(super) fn full_disk(plan: &mut Plan, rng: &mut SeededRng) {
+    let Some(server) = dispensable(plan, rng) else { return };
+    let (at, lasts) = (rng.random_range(1000..=3000), rng.random_range(3000..=4000));
+    plan.schedule(at, lasts, DiskFault::FullDisk(server.clone(), rng.random_range(1..=64)));
+    if rng.random_bool(0.5) {
+        // After a restart, the server receives all missed entries at once.
+        plan.schedule(at, lasts / 2, HostFault::Bounce(server));
+    }
+    // The WAL notices a full disk only when it needs a new segment.
+    plan.payload = *plan.payload.start()..=(*plan.payload.end()).max(4000);
+}
+
+/// Makes a server fall far enough behind to need a snapshot, and then disrupts the transfer.
+pub(super) fn lagging_follower(plan: &mut Plan, rng: &mut SeededRng) {
+    let Some(server) = dispensable(plan, rng) else { return };
+    (plan.retain_entries, plan.segment_bytes) = (0, 8 << 10);
+    let (at, lasts) = (rng.random_range(500..=2000), rng.random_range(2000..=4500));
+    let (back, peers) = (at + lasts, plan.peers_of(&server));
+    let absences = [silence(rng, server.clone()), NetworkFault::OneWay(peers.clone(), vec![server.clone()]).into()];
+    plan.schedule(at, lasts, pick(rng, &absences));
+    // A leader keeps log entries for a recently seen follower. The next leader does not.
+    if rng.random_bool(0.8) {
+        plan.schedule(back - rng.random_range(0..=600), rng.random_range(400..=1500), HostFault::Bounce(LEADER.into()));
+    }
+    if rng.random_bool(0.5) {
+        plan.schedule(back, rng.random_range(1500..=3500), HostFault::Ambush(LEADER.into()));
+    }
+    let disruptions: [Fault; 5] = [
+        DiskFault::SlowSync(server.clone(), Millis(rng.random_range(10..400))).into(),
+        DiskFault::StuckSync(server.clone()).into(),
+        DiskFault::FlipSnapshot(server.clone()).into(),
+        NetworkFault::Reset(vec![vec![server], peers]).into(),
+        HostFault::Bounce(LEADER.into()).into(),
+    ];
+    for _ in 0..rng.random_range(0..=2) {
+        plan.schedule(back + rng.random_range(0..=600), rng.random_range(1..=2000), pick(rng, &disruptions));
+    }
+}
+
+/// Cuts the leader off while clients send to it, so that it must truncate more than a WAL segment later.
+pub(super) fn deposed_leader(plan: &mut Plan, rng: &mut SeededRng) {
+    if plan.servers.len() < 3 {
+        return;
+    }
+    (plan.retain_entries, plan.segment_bytes) = (plan.retain_entries.min(4), 8 << 10);
+    plan.payload = *plan.payload.start()..=(*plan.payload.end()).max(2000);
+    let mut at = rng.random_range(1000..=2500);
+    for _ in 0..rng.random_range(1..=3) {
+        let lasts = plan.longest_election_timeout().as_millis() as u64 + rng.random_range(300..=1500);
+        plan.schedule(at, lasts, NetworkFault::Partition(vec![vec![LEADER.into()], plan.servers.clone()]));
+        at += lasts + rng.random_range(500..=2000);
+    }
+}
+
+/// Adds a spare, disrupts it while it joins, removes it, and usually adds it again. The first attempt must leave nothing
+/// behind that blocks the second.
+pub(super) fn aborted_join(plan: &mut Plan, rng: &mut SeededRng) {
+    if plan.servers.len() < 3 {
+        return;
+    }
+    let spare = || "z".to_owned();
+    plan.spares.push(spare());
+    let mut at = rng.random_range(800..=4000);
+    plan.schedule(at, 3000, MembershipFault::Add(spare()));
+    // Slow syncs widen the gap between the server learning something and persisting it.
+    if rng.random_bool(0.6) {
+        plan.schedule(at, 3000, DiskFault::SlowSync(spare(), Millis(rng.random_range(50..=400))));
+    }
+    at += rng.random_range(100..=1000);
+    let fault = if rng.random_bool(0.3) { HostFault::Bounce(spare()).into() } else { silence(rng, spare()) };
+    plan.schedule(at, rng.random_range(300..=2500), fault);
+    at += rng.random_range(50..=500);
+    plan.schedule(at, 3000, MembershipFault::Remove(spare()));
+    if rng.random_bool(0.8) {
+        plan.schedule(at + rng.random_range(300..=1500), 4000, MembershipFault::Add(spare()));
+    }
+}
+
+/// Holds requests up until their clients have tried again, so that the first attempts take effect late.
+pub(super) fn late_answers(plan: &mut Plan, rng: &mut SeededRng) {
+    for _ in 0..rng.random_range(1..=2) {
+        let server = pick(rng, &plan.servers);
+        let (lasts, fault) = match rng.random_range(0..3) {
+            // This outlasts the server's own request timeout.
+            0 if plan.servers.len() > 1 => (4500..=6000, cut(rng, server.clone(), plan.peers_of(&server))),
+            1 => (600..=2500, HostFault::Pause(server).into()),
+            _ => (800..=3500, NetworkFault::Hold(vec![vec![server], plan.client_names()]).into()),
+        };
+        plan.schedule(rng.random_range(1000..=6000), rng.random_range(lasts), fault);
+    }
+}
+
+/// Injects faults in the first 500 ms, while the cluster bootstraps.
+pub(super) fn disturbed_bootstrap(plan: &mut Plan, rng: &mut SeededRng) {
+    for _ in 0..rng.random_range(1..=2) {
+        let server = pick(rng, &plan.servers);
+        let fault = match (rng.random_range(0..6), victim(rng, plan)) {
+            (0 | 1, Some(victim)) => DiskFault::LostDisk(victim).into(),
+            (2, _) => HostFault::Bounce(server).into(),
+            (3, _) => HostFault::PowerCut.into(),
+            _ => silence(rng, server),
+        };
+        plan.schedule(rng.random_range(0..=500), rng.random_range(1..=1500), fault);
+    }
+}
+
+/// Stops a server just after it has recovered from another fault, or the leader during an admin operation.
+pub(super) fn follow_ups(plan: &mut Plan, rng: &mut SeededRng) {
+    let mut earlier = plan.faults.clone();
+    earlier.shuffle(rng);
+    for before in earlier.iter().take(3) {
+        let (at, host) = match &before.fault {
+            Fault::Membership(_) => (before.at, None),
+            fault => (before.end(), fault.hosts().into_iter().find(|host| plan.server_hosts().contains(host))),
+        };
+        let host = host.unwrap_or_else(|| LEADER.into());
+        let fault = match rng.random_range(0..6) {
+            0 | 1 => HostFault::Crash(host),
+            2 => HostFault::Bounce(host),
+            3 => HostFault::PowerCut,
+            4 => HostFault::Pause(host),
+            _ => HostFault::Stop(host),
+        };
+        plan.schedule(at.0 + rng.random_range(0..=400), rng.random_range(1..=1500), fault);
+    }
+}
+
+/// Extends the fault phase by one fault that outlasts the liveness bound, so that waiting for its end fails the run.
+pub(super) fn outage(plan: &mut Plan, rng: &mut SeededRng) {
+    let bound = plan.liveness_bound().as_millis() as u64;
+    let Some(server) = dispensable(plan, rng).filter(|_| bound <= OUTAGE_BOUND_MAX_MS) else { return };
+    let server = if rng.random_bool(0.6) { LEADER.into() } else { server };
+    let fault =
+        if rng.random_bool(0.2) { cut(rng, server, plan.client_names()) } else { lasting_failure(plan, rng, server) };
+    // The pause lets a leader be elected, and lost disks be replaced.
+    let (at, lasts) = (plan.duration.0 + 1000, bound + 1000);
+    plan.duration.0 = at + lasts + 1;
+    plan.schedule(at, lasts, fault);
+    // A new process has to find a working server too.
+    if rng.random_bool(0.3) {
+        plan.schedule(at, rng.random_range(1..=1000), HostFault::Crash(pick(rng, &plan.client_names())));
+    }
+}
+
+/// Picks a core that must serve and converge after the fault phase, while the other servers stay faulty.
+pub(super) fn core(plan: &mut Plan, rng: &mut SeededRng) {
+    let minority @ 1.. = (plan.servers.len() - 1) / 2 else { return };
+    plan.core.clone_from(&plan.servers);
+    plan.core.shuffle(rng);
+    let others: Vec<String> = plan.core.drain(..rng.random_range(1..=minority)).collect();
+    if plan.viable_core().is_none() {
+        return plan.core.clear();
+    }
+    let from = plan.duration.0 - 300;
+    plan.duration.0 += 1500;
+    let at = from + rng.random_range(300..1500);
+    for server in others {
+        let fault = match rng.random_bool(0.1) {
+            true => DiskFault::SlowSync(server, Millis(rng.random_range(10..300))).into(),
+            false => lasting_failure(plan, rng, server),
+        };
+        plan.schedule(at, u64::MAX, fault);
+    }
+    // Keep most of the core down until the others fail. Only one survivor then has the latest entries.
+    if rng.random_bool(0.4) {
+        for n in 0..minority {
+            plan.schedule(from, at - from + rng.random_range(0..=400), silence(rng, plan.core[n].clone()));
+        }
+        if rng.random_bool(0.5) {
+            plan.schedule(
+                from - rng.random_range(0..=2000),
+                u64::MAX,
+                MembershipFault::Drain(plan.core[minority].clone()),
+            );
+        }
+    }
+}

@@ -1,0 +1,255 @@
+//! A consumer: it reads on demand, settles deliveries and detaches.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use restante_proto::internal::ANONYMOUS;
+use restante_proto::operation::Operation;
+use restante_proto::queue::{LeaseStatus, Settlement};
+use restante_proto::retention::OpenCursor;
+use restante_proto::{Epoch, Id, Name, Offset};
+use restante_runtime as runtime;
+use serde_json::{Value, json};
+use tokio::sync::{Notify, mpsc, oneshot};
+
+use super::api::Api;
+use super::decode::{parse, pick, require};
+use super::frames::Frames;
+use super::operations::{self, nack_body};
+use super::problem::Error;
+use super::request::{Request, Retry, merge, route};
+use super::sources::{self, Reader};
+use super::{closed, messages};
+use crate::history::{CallId, Closing, DeliveryId, Failure, Known, Outcome, Received, Reply, Settle, Source};
+use crate::plan::Protocol;
+
+/// What a consumer settles its deliveries with.
+pub(super) enum Target {
+    Inbox { client: Name, registration: Id, epoch: Epoch, socket: Option<Frames> },
+    Queue,
+    Cursor(OpenCursor),
+    Nothing,
+}
+
+pub(super) struct Consumer {
+    api: Arc<Api>,
+    protocol: Protocol,
+    pub target: Target,
+    received: tokio::sync::Mutex<mpsc::UnboundedReceiver<Received>>,
+    demand: Arc<Notify>,
+    /// Dropping this stops the task that reads.
+    reading: Mutex<Option<oneshot::Sender<()>>>,
+    /// The last offset that the application has received.
+    delivered: Mutex<Offset>,
+}
+
+impl Consumer {
+    pub async fn open(api: Arc<Api>, protocol: Protocol, call: CallId, source: Source) -> Result<Self, Failure> {
+        let (target, reader, first) = sources::open(&api, protocol, call, source).await?;
+        let ((output, received), (reading, stopped)) = (mpsc::unbounded_channel(), oneshot::channel());
+        first.into_iter().for_each(|item| drop(output.send(item)));
+        let demand = Arc::new(Notify::new());
+        let task = futures::future::select(stopped, Box::pin(read(api.clone(), reader, demand.clone(), output)));
+        runtime::spawn(async { drop(task.await) });
+        let (received, reading, delivered) = (received.into(), Some(reading).into(), Offset(0).into());
+        Ok(Self { api, protocol, target, received, demand, reading, delivered })
+    }
+
+    pub async fn receive(&self) -> Received {
+        let mut received = self.received.lock().await;
+        if received.is_empty() {
+            self.demand.notify_one();
+        }
+        let next = received.recv().await.filter(|_| self.reading.lock().is_some());
+        if let Some(Received::Message(DeliveryId::Offset { offset, .. }, _)) = &next {
+            *self.delivered.lock() = *offset;
+        }
+        next.unwrap_or_else(|| Received::Ended(closed()))
+    }
+
+    pub async fn close(&self, closing: Closing) -> Outcome {
+        self.reading.lock().take().ok_or_else(closed)?;
+        let request = match &self.target {
+            _ if closing == Closing::Abrupt => return Ok(Reply::Unconfirmed),
+            Target::Inbox { client, registration, epoch, socket: None } => {
+                let (consumer, delivered) = (format!("{}:{}", registration.0, epoch.0), *self.delivered.lock());
+                route!("DELETE /v1/clients/{name}/inbox/consumer", client)
+                    .query(json!({ "consumer": consumer, "delivered": self.api.maybe(delivered) }))
+            }
+            Target::Cursor(cursor) => self.commit(cursor, Offset(0), true),
+            Target::Inbox { .. } | Target::Queue | Target::Nothing => return Ok(Reply::Unconfirmed),
+        };
+        self.send(request).await?;
+        Ok(Reply::Done)
+    }
+
+    pub fn can_settle(&self, delivery: DeliveryId, settle: &Settle) -> bool {
+        match (&self.target, delivery) {
+            (Target::Queue, DeliveryId::Lease(_, tag)) => *settle != Settle::AckUpTo && tag.0 > 0,
+            (Target::Inbox { registration, epoch, .. }, DeliveryId::Offset { log, epoch: of, .. }) => {
+                (log, of) == (Some(*registration), Some(*epoch)) && !matches!(settle, Settle::Extend(_))
+            }
+            (Target::Cursor(cursor), DeliveryId::Offset { epoch, .. }) => {
+                epoch == Some(cursor.epoch) && !matches!(settle, Settle::Extend(_) | Settle::Nack(_))
+            }
+            _ => false,
+        }
+    }
+
+    pub async fn settle(&self, delivery: DeliveryId, settle: Settle) -> Outcome {
+        match (&self.target, delivery) {
+            (_, DeliveryId::Lease(consumer, tag)) => {
+                self.settle_lease(format!("{:x}-{:x}", consumer.0, tag.0), settle).await
+            }
+            (Target::Inbox { client, registration, epoch, .. }, DeliveryId::Offset { offset, .. }) => {
+                self.settle_inbox(client, *registration, *epoch, offset, settle).await
+            }
+            (Target::Cursor(cursor), DeliveryId::Offset { offset, .. }) => match self.commit(cursor, offset, false) {
+                commit if matches!(settle, Settle::AckAndSend { .. }) => {
+                    self.ack_and_send(commit, ANONYMOUS, settle).await
+                }
+                commit => Ok(self.send(commit).await.map(|_| Reply::Done)?),
+            },
+            _ => unreachable!("the settlement was restricted"),
+        }
+    }
+
+    fn commit(&self, cursor: &OpenCursor, up_to: Offset, close: bool) -> Request {
+        self.request(&Operation::CommitCursor { cursor: cursor.clone(), up_to, close })
+    }
+
+    fn request(&self, operation: &Operation) -> Request {
+        operations::request(operation, self.api.chance(0.5)).expect("commits and nacks have routes")
+    }
+
+    async fn send(&self, request: Request) -> Result<Value, Error> {
+        Ok(self.api.send(request.retry(Retry::Idempotent)).await?.json)
+    }
+
+    /// Sends a frame of this type if the consumer has a WebSocket, and else `request`.
+    async fn send_either(&self, kind: &str, frame: Value, request: Request) -> Result<Value, Error> {
+        if let Target::Inbox { socket: Some(socket), .. } = &self.target
+            && let Some(result) = socket.exchange(kind, frame).await
+        {
+            return result;
+        }
+        self.send(request).await
+    }
+
+    async fn settle_inbox(
+        &self,
+        client: &Name,
+        registration: Id,
+        epoch: Epoch,
+        offset: Offset,
+        settle: Settle,
+    ) -> Outcome {
+        match settle {
+            Settle::AckAndSend { .. } => {
+                let request = route!("POST /v1/clients/{name}/messages/{offset}/ack", client, offset.0)
+                    .query(json!({ "consumer": format!("{}:{}", registration.0, epoch.0) }));
+                return self.ack_and_send(request.body(json!({})), client, settle).await;
+            }
+            Settle::Nack(nack) => {
+                let settlement = Settlement::Nack(nack.clone());
+                let request =
+                    self.request(&Operation::NackInbox { client: client.clone(), registration, epoch, offset, nack });
+                let frame = merge(request.json.clone(), json!({ "offset": offset }));
+                return settled(&self.send_either("nack", frame, request).await?, &settlement);
+            }
+            _ => {}
+        }
+        let is_legacy = self.protocol == Protocol::LegacyHttp;
+        let offsets = match settle {
+            Settle::AckUpTo => json!({ "up_to": offset }),
+            _ if is_legacy => json!({ "up_to": self.api.maybe(0), "ranges": [[offset, offset]] }),
+            _ => json!({ "up_to": 0, "ranges": vec![json!({ "from": offset, "to": offset }); 1 + self.api.below(2)] }),
+        };
+        let request = match is_legacy {
+            true => route!("POST /inbox/{name}/ack", client),
+            false => route!("POST /v1/clients/{name}/inbox/acks", client),
+        };
+        let request = request.body(merge(json!({ "registration": registration, "epoch": epoch }), offsets.clone()));
+        let json = self.send_either("ack", offsets.clone(), request).await?;
+        require(json["acked"].as_u64() >= offsets["up_to"].as_u64(), "an ack raises the ack floor", &json)?;
+        Ok(Reply::Done)
+    }
+
+    async fn settle_lease(&self, lease: String, settle: Settle) -> Outcome {
+        let ack = route!("POST /v1/leases/{lease}/ack", lease);
+        let (request, settlement) = match settle {
+            Settle::AckAndSend { .. } => return self.ack_and_send(ack.body(json!({})), ANONYMOUS, settle).await,
+            Settle::Ack | Settle::AckUpTo if self.api.chance(0.4) => return self.ack_in_list(lease).await,
+            Settle::Ack | Settle::AckUpTo => (ack, Settlement::Ack),
+            Settle::Nack(nack) => {
+                let body = nack_body(&nack, self.api.chance(0.5));
+                (route!("POST /v1/leases/{lease}/nack", lease).body(body), Settlement::Nack(nack))
+            }
+            Settle::Extend(lease_ms) => {
+                let body = json!({ "lease_ms": lease_ms });
+                (route!("POST /v1/leases/{lease}/extend", lease).body(body), Settlement::Extend { lease_ms })
+            }
+        };
+        self.send(request).await.map_or_else(unsettled, |json| settled(&json, &settlement))
+    }
+
+    async fn ack_in_list(&self, lease: String) -> Outcome {
+        let leases = vec![lease; 1 + self.api.below(2)];
+        let request = route!("POST /v1/leases/ack").body(json!({ "leases": leases }));
+        let success = self.api.send(request.retry(Retry::Idempotent)).await?;
+        let status: LeaseStatus = parse(&success.json["statuses"][0])?;
+        let acked = if status == LeaseStatus::Acked { leases.len() } else { 0 };
+        let expected = json!({ "acked": acked, "statuses": vec![status; leases.len()] });
+        require(success.json == expected, "each listed lease has its status", &success.json)?;
+        match status {
+            LeaseStatus::Acked => Ok(Reply::Done),
+            _ if success.follows_unknown => Err(Failure::Unknown(format!("a retry found that {status}"))),
+            _ => Ok(Reply::DeliveryEnded(Known::exactly(&status))),
+        }
+    }
+
+    /// Adds the results of `settle` to the body of `request`, whose route has the sender `default`, and sends it.
+    async fn ack_and_send(&self, request: Request, default: &str, settle: Settle) -> Outcome {
+        let Settle::AckAndSend { from, results } = settle else { unreachable!("the callers have checked the kind") };
+        let send: Vec<_> = results.into_iter().map(|(to, it)| messages::json(&self.api, &to.into(), &it)).collect();
+        let body =
+            merge(request.json.clone(), json!({ "from": self.api.unless(default, from.as_str()), "send": send }));
+        match self.api.send(request.body(body).retry(Retry::Idempotent)).await {
+            Ok(first) if first.json["duplicate"] == false => {
+                Ok(Reply::Sent(vec![Ok(Known::partly(json!({ "Reached": pick(&first.json, "inboxes full") })))]))
+            }
+            Ok(retry) if retry.follows_unknown => Err(Failure::Unknown("a retry found the delivery acked".to_owned())),
+            Ok(duplicate) => Ok(Reply::DeliveryEnded(Known::partly(duplicate.json["status"].clone()))),
+            Err(error) => unsettled(error),
+        }
+    }
+}
+
+/// Reads whenever the application has run out of messages.
+async fn read(api: Arc<Api>, mut reader: Reader, demand: Arc<Notify>, output: mpsc::UnboundedSender<Received>) {
+    loop {
+        demand.notified().await;
+        match reader.next(&api).await {
+            Ok(items) if items.is_empty() => demand.notify_one(),
+            Ok(items) => items.into_iter().for_each(|item| drop(output.send(item))),
+            Err(failure) => return drop(output.send(Received::Ended(failure))),
+        }
+    }
+}
+
+fn settled(json: &Value, settlement: &Settlement) -> Outcome {
+    let fits = settlement.leads_to(parse(&json["status"])?);
+    require(fits, "a settlement that succeeds reports its own status", json).map(|()| Reply::Done)
+}
+
+fn unsettled(error: Error) -> Outcome {
+    let status = match (error.code(), &error) {
+        ("stale_lease", Error::Problem(problem)) => problem.json["lease_status"].clone(),
+        ("offset_out_of_range", _) => json!(LeaseStatus::NotGranted),
+        ("no_such_message", _) => json!(LeaseStatus::Forgotten),
+        ("fenced", _) => json!(LeaseStatus::Expired),
+        (_, Error::Problem(problem)) => return Ok(Reply::Sent(vec![Ok(problem.rejection(None)?)])),
+        (_, Error::Failure(failure)) => return Err(failure.clone()),
+    };
+    Ok(Reply::DeliveryEnded(Known::partly(status)))
+}

@@ -1,0 +1,294 @@
+//! The routes that change the state, other than by sending or consuming.
+
+use std::collections::BTreeMap;
+
+use restante_proto::access::{AccessChange, ListChange, NamespaceQuota};
+use restante_proto::auth::{Credentials, Secret};
+use restante_proto::operation::{MembershipChange, Operation};
+use restante_proto::queue::{Nack, QueueSetting, RetrySetting};
+use restante_proto::quota::ClusterQuota;
+use restante_proto::sharing::{Address, WhenFull};
+use restante_proto::{Name, Timestamp, topic};
+use serde_json::{Value, json};
+
+use super::api::Api;
+use super::decode::{pick, require, text};
+use super::problem::Error;
+use super::request::{Request, Retry, compact, destination, merge, place, route};
+use crate::history::{Failure, Known, Outcome, Reply};
+use crate::scenario::{self, AdminAction, ClientContext};
+
+/// A setting as a field of a request body. The number is its place in the command that a server makes of the body.
+type Field = (u8, &'static str, Value);
+
+fn queue_field(setting: &QueueSetting) -> Field {
+    match setting {
+        QueueSetting::LeaseMs(value) => (0, "lease_ms", json!(value)),
+        QueueSetting::GraceMs(value) => (1, "grace_ms", json!(value)),
+        QueueSetting::TtlMs(value) => (2, "ttl_ms", json!(value)),
+        QueueSetting::MaxMessages(value) => (3, "max_messages", json!(value)),
+        QueueSetting::MaxBytes(value) => (4, "max_bytes", json!(value)),
+        QueueSetting::Overflow(value) => (5, "overflow", json!(value)),
+        QueueSetting::Paused(value) => (6, "paused", json!(value)),
+        QueueSetting::Retry(setting) => retry_field(setting),
+    }
+}
+
+fn retry_field(setting: &RetrySetting) -> Field {
+    match setting {
+        RetrySetting::MaxAttempts(value) => (7, "max_attempts", json!(value)),
+        RetrySetting::BackoffMs(value) => (8, "backoff_ms", json!(value)),
+        RetrySetting::MaxBackoffMs(value) => (9, "max_backoff_ms", json!(value)),
+        RetrySetting::DeadLetterQueue(value) => (10, "dead_letter_queue", json!(value)),
+    }
+}
+
+fn cluster_field(quota: &ClusterQuota) -> Field {
+    match quota {
+        ClusterQuota::InboxBytes(value) => (0, "inbox_bytes", json!(value)),
+        ClusterQuota::InboxMessages(value) => (1, "inbox_messages", json!(value)),
+        ClusterQuota::Clients(value) => (2, "clients", json!(value)),
+        ClusterQuota::ProducersPerClient(value) => (3, "producers_per_client", json!(value)),
+        ClusterQuota::ProducerMaxInFlight(value) => (4, "producer_max_in_flight", json!(value)),
+        ClusterQuota::ProducerIdleMs(value) => (5, "producer_idle_ms", json!(value)),
+        ClusterQuota::IdempotencyWindowMs(value) => (6, "idempotency_window_ms", json!(value)),
+    }
+}
+
+fn namespace_field(quota: &NamespaceQuota) -> Field {
+    match quota {
+        NamespaceQuota::StorageBytes(value) => (0, "storage_bytes", json!(value)),
+        NamespaceQuota::Connections(value) => (1, "connections", json!(value)),
+        NamespaceQuota::MessagesPerSecond(value) => (2, "messages_per_second", json!(value)),
+    }
+}
+
+fn object<T>(settings: &[T], field: fn(&T) -> Field) -> Value {
+    settings.iter().map(field).map(|(_, name, value)| (name, value)).collect()
+}
+
+/// Keeps the last value of each setting, in the order of the fields.
+fn sort<T>(settings: &mut Vec<T>, field: fn(&T) -> Field) {
+    *settings = settings.drain(..).map(|it| (field(&it).0, it)).collect::<BTreeMap<_, _>>().into_values().collect();
+}
+
+pub(super) fn restrict(operation: &mut Operation) -> Option<()> {
+    match operation {
+        Operation::CreateQueue { settings, .. } | Operation::UpdateQueue { settings, .. } => {
+            sort(settings, queue_field)
+        }
+        Operation::UpdateInboxRetry { settings, .. } => sort(settings, retry_field),
+        Operation::UpdateQuotas(quotas) => sort(quotas, cluster_field),
+        Operation::Access(
+            AccessChange::CreateNamespace { quotas, .. } | AccessChange::UpdateNamespace { quotas, .. },
+        ) => {
+            sort(quotas, namespace_field);
+        }
+        _ => {}
+    }
+    let request = request(operation, false)?;
+    (request.is_expressible() && request.json["max_attempts"].as_u64() <= Some(i32::MAX as u64)).then_some(())
+}
+
+/// The request for `operation`. `is_terse` chooses between equivalent forms, and leaves out defaults.
+pub(super) fn request(operation: &Operation, is_terse: bool) -> Option<Request> {
+    use Operation::*;
+    Some(match operation {
+        CreateQueue { queue, settings } if settings.is_empty() && is_terse => route!("PUT /v1/queues/{queue}", queue),
+        CreateQueue { queue, settings } => {
+            route!("PUT /v1/queues/{queue}", queue).exact_body(object(settings, queue_field))
+        }
+        UpdateQueue { queue, settings } => {
+            route!("PATCH /v1/queues/{queue}", queue).exact_body(object(settings, queue_field))
+        }
+        DeleteQueue { queue } => route!("DELETE /v1/queues/{queue}", queue),
+        Purge(Address::Inbox(name)) => route!("DELETE /v1/clients/{name}/messages", name),
+        Purge(Address::Queue(queue)) => route!("DELETE /v1/queues/{queue}/messages", queue),
+        Purge(Address::Topic(topic)) => route!("DELETE /v1/topics/{topic}/messages", topic),
+        DeleteMessage { queue, id, offset } => {
+            route!("DELETE /v1/queues/{queue}/messages/{offset}", queue, offset.0).query(json!({ "queue_id": id }))
+        }
+        Redrive { queue, to, from, up_to } => route!("POST /v1/queues/{queue}/redrive", queue)
+            .body(json!({ "to": to, "from": (from.0 > 0 || !is_terse).then_some(from), "up_to": up_to })),
+        Subscribe { subscriber, filter, when_full } => match subscriber {
+            Address::Inbox(name) if is_terse && topic::is_topic(filter) => {
+                route!("PUT /v1/topics/{topic}/subscribers/{name}", filter, name)
+            }
+            Address::Inbox(name) => route!("PUT /v1/clients/{name}/subscriptions/{filter}", name, filter),
+            Address::Queue(queue) => route!("PUT /v1/queues/{queue}/subscriptions/{filter}", queue, filter),
+            Address::Topic(_) | Address::Broadcast => return None,
+        }
+        .query(json!({ "when_full": (*when_full != WhenFull::Skip || !is_terse).then_some(when_full) })),
+        Unsubscribe { subscriber, filter } => match subscriber {
+            Address::Inbox(name) if is_terse && topic::is_topic(filter) => {
+                route!("DELETE /v1/topics/{topic}/subscribers/{name}", filter, name)
+            }
+            Address::Inbox(name) => route!("DELETE /v1/clients/{name}/subscriptions/{filter}", name, filter),
+            Address::Queue(queue) => route!("DELETE /v1/queues/{queue}/subscriptions/{filter}", queue, filter),
+            Address::Topic(_) | Address::Broadcast => return None,
+        },
+        UpdateInboxRetry { client, settings } => {
+            route!("PATCH /v1/clients/{name}/inbox/retry", client).exact_body(object(settings, retry_field))
+        }
+        NackInbox { client, registration, epoch, offset, nack } => {
+            route!("POST /v1/clients/{name}/messages/{offset}/nack", client, offset.0)
+                .query(json!({ "consumer": format!("{}:{}", registration.0, epoch.0) }))
+                .body(nack_body(nack, is_terse))
+                .retry(Retry::Idempotent)
+        }
+        SetRetention { topic, retention: None } => route!("DELETE /v1/topics/{topic}/retention", topic),
+        SetRetention { topic, retention } => route!("PUT /v1/topics/{topic}/retention", topic).body(json!(retention)),
+        MoveCursor { topic, name, to } => {
+            route!("PUT /v1/topics/{topic}/cursors/{cursor}", topic, name).body(place(to, is_terse))
+        }
+        CommitCursor { cursor, up_to, close } => {
+            route!("POST /v1/topics/{topic}/cursors/{cursor}/commit", cursor.topic, cursor.name)
+                .body(json!({ "epoch": cursor.epoch, "up_to": up_to, "close": (*close || !is_terse).then_some(close) }))
+        }
+        DeleteCursor { topic, name } => route!("DELETE /v1/topics/{topic}/cursors/{cursor}", topic, name),
+        CancelScheduled { to, id } => route!("DELETE /v1/scheduled").query(destination(to)).query(json!({ "id": id })),
+        UpdateQuotas(quotas) => route!("PATCH /v1/quotas").exact_body(object(quotas, cluster_field)),
+        Access(change) => access_request(change)?,
+        Register { name, server } => {
+            route!("POST /v1/clients").body(json!({ "name": name, "server": (!is_terse).then_some(server) }))
+        }
+        Deregister { name, registration } => {
+            route!("DELETE /v1/clients/{name}", name).query(json!({ "registration": registration }))
+        }
+        SetInbox { client, settings } => route!("PUT /v1/clients/{name}/inbox/settings", client).body(json!(settings)),
+        OpenProducer { name } => route!("POST /v1/producers").body(json!({ "client": name })),
+        CloseProducer { producer } => route!("DELETE /v1/producers/{producer}", producer.0),
+        CreateTopic { topic } => route!("POST /v1/topics").body(json!({ "name": topic })),
+        DeleteTopic { topic } => route!("DELETE /v1/topics/{topic}", topic),
+        Membership(MembershipChange::RemoveServer { server, force }) => removal(server, *force),
+        Membership(MembershipChange::SetDrained { server, drained }) => drain(server, *drained),
+        Purge(Address::Broadcast) | AssignServer { .. } | ReadClock | Membership(_) => return None,
+    })
+}
+
+fn removal(server: &str, force: bool) -> Request {
+    route!("DELETE /v1/servers/{server}", server).query(json!({ "force": force }))
+}
+
+fn drain(server: &str, is_drained: bool) -> Request {
+    match is_drained {
+        true => route!("PUT /v1/servers/{server}/drain", server),
+        false => route!("DELETE /v1/servers/{server}/drain", server),
+    }
+}
+
+fn access_request(change: &AccessChange) -> Option<Request> {
+    use AccessChange::*;
+    Some(match change {
+        CreateUser { user, roles } => route!("POST /v1/users").body(json!({ "name": user, "roles": roles })),
+        UpdateUser { user, roles, disabled } => {
+            let roles = match roles {
+                None => None,
+                Some(ListChange::Replace(roles)) => Some(roles),
+                Some(ListChange::Add(_) | ListChange::Remove(_)) => return None,
+            };
+            route!("PATCH /v1/users/{user}", user).body(json!({ "roles": roles, "disabled": disabled }))
+        }
+        DeleteUser { user } => route!("DELETE /v1/users/{user}", user),
+        CreateRole { role, permissions } => {
+            route!("POST /v1/roles").body(json!({ "name": role, "permissions": permissions }))
+        }
+        UpdateRole { role, permissions } => {
+            let (request, permissions) = match permissions {
+                ListChange::Replace(list) => (route!("PATCH /v1/roles/{role}", role), list),
+                ListChange::Add(list) => (route!("POST /v1/roles/{role}/grant", role), list),
+                ListChange::Remove(list) => (route!("POST /v1/roles/{role}/revoke", role), list),
+            };
+            request.body(json!({ "permissions": permissions }))
+        }
+        DeleteRole { role } => route!("DELETE /v1/roles/{role}", role),
+        RevokeToken { token } => route!("DELETE /v1/tokens/{id}", token),
+        CreateNamespace { namespace, quotas } => {
+            route!("POST /v1/namespaces").body(json!({ "name": namespace, "quotas": object(quotas, namespace_field) }))
+        }
+        UpdateNamespace { namespace, quotas } => {
+            route!("PATCH /v1/namespaces/{namespace}/quotas", namespace).exact_body(object(quotas, namespace_field))
+        }
+        DeleteNamespace { namespace } => route!("DELETE /v1/namespaces/{namespace}", namespace),
+        SetPasswordHash { .. } | AddToken { .. } | InstallAdminToken { .. } => return None,
+    })
+}
+
+pub(super) fn nack_body(nack: &Nack, is_terse: bool) -> Value {
+    compact(match nack {
+        Nack::Release => json!({ "action": "release" }),
+        Nack::Retry { delay_ms, error } => {
+            json!({ "action": (!is_terse).then_some("retry"), "delay_ms": delay_ms, "reason": error })
+        }
+        Nack::DeadLetter { reason } => json!({ "action": "dead_letter", "reason": reason }),
+    })
+}
+
+pub(super) async fn operate(api: &Api, operation: &Operation) -> Outcome {
+    use Operation::*;
+    let request = request(operation, api.chance(0.5)).expect("the operation was restricted");
+    let success = match api.send(request).await {
+        // In both cases the operation was applied, and the read after it failed.
+        Err(Error::Problem(it)) if it.outcome() == "unknown" && it.status() < 500 => return Ok(Reply::Done),
+        Err(error) if matches!(operation, Unsubscribe { .. }) && error.code() == "no_such_topic" => {
+            return Ok(Reply::Done);
+        }
+        result => result?,
+    };
+    let (json, is_created) = (&success.json, success.response.status == 201);
+    let rejected = |code| Err(Failure::Rejected(Known::partly(code)));
+    require(json.get("created").is_none_or(|it| *it == is_created), "`created` agrees with the status", json)?;
+    Ok(Reply::Operated(Known::partly(match operation {
+        CreateQueue { .. } => json!(if is_created { "Created" } else { "Done" }),
+        CreateTopic { .. } if !is_created => return rejected(json!("TopicExists")),
+        Register { .. } if !is_created => return rejected(json!("AlreadyRegistered")),
+        Register { .. } => json!("Registered"),
+        DeleteQueue { .. } | Purge(_) | CancelScheduled { .. } => json!({ "Removed": pick(json, "messages=removed") }),
+        Redrive { .. } => json!({ "Redriven": merge(pick(json, "moved skipped"), json!({ "next": null })) }),
+        NackInbox { .. } => json!({ "Nacked": json["status"] }),
+        OpenProducer { .. } => json!({ "ProducerOpened": pick(json, "producer registration") }),
+        _ => return Ok(Reply::Done),
+    })))
+}
+
+pub(super) async fn set_password(api: &Api, user: &Name, password: Option<Secret>) -> Outcome {
+    let request = match password {
+        Some(password) => route!("PUT /v1/users/{user}/password", user).body(json!({ "password": password.expose() })),
+        None => route!("DELETE /v1/users/{user}/password", user),
+    };
+    api.send(request).await?;
+    Ok(Reply::Done)
+}
+
+pub(super) async fn create_token(api: &Api, user: &Name, description: &str, expires_at: Option<Timestamp>) -> Outcome {
+    let caller = match &api.credentials {
+        Some(Credentials::Password { user, .. }) => restante_proto::auth::split_login_name(user).1,
+        _ => "",
+    };
+    let (named, expires_at) = (api.unless(caller, user.as_str()), json!(expires_at.map(|at| at.to_string())));
+    let body = json!({ "user": named, "description": api.unless("", description), "expires_at": expires_at });
+    let json = api.send(route!("POST /v1/tokens").body(body)).await?.json;
+    require(json["user"] == user.as_str() && json["expires_at"] == expires_at, "a token is as requested", &json)?;
+    Ok(Reply::Token(Secret::new(text(&json["token"]))))
+}
+
+/// Performs a task of the operator. `force` skips the check that a quorum remains after a removal.
+pub(crate) async fn administer(
+    ctx: ClientContext,
+    credentials: Option<Credentials>,
+    action: &AdminAction,
+    force: bool,
+) -> Result<(), Failure> {
+    let mut request = match action {
+        AdminAction::Add(name) => {
+            route!("POST /v1/servers").body(json!({ "name": name, "address": scenario::address(name) }))
+        }
+        AdminAction::Remove(name) => removal(name, force),
+        AdminAction::Transfer(name) => route!("PUT /v1/leader").body(json!({ "server": name })),
+        AdminAction::Drain(name) => drain(name, true),
+        AdminAction::Undrain(name) => drain(name, false),
+    };
+    request.wait = ctx.plan.liveness_bound();
+    Api::new(ctx, credentials, None).send(request).await?;
+    Ok(())
+}

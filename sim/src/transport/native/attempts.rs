@@ -1,0 +1,161 @@
+//! Finds a server, and repeats a frame until one answers it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use restante_proto::client::{Reply, SendFailure};
+use restante_proto::{ErrorCode, RequestId};
+use restante_runtime::{self as runtime, Instant};
+
+use super::Native;
+use super::socket::{Frames, Replies, Socket};
+use crate::history::Failure;
+use crate::transport::{closed, rejected};
+
+const RETRY_DELAY: Duration = Duration::from_millis(40);
+
+/// Recognizes the reply that completes an exchange.
+pub(super) type Matcher<'a> = &'a mut (dyn FnMut(&Reply) -> bool + Send);
+
+/// Whether a code says only that this server cannot answer now.
+fn is_temporary(code: &ErrorCode) -> bool {
+    use ErrorCode::{Busy, DiskFull, Drained, NoLeader, PermissionsChanged, Stopping, TooManyConnections};
+    matches!(code, NoLeader | Stopping | Drained | DiskFull | Busy | PermissionsChanged | TooManyConnections { .. })
+}
+
+/// Whether `reply` answers the request `id`.
+pub(super) fn answers(reply: &Reply, id: RequestId) -> bool {
+    use Reply::{Answer, Attached, Detached, Done, Operated, Rejected, SessionUpdated, Settled, Status};
+    matches!(reply, Attached { request_id, .. } | Detached { request_id } | Status { request_id, .. }
+        | Done { request_id } | Operated { request_id, .. } | Answer { request_id, .. } | Settled { request_id, .. }
+        | SessionUpdated { request_id, .. } | Rejected { request_id: Some(request_id), .. } if *request_id == id)
+}
+
+pub(super) fn unexpected(reply: &Reply) -> Failure {
+    Failure::Malformed(format!("the reply does not match the request: {reply:?}"))
+}
+
+impl Native {
+    /// Logs in at the next server in turn. Returns `None` if that cannot serve.
+    pub(super) async fn dial(&self) -> Result<Option<Arc<Socket>>, Failure> {
+        let (addresses, round_trip) = (self.ctx.addresses(), self.ctx.plan.round_trip());
+        let turn = self.next_server.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        match runtime::timeout(
+            round_trip,
+            Frames::open(&self.ctx.host, &addresses[turn % addresses.len()], &self.login),
+        )
+        .await
+        {
+            Ok(Ok(Ok(frames))) => Ok(Some(Socket::start(frames, round_trip))),
+            Ok(Ok(Err(code))) if !is_temporary(&code) => Err(rejected(&code)),
+            _ => Ok(None),
+        }
+    }
+
+    /// The shared socket. If that is closed, this tries the servers until one accepts or rejects the login.
+    pub(super) async fn socket(&self) -> Result<Arc<Socket>, Failure> {
+        let _dialing = self.dialing.lock().await;
+        loop {
+            let current = self.current.lock().clone()?;
+            if let Some(socket) = current.filter(|socket| socket.is_open()) {
+                return Ok(socket);
+            }
+            match self.dial().await? {
+                Some(socket) => *self.current.lock().as_mut().map_err(|_| closed())? = Some(socket),
+                None => runtime::sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    /// Sometimes sends a copy of an answered frame to another server than `first`, which must deduplicate it.
+    pub(super) async fn repeat(&self, first: &Socket, frame: BytesMut, is_answer: Matcher<'_>) -> Option<Reply> {
+        if !self.misbehaves(0.2) {
+            return None;
+        }
+        let repeated = async {
+            let mut replies = self.dial().await.ok()?.filter(|it| it.server != first.server)?.send(frame);
+            Some(find(&mut replies, is_answer).await?.0)
+        };
+        runtime::timeout(self.ctx.plan.round_trip(), repeated).await.ok()?
+    }
+
+    pub(super) fn attempts(&self) -> Attempts<'_> {
+        let deadline = runtime::now() + 2 * self.ctx.plan.liveness_bound();
+        Attempts { native: self, deadline, is_uncertain: false }
+    }
+}
+
+pub(super) async fn find(replies: &mut Replies, is_answer: Matcher<'_>) -> Option<(Reply, Bytes)> {
+    loop {
+        if let Some(found) = Some(replies.next().await?).filter(|(reply, _)| is_answer(reply)) {
+            return Some(found);
+        }
+    }
+}
+
+/// The attempts of one call.
+pub(super) struct Attempts<'a> {
+    native: &'a Native,
+    deadline: Instant,
+    /// Whether a copy without an answer may have been applied.
+    pub is_uncertain: bool,
+}
+
+impl Attempts<'_> {
+    /// What to report for a failure that says nothing about earlier copies.
+    pub fn doubt(&self, failure: Failure) -> Failure {
+        if self.is_uncertain {
+            Failure::Unknown(format!("a copy got no answer, and the next {failure:?}"))
+        } else {
+            failure
+        }
+    }
+
+    fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(runtime::now())
+    }
+
+    pub async fn socket(&self) -> Result<Arc<Socket>, Failure> {
+        let socket =
+            runtime::timeout(self.time_left(), self.native.socket()).await.ok().filter(|_| !self.time_left().is_zero());
+        socket.unwrap_or_else(|| Err(Failure::Unavailable("no server answers".to_owned()))).map_err(|it| self.doubt(it))
+    }
+
+    /// Sends what `frame` builds for each socket, until the answer is final. Also returns the replies after it.
+    pub async fn exchange(
+        &mut self,
+        frame: &mut (dyn FnMut(&Socket) -> BytesMut + Send),
+        is_answer: Matcher<'_>,
+    ) -> Result<(Reply, Bytes, Replies), Failure> {
+        loop {
+            let socket = self.socket().await?;
+            let mut replies = socket.send(frame(&socket));
+            match runtime::timeout(self.time_left(), find(&mut replies, is_answer)).await.ok().flatten() {
+                Some((Reply::SendFailed { reason: SendFailure::Unavailable(_), .. }, _)) | None => {}
+                Some((Reply::Rejected { error_code, .. }, _)) if is_temporary(&error_code) => {}
+                Some((reply, contents)) => return Ok((reply, contents, replies)),
+            }
+            self.is_uncertain = true;
+            socket.close();
+            runtime::sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Like [`Self::exchange`], for a request. A retry gets the first result if the request `is_remembered`.
+    pub async fn request(
+        &mut self,
+        id: RequestId,
+        frame: BytesMut,
+        is_remembered: bool,
+    ) -> Result<(Reply, Bytes, Replies), Failure> {
+        match self.exchange(&mut |_| frame.clone(), &mut |reply| answers(reply, id)).await? {
+            (Reply::Rejected { error_code, .. }, ..) => Err(match error_code {
+                ErrorCode::PermissionDenied { .. } | ErrorCode::Unauthenticated(_) => self.doubt(rejected(&error_code)),
+                _ if is_remembered => rejected(&error_code),
+                _ => self.doubt(rejected(&error_code)),
+            }),
+            answer => Ok(answer),
+        }
+    }
+}

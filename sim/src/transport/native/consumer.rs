@@ -1,0 +1,302 @@
+//! Consumers. Each has a task that resumes it on every new socket.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use parking_lot::Mutex;
+use restante_proto::client::{self as wire, Request};
+use restante_proto::command::Command;
+use restante_proto::consumer::{ATTACH_RETRIES_MAX, Attach, Attached, ConsumerSource, Link, Transport};
+use restante_proto::operation::Operation;
+use restante_proto::query::{Answer, Query};
+use restante_proto::queue::Settlement;
+use restante_proto::retention::{OpenCursor, Start};
+use restante_proto::sharing::Delivered;
+use restante_proto::{Epoch, ErrorCode, Name, Offset, RequestId, Tag};
+use restante_runtime::{self as runtime, JoinHandle};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use super::attempts::{answers, unexpected};
+use super::socket::{Replies, Socket, command_frame, request_frame};
+use super::{Native, unpack};
+use crate::history::{CallId, DeliveryId, Failure, Known, Outcome, Received, Reply, Settle, Source};
+use crate::transport::{closed, rejected};
+
+/// The duration of a topic reader's long polls, in milliseconds.
+const READ_WAIT_MS: u32 = 2000;
+
+pub(super) struct Consumer {
+    source: Source,
+    /// Its first link. A reader without a cursor has none.
+    link: Link,
+    received: tokio::sync::Mutex<UnboundedReceiver<Received>>,
+    /// The last offset or tag that the application was given.
+    delivered: AtomicU64,
+    is_stopped: AtomicBool,
+    task: Mutex<JoinHandle<()>>,
+}
+
+impl Consumer {
+    pub async fn receive(self: Arc<Self>) -> Received {
+        let received = self.received.lock().await.recv().await.filter(|_| !self.is_stopped.load(Relaxed));
+        if let Some(Received::Message(DeliveryId::Offset { offset: Offset(n), .. } | DeliveryId::Lease(_, Tag(n)), _)) =
+            received
+        {
+            self.delivered.store(n, Relaxed);
+        }
+        received.unwrap_or_else(|| Received::Ended(closed()))
+    }
+
+    pub fn stop(&self) {
+        self.is_stopped.store(true, Relaxed);
+        self.task.lock().abort();
+    }
+
+    /// Whether its deliveries can be settled in this way.
+    pub fn can(&self, settle: &Settle) -> bool {
+        crate::transport::can_settle(&self.source, settle)
+    }
+}
+
+fn open_cursor(source: &Source, epoch: Epoch) -> Option<OpenCursor> {
+    let Source::Topic { topic, cursor, .. } = source.clone() else { return None };
+    Some(OpenCursor { topic, name: cursor?, epoch })
+}
+
+/// What a consumer's task needs to attach again.
+struct Attachment {
+    native: Arc<Native>,
+    request_id: RequestId,
+    source: Source,
+    /// The latest link, once there is one.
+    link: Option<Link>,
+    /// Number of copies of the attach command so far.
+    copies: u32,
+    output: UnboundedSender<Received>,
+}
+
+impl Attachment {
+    fn frame(&mut self, socket: &Socket, expected: Epoch) -> bytes::BytesMut {
+        let (id, resumes, push) = (self.request_id, self.link.map(|it| it.consumer), Transport::Push(&socket.server));
+        let attach = match &self.source {
+            Source::Inbox { client, prefetch } => {
+                Attach::new(id, client, ConsumerSource::Inbox { registration: resumes }, push, *prefetch)
+            }
+            Source::Queue { queue, prefetch, lease_ms, .. } => Attach::new(
+                id,
+                queue,
+                ConsumerSource::Queue { lease_ms: *lease_ms, reports_starts: false },
+                push,
+                *prefetch,
+            ),
+            Source::Topic { topic, cursor: Some(cursor), start } => Attach::cursor(id, topic, cursor.clone(), *start),
+            other => unreachable!("{other:?} does not attach"),
+        };
+        self.copies += 1;
+        command_frame(&Attach { resumes, connection: self.copies, ..attach }.at(expected), &[])
+    }
+
+    /// Attaches or resumes. A new consumer follows a mismatch to the current epoch.
+    async fn attach(&mut self) -> Result<(Attached, Replies), Failure> {
+        let (native, id) = (self.native.clone(), self.request_id);
+        let (mut attempts, mut expected) = (native.attempts(), self.link.unwrap_or_default().epoch);
+        loop {
+            match attempts.exchange(&mut |socket| self.frame(socket, expected), &mut |it| answers(it, id)).await? {
+                (wire::Reply::Attached { attached, .. }, _, replies) => {
+                    self.link = Some(attached.link);
+                    return Ok((attached, replies));
+                }
+                (wire::Reply::Rejected { error_code, .. }, ..) => match error_code {
+                    _ if self.link.is_some() => return Err(rejected(&error_code)),
+                    ErrorCode::EpochMismatch { current } if self.copies < ATTACH_RETRIES_MAX => expected = current,
+                    _ => return Err(attempts.doubt(rejected(&error_code))),
+                },
+                (other, ..) => return Err(unexpected(&other)),
+            }
+        }
+    }
+
+    /// Passes on pushed messages. After resuming, it drops those that it has passed on before.
+    async fn follow(mut self, mut replies: Replies) -> Result<Infallible, Failure> {
+        let (mut last, mut known) = (0, 0);
+        loop {
+            let (link, mut messages) = (self.link.unwrap_or_default(), Vec::new());
+            let is_own = |consumer, epoch| (consumer, epoch) == (link.consumer, link.epoch);
+            let (reply, mut contents) =
+                replies.next().await.unwrap_or((wire::Reply::ConsumerDetached(link), Default::default()));
+            match reply {
+                wire::Reply::Deliver { registration, epoch, deliveries } if is_own(registration, epoch) => {
+                    let id = |offset| DeliveryId::Offset { log: Some(registration), epoch: Some(epoch), offset };
+                    messages.extend(unpack(&deliveries, &mut contents)?.into_iter().map(|(at, it)| (at.0, id(at), it)));
+                }
+                wire::Reply::Leased { consumer, deliveries, .. } if consumer == link.consumer => {
+                    for (first, run) in deliveries {
+                        let tagged = (first.0..).zip(unpack(&[run], &mut contents)?);
+                        messages.extend(tagged.map(|(tag, (_, it))| (tag, DeliveryId::Lease(consumer, Tag(tag)), it)));
+                    }
+                }
+                wire::Reply::Fenced { registration, epoch, by } if is_own(registration, epoch) => {
+                    return Err(rejected(
+                        &by.map_or(ErrorCode::RegistrationEnded, |current| ErrorCode::EpochMismatch { current }),
+                    ));
+                }
+                wire::Reply::ConsumerDetached(lost) if lost == link => {
+                    (known, replies) = (last, self.attach().await?.1)
+                }
+                _ => {}
+            }
+            for (number, id, message) in messages.into_iter().filter(|(number, ..)| *number > known) {
+                last = number;
+                let _ = self.output.send(Received::Message(id, message));
+            }
+        }
+    }
+
+    /// Passes on one page of a topic, and returns where the next starts.
+    async fn read(&self, topic: &Name, start: Start, wait_ms: u32) -> Result<Start, Failure> {
+        let (epoch, limit) = (self.link.map(|link| link.epoch), if self.native.chance(0.3) { 2 } else { 100 });
+        let query = Query::Read {
+            topic: topic.clone(),
+            start,
+            cursor: epoch.and_then(|it| open_cursor(&self.source, it)),
+            limit,
+        };
+        let (Answer::Read { next, missed, .. }, messages) = self.native.query(query, wait_ms).await? else {
+            return Err(Failure::Malformed("the answer does not match the read".to_owned()));
+        };
+        let id = |offset| DeliveryId::Offset { log: Some(next.log), epoch, offset };
+        let messages = messages.into_iter().map(|(offset, message)| Received::Message(id(offset), message));
+        (missed > 0)
+            .then_some(Received::Missed(missed))
+            .into_iter()
+            .chain(messages)
+            .for_each(|it| drop(self.output.send(it)));
+        Ok(Start::Bookmark(next))
+    }
+
+    async fn poll(self, topic: Name, mut start: Start) -> Result<Infallible, Failure> {
+        loop {
+            start = self.read(&topic, start, READ_WAIT_MS).await?;
+        }
+    }
+}
+
+impl Native {
+    pub(super) async fn consume(self: Arc<Self>, id: CallId, source: Source) -> Outcome {
+        let ((ending, received), request_id) = (unbounded_channel(), self.request_id());
+        let mut attachment = Attachment {
+            native: self.clone(),
+            request_id,
+            source: source.clone(),
+            link: None,
+            copies: 0,
+            output: ending.clone(),
+        };
+        let (link, work): (_, runtime::BoxFuture<'static, _>) = match source.clone() {
+            Source::Topic { topic, cursor: None, start } => {
+                let next = attachment.read(&topic, start, 0).await?;
+                (Link::default(), Box::pin(attachment.poll(topic, next)))
+            }
+            Source::Topic { topic, .. } => {
+                let (attached, _) = attachment.attach().await?;
+                (attached.link, Box::pin(attachment.poll(topic, Start::Bookmark(attached.bookmark()))))
+            }
+            _ => {
+                let (attached, replies) = attachment.attach().await?;
+                (attached.link, Box::pin(attachment.follow(replies)))
+            }
+        };
+        let task = runtime::spawn(async move {
+            let Err(failure) = work.await;
+            let _ = ending.send(Received::Ended(failure));
+        });
+        let consumer = Consumer {
+            source,
+            link,
+            received: received.into(),
+            delivered: 0.into(),
+            is_stopped: false.into(),
+            task: task.into(),
+        };
+        self.consumers.lock().insert(id, Arc::new(consumer));
+        Ok(Reply::Done)
+    }
+
+    pub(super) async fn detach(&self, consumer: &Consumer) -> Outcome {
+        consumer.stop();
+        let Link { consumer: id, epoch, .. } = consumer.link;
+        if let Some(cursor) = open_cursor(&consumer.source, epoch) {
+            self.operate(Operation::CommitCursor { cursor, up_to: Offset(0), close: true }).await?;
+        } else if !matches!(consumer.source, Source::Topic { .. }) {
+            let (request_id, delivered) = (self.request_id(), Some(consumer.delivered.load(Relaxed)));
+            let frame = command_frame(&Command::Detach { request_id, consumer: id, epoch, delivered }, &[]);
+            self.attempts().request(request_id, frame, false).await?;
+        }
+        Ok(Reply::Done)
+    }
+
+    pub(super) async fn settle(&self, consumer: &Consumer, delivery: DeliveryId, settle: Settle) -> Outcome {
+        let Link { consumer: registration, epoch, .. } = consumer.link;
+        let delivered = match (delivery, consumer.source.clone(), open_cursor(&consumer.source, epoch)) {
+            (DeliveryId::Lease(consumer, tag), ..) => Delivered::Lease { consumer, tag },
+            (DeliveryId::Offset { offset, .. }, _, Some(cursor)) => Delivered::Cursor { cursor, offset },
+            (DeliveryId::Offset { offset, .. }, Source::Inbox { client, .. }, _) => {
+                Delivered::Inbox { client, registration, epoch, offset }
+            }
+            other => unreachable!("{other:?} cannot be settled"),
+        };
+        let operation = match (delivered, settle) {
+            (ack, Settle::AckAndSend { from, results }) => return self.ack_and_send(ack, from, results).await,
+            (Delivered::Lease { consumer, tag }, settle) => return self.settle_lease(consumer, tag, settle).await,
+            (Delivered::Cursor { cursor, offset }, _) => {
+                Operation::CommitCursor { cursor, up_to: offset, close: false }
+            }
+            (Delivered::Inbox { client, offset, .. }, Settle::Nack(nack)) => {
+                Operation::NackInbox { client, registration, epoch, offset, nack }
+            }
+            (Delivered::Inbox { offset, .. }, settle) => {
+                return self.ack(consumer.link, offset, settle == Settle::AckUpTo).await;
+            }
+        };
+        self.operate(operation).await.map(|_| Reply::Done)
+    }
+
+    async fn ack(&self, link: Link, offset: Offset, is_cumulative: bool) -> Outcome {
+        let (up_to, ranges) = if is_cumulative { (offset, Vec::new()) } else { (Offset(0), vec![(offset, offset)]) };
+        let (id, Link { consumer: registration, epoch, .. }) = (self.request_id(), link);
+        let mut frames =
+            command_frame(&Command::Ack { registration, epoch, up_to, ranges, request_id: Some(id), name: None }, &[]);
+        if self.chance(0.5) {
+            frames.unsplit(request_frame(&Request::Flush));
+        }
+        let is_denial = |reply: &wire::Reply| {
+            matches!(reply, wire::Reply::AckDenied { registration: of, epoch: at, .. }
+                if (*of, *at) == (registration, epoch))
+        };
+        let mut attempts = self.attempts();
+        match attempts.exchange(&mut |_| frames.clone(), &mut |it| answers(it, id) || is_denial(it)).await?.0 {
+            wire::Reply::Done { .. } => Ok(Reply::Done),
+            wire::Reply::Rejected { error_code, .. } => Err(attempts.doubt(rejected(&error_code))),
+            _ => Err(attempts.doubt(Failure::Rejected(Known::partly("PermissionDenied".into())))),
+        }
+    }
+
+    async fn settle_lease(&self, consumer: restante_proto::ConsumerId, tag: Tag, settle: Settle) -> Outcome {
+        let settlement = match settle {
+            Settle::Nack(nack) => Settlement::Nack(nack),
+            Settle::Extend(lease_ms) => Settlement::Extend { lease_ms },
+            _ => Settlement::Ack,
+        };
+        let (request_id, settlements) = (self.request_id(), vec![(tag.into(), settlement.clone())]);
+        let frame = command_frame(&Command::Settle { request_id, consumer, started: tag, settlements }, &[]);
+        match self.attempts().request(request_id, frame, false).await?.0 {
+            wire::Reply::Settled { statuses, .. } if statuses.len() == 1 => Ok(match statuses[0].1 {
+                status if settlement.leads_to(status) => Reply::Done,
+                status => Reply::DeliveryEnded(Known::exactly(&status)),
+            }),
+            other => Err(unexpected(&other)),
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! What consumers do with their deliveries. When the faults end, all of them read and ack at once.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rand::RngExt as _;
+use restante_model::{Model, Role, Status};
+use restante_proto::internal::ANONYMOUS;
+use restante_proto::queue::Nack;
+use restante_proto::sharing::Address;
+use restante_proto::{NamespaceId, Offset};
+use restante_runtime as runtime;
+
+use super::connection::Connection;
+use super::name;
+use super::task::Task;
+use crate::history::{
+    Action, CallId, Closing, Delivery, DeliveryId, Label, Observation, Received, Reply, Settle, Source,
+};
+use crate::plan::Feature;
+
+/// A consumer only acks after this many deliveries, so that nacks and results cannot feed each other for ever.
+const VARIED_DELIVERIES_MAX: usize = 40;
+/// A consumer closes after this many acks that came too late, because its leases may be too short for any ack.
+const LATE_ACKS_MAX: usize = 20;
+
+/// A consumer, or an MQTT connection.
+pub(super) struct Consumer {
+    pub id: CallId,
+    /// `None` for a session whose client id is unknown.
+    source: Option<Source>,
+    temperament: Temperament,
+    pub progress: Mutex<Progress>,
+}
+
+/// What has become of a consumer.
+#[derive(Default)]
+pub(super) struct Progress {
+    pub deliveries: Vec<DeliveryId>,
+    pub has_ended: bool,
+    /// The offset up to which a topic has nothing more for its reader, if that is known.
+    position: Option<Offset>,
+    late_acks: usize,
+}
+
+/// How a consumer behaves during the faults.
+struct Temperament {
+    /// The longest pause between two reads.
+    read_pause_ms: u64,
+    /// The longest time that it works on a delivery. It works on all at once, so it settles them out of order.
+    work_ms: u64,
+    /// The share of the deliveries that it keeps for seconds, or until the faults end.
+    hoarded_share: f64,
+    /// The share of the deliveries for which it draws any settlement instead of an ack.
+    varied_share: f64,
+    /// Whether it fails on certain messages, as all such consumers do, until those are dead-lettered.
+    is_poisoned: bool,
+}
+
+impl Consumer {
+    pub fn is_open(&self) -> bool {
+        !self.progress.lock().has_ended
+    }
+
+    /// Whether the model has a message that this consumer has yet to receive or to ack.
+    pub fn has_work(&self, model: &Model, namespace: NamespaceId) -> bool {
+        let progress = self.progress.lock();
+        let is_own = |id| progress.deliveries.iter().any(|it| matches!(it, DeliveryId::Lease(own, _) if *own == id));
+        match self.source.as_ref().filter(|_| !progress.has_ended) {
+            Some(Source::Inbox { client, .. }) => {
+                model.inbox(namespace, client).is_some_and(|it| !it.messages.is_empty())
+            }
+            Some(Source::Queue { queue, .. }) => model.find(namespace, Role::Queue, queue).is_some_and(|queue| {
+                let is_connected = |id| model.consumers[&id].attachment.server.is_some();
+                let holds = |status| matches!(status, Status::Leased(id, _) if is_own(id) && is_connected(id));
+                queue.messages.values().any(|it| holds(it.status))
+                    || !(queue.queue.settings.paused || queue.ready().is_empty())
+            }),
+            Some(Source::Topic { topic, cursor, .. }) => model.find(namespace, Role::Topic, topic).is_some_and(|log| {
+                let committed = cursor.as_ref().and_then(|name| log.topic.cursors.get(name)).map(|it| it.position);
+                log.messages.last().zip(progress.position.max(committed)).is_some_and(|((last, _), read)| *last > read)
+            }),
+            Some(Source::Presence) | None => false,
+        }
+    }
+}
+
+impl Task {
+    /// Reads from the consumer `id` in the background, until it ends.
+    pub fn start_consumer(&mut self, connection: &Arc<Connection>, id: CallId, source: Option<Source>) {
+        let temperament = Temperament {
+            read_pause_ms: if self.uses(Feature::SlowConsumers, 0.3) { 1 << self.rng.random_range(5..14) } else { 0 },
+            work_ms: [0, 0, 20, 200][self.rng.random_range(0..4)],
+            hoarded_share: if self.uses(Feature::SlowConsumers, 0.5) { self.rng.random() } else { 0.0 },
+            varied_share: self.rng.random_range(0.1..0.8),
+            is_poisoned: self.uses(Feature::Retries, 0.5),
+        };
+        let consumer = Arc::new(Consumer { id, source, temperament, progress: Mutex::default() });
+        connection.consumers.lock().push(consumer.clone());
+        runtime::spawn(self.fork().read(connection.clone(), consumer));
+    }
+
+    async fn read(mut self, connection: Arc<Connection>, consumer: Arc<Consumer>) {
+        while consumer.is_open() {
+            self.write(Observation::Receiving(consumer.id));
+            let received = connection.transport.clone().receive(consumer.id).await;
+            self.write(Observation::Received(consumer.id, received.clone()));
+            match received {
+                Received::Message(id, delivery) => {
+                    consumer.progress.lock().deliveries.push(id);
+                    if let DeliveryId::Offset { offset, .. } = id {
+                        consumer.progress.lock().position = Some(offset);
+                    }
+                    self.spawn(|task| task.process(connection.clone(), consumer.clone(), id, delivery));
+                }
+                Received::Moved(offset) => consumer.progress.lock().position = Some(offset),
+                Received::Missed(_) | Received::Presence(_) => {}
+                Received::Ended(_) => connection.forget(consumer.id),
+            }
+            self.pause(consumer.temperament.read_pause_ms).await;
+        }
+        // Not every MQTT client returns, or two with the same id would take the session from each other for ever.
+        if let Some(slot) =
+            connection.slot.clone().filter(|_| consumer.id == connection.id && self.rng.random_bool(0.7))
+        {
+            let absence_ms = [0, 300, 2500][self.rng.random_range(0..3)];
+            self.pause(absence_ms).await;
+            self.spawn(|mut task| async move { task.connection(slot, None).await });
+        }
+    }
+
+    /// Works on a delivery, answers it if it is a request, and settles it.
+    async fn process(
+        mut self,
+        connection: Arc<Connection>,
+        consumer: Arc<Consumer>,
+        id: DeliveryId,
+        delivery: Delivery,
+    ) {
+        let mut next = self.answer(&connection, &delivery).await;
+        if matches!(consumer.source, Some(Source::Topic { cursor: None, .. })) {
+            return;
+        }
+        let action = |settle| Action::Settle { consumer: consumer.id, delivery: id, settle };
+        loop {
+            let is_hoarded = self.rng.random_bool(consumer.temperament.hoarded_share);
+            self.pause(if is_hoarded { self.plan().duration.0 } else { consumer.temperament.work_ms }).await;
+            if !consumer.is_open() && !self.uses(Feature::StaleHandles, 0.5) {
+                return;
+            }
+            let drawn = next.take().unwrap_or_else(|| self.draw_settle(&connection, &consumer, &delivery));
+            let possible =
+                [drawn, Settle::Ack, Settle::AckUpTo].into_iter().find_map(|it| connection.restrict(action(it)));
+            let Some(Action::Settle { settle, .. }) = possible else { return };
+            let gives_up = match (self.call(&connection, action(settle.clone())).await, settle) {
+                (Some(Ok(Reply::DeliveryEnded(_))), _) => {
+                    let mut progress = consumer.progress.lock();
+                    progress.late_acks += 1;
+                    progress.late_acks > LATE_ACKS_MAX
+                }
+                (Some(Err(_)), Settle::Ack | Settle::AckUpTo) => true,
+                (Some(Err(_)), _) => {
+                    next = Some(Settle::Ack);
+                    continue;
+                }
+                (Some(_), Settle::Extend(_)) | (Some(Ok(Reply::Sent(_))), _) => continue,
+                _ => false,
+            };
+            if gives_up && consumer.is_open() {
+                self.call(&connection, Action::Close(consumer.id, Closing::Graceful)).await;
+            }
+            return;
+        }
+    }
+
+    /// Mostly replies to a request: at once, or with the settlement that it returns.
+    async fn answer(&mut self, connection: &Arc<Connection>, request: &Delivery) -> Option<Settle> {
+        if !(self.is_in_faults() && self.uses(Feature::Requests, 0.9)) {
+            return None;
+        }
+        let (to, reply) = self.draw(connection.namespace(), |draw| draw.reply(request))?;
+        if self.uses(Feature::AckAndSend, 0.5) {
+            return Some(Settle::AckAndSend { from: name(ANONYMOUS), results: vec![(Address::Inbox(to), reply)] });
+        }
+        self.send(connection, name(ANONYMOUS), to, reply).await;
+        None
+    }
+
+    fn draw_settle(&mut self, connection: &Connection, consumer: &Consumer, delivery: &Delivery) -> Settle {
+        let is_poison = Label::of(&delivery.payload).is_some_and(|label| label.0 % 7 == 0);
+        if !self.is_in_faults() || consumer.progress.lock().deliveries.len() > VARIED_DELIVERIES_MAX {
+            Settle::Ack
+        } else if consumer.temperament.is_poisoned && is_poison && self.rng.random_bool(0.9) {
+            Settle::Nack(Nack::Retry { delay_ms: None, error: Some("poison".to_owned()) })
+        } else if self.rng.random_bool(consumer.temperament.varied_share) {
+            self.draw(connection.namespace(), |draw| draw.settle())
+        } else {
+            Settle::Ack
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! Users, roles, permissions, credentials and namespaces. No draw touches the administrator or its token.
+
+use restante_broker::hash_token;
+use restante_model::Namespace;
+use restante_proto::access::{ADMIN, APP, AccessChange, ListChange, MONITOR, NamespaceQuota, TokenKind};
+use restante_proto::auth::{Credentials, DEFAULT_NAMESPACE, Secret, TokenHash, TokenId};
+use restante_proto::permission::{self, Kind, Permission};
+use restante_proto::{Name, limits};
+
+use super::Draw;
+use crate::history::{Action, Connect, Observation, Reply};
+use crate::plan::Feature::{AccessChanges, Deletion, Namespaces, Quotas, StaleHandles, Users};
+use crate::plan::Protocol;
+use crate::workload::{admin_token, is_mqtt, name};
+
+impl<'a> Draw<'a> {
+    fn tenant(&self) -> Option<&'a Namespace> {
+        self.model.namespaces.get(&self.namespace)
+    }
+
+    pub(super) fn user(&mut self) -> Name {
+        if self.chance(0.9) { self.pick(&self.swarm.users) } else { name("guest") }
+    }
+
+    /// Mostly the role that the setup gives to the user of the same name.
+    pub(super) fn role(&mut self) -> Name {
+        if self.chance(0.8) { self.user() } else { name(self.pick(&[APP, APP, MONITOR, ADMIN])) }
+    }
+
+    pub(super) fn namespace_name(&mut self) -> Name {
+        if self.uses(Namespaces, 0.3) { name("spare") } else { self.pick(&self.swarm.namespaces) }
+    }
+
+    /// The id of a token of any namespace.
+    pub(super) fn token_id(&mut self) -> TokenId {
+        self.any(self.model.tokens.keys_where(|it| it.subject.name.as_str() != ADMIN)).unwrap_or(TokenId(1))
+    }
+
+    pub(in crate::workload) fn password(&mut self) -> Secret {
+        Secret::new(if self.chance(0.8) { "password" } else { self.usually(&["pass: wörd"], &["7 bytes"]) })
+    }
+
+    pub(super) fn access_change(&mut self) -> AccessChange {
+        let (changes, namespaces) = (self.on(AccessChanges), self.on(Namespaces));
+        let forgeries = changes * self.on(StaleHandles);
+        let (user, role, namespace) = (self.user(), self.role(), self.namespace_name());
+        let stored = self.model.user(self.namespace, &user);
+        let is_disabled = stored.is_some_and(|it| it.disabled);
+        let grants = self.tenant().and_then(|it| it.roles.get(&role));
+        // A settlement is denied only if its consumer has lost this permission since the delivery.
+        let action = self.pick(&["consume", ""]);
+        let permissions = grants.into_iter().flatten().map(|grant| grant.permission.clone());
+        let held = self.any(permissions.filter(|permission| permission.to_string().starts_with(action)));
+        let held_role = stored.and_then(|it| self.any(&it.roles)).cloned();
+        variant!(self, AccessChange {
+            changes * if stored.is_some() { 1 } else { 60 } => CreateUser {
+                user,
+                roles: self.several(1..=2, Self::role),
+            },
+            changes * if is_disabled { 60 } else { 8 } => UpdateUser {
+                user,
+                roles: self.maybe(0.7, |it| it.list_change(held_role, Self::role, |it| it.several(0..=2, Self::role))),
+                disabled: self.maybe(if is_disabled { 0.9 } else { 0.3 }, |_| !is_disabled),
+            },
+            2 * changes => DeleteUser { user },
+            changes * if grants.is_some() { 1 } else { 30 } => CreateRole { role, permissions: self.permissions() },
+            20 * changes => UpdateRole {
+                role,
+                permissions: self.list_change(held, Self::permission, Self::permissions),
+            },
+            2 * changes => DeleteRole { role },
+            4 * changes => RevokeToken { token: self.token_id() },
+            3 * namespaces => CreateNamespace { quotas: self.namespace_quotas(), namespace },
+            5 * self.on(Quotas) => UpdateNamespace { quotas: self.namespace_quotas(), namespace },
+            3 * namespaces * self.on(Deletion) => DeleteNamespace { namespace },
+            forgeries => SetPasswordHash { user, hash: None },
+            forgeries => AddToken {
+                hash: TokenHash([1; 32]),
+                kind: TokenKind::Api { user, description: String::new() },
+                expires_at: None,
+            },
+            forgeries => InstallAdminToken { hash: TokenHash([2; 32]) },
+        })
+    }
+
+    /// A change to a list that has the item `held`. `one` draws an item, and `all` a whole list.
+    fn list_change<T>(
+        &mut self,
+        held: Option<T>,
+        one: fn(&mut Self) -> T,
+        all: fn(&mut Self) -> Vec<T>,
+    ) -> ListChange<T> {
+        variant!(self, ListChange {
+            2 => Replace(all(self)),
+            2 => Add(self.several(1..=2, one)),
+            3 => Remove(vec![held.filter(|_| self.chance(0.9)).unwrap_or_else(|| one(self))]),
+        })
+    }
+
+    fn namespace_quotas(&mut self) -> Vec<NamespaceQuota> {
+        let quota = |draw: &mut Self| {
+            variant!(draw, NamespaceQuota {
+                3 => StorageBytes(draw.maybe(0.7, |it| 6 * limits::DESTINATION_COST_BYTES + 2 * it.byte_limit())),
+                1 => Connections(draw.maybe(0.7, |it| it.usually(&[3, 100], &[0]))),
+                1 => MessagesPerSecond(draw.maybe(0.7, |it| it.usually(&[30, 1000], &[0]))),
+            })
+        };
+        self.option(Quotas, 0.9, |draw| draw.several(1..=2, quota)).unwrap_or_default()
+    }
+
+    /// The permissions of a role. Most lack or narrow only a few, so that a denial hinges on a single check.
+    pub(in crate::workload) fn permissions(&mut self) -> Vec<Permission> {
+        let (mut permissions, broad_share) = (self.several(0..=1, Self::permission), self.pick(&[0.4, 0.7, 0.7, 0.85]));
+        for action in permission::Action::ALL {
+            for kind in action.kinds() {
+                match self.chance(if action == permission::Action::Monitor { 0.25 } else { broad_share }) {
+                    true => permissions.push(Permission::on_all(action, *kind)),
+                    false => permissions.extend(self.several(0..=2, |it| Permission::Rule(it.rule(action, *kind)))),
+                }
+            }
+        }
+        permissions
+    }
+
+    pub(super) fn permission(&mut self) -> Permission {
+        let action = self.pick(&permission::Action::ALL);
+        let kind = self.pick(action.kinds());
+        variant!(self, Permission { 1 => Admin, 2 => MonitorCluster, 10 => Rule(self.rule(action, kind)), })
+    }
+
+    fn rule(&mut self, action: permission::Action, kind: Kind) -> permission::Rule {
+        let pattern = match (kind, self.chance(0.6)) {
+            (Kind::Topic, true) => self.filter(),
+            (Kind::Topic, false) => name(self.pick(&["${user}", "jobs.${user}.>", "jobs.>", "*"])),
+            (Kind::Queue, true) if self.chance(0.2) => self.dead_letter_queue(),
+            (Kind::Queue, true) => self.pick(&self.swarm.queues),
+            (Kind::Client, true) => self.pick(&self.swarm.clients),
+            (_, false) => name(self.pick(&["${user}", "${user}/*", "an*", "jobs*", "jobs.*", "$share/*", "*"])),
+        };
+        match format!("{} {}:{pattern}", action.name(), kind.name()).parse() {
+            Ok(Permission::Rule(rule)) => rule,
+            other => unreachable!("the pools have only valid patterns: {other:?}"),
+        }
+    }
+
+    /// How to connect over `protocol`. Most credentials are valid.
+    pub(in crate::workload) fn connect(&mut self, protocol: Protocol) -> Connect {
+        let home = if self.is_odd() { self.namespace_name() } else { self.swarm.namespace(self.rng) };
+        self.namespace = self.model.namespace_id(&home).unwrap_or_default();
+        let own = self.option(Users, 0.9, |it| it.credentials(&home)).flatten();
+        let is_implied = own.is_some() || home.as_str() == DEFAULT_NAMESPACE;
+        let credentials = own.or_else(|| Some(Credentials::Token(admin_token())));
+        Connect {
+            protocol,
+            credentials: credentials.filter(|_| self.plan.has(Users) && !self.is_odd()),
+            namespace: match self.uses(Namespaces, 0.08) {
+                true => Some(self.namespace_name()),
+                false => (!is_implied || self.chance(0.2)).then_some(home),
+            },
+            session: is_mqtt(protocol).then(|| self.session()),
+        }
+    }
+
+    fn credentials(&mut self, home: &str) -> Option<Credentials> {
+        let (model, namespace, may_fail) = (self.model, self.namespace, self.chance(0.1));
+        let is_valid = |token: &&Secret| {
+            model.login_with_token(hash_token(token), model.now.utc).is_ok_and(|it| it.subject.namespace == namespace)
+        };
+        let tokens = self.history.entries.iter().filter_map(|entry| match &entry.observation {
+            Observation::Returned(_, Ok(Reply::Token(token))) => Some(token),
+            _ => None,
+        });
+        let token = self.any(tokens.filter(|token| may_fail || is_valid(token)));
+        let user = self.any(self.tenant()?.users.keys_where(|it| may_fail || (it.password.is_some() && !it.disabled)));
+        let password = self.actions().find_map(|action| match action {
+            Action::SetPassword { user: of, password } if Some(of) == user.as_ref() && !may_fail => password.clone(),
+            _ => None,
+        });
+        let prefix = if home == DEFAULT_NAMESPACE && self.chance(0.7) { String::new() } else { format!("{home}/") };
+        Some(variant!(self, Credentials {
+            2 * u32::from(token.is_some() || user.is_none()) => Token(token?.clone()),
+            u32::from(user.is_some()) => Password {
+                user: prefix + &user?,
+                password: password.unwrap_or_else(|| self.password()),
+            },
+        }))
+    }
+}

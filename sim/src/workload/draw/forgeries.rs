@@ -1,0 +1,95 @@
+//! Commands that must have no effect: those of servers, and those with the ids of another owner.
+
+use bytes::Bytes;
+use restante_model::Owner;
+use restante_proto::auth::Actor;
+use restante_proto::command::{Command, encode_content};
+use restante_proto::consumer::{Attach, ConsumerSource, Link, Transport};
+use restante_proto::operation::Operation;
+use restante_proto::queue::Settlement;
+use restante_proto::session::SessionChange;
+use restante_proto::sharing::{SendOptions, Target};
+use restante_proto::{FeatureLevel, Id, Offset, Sequence, Tag, Time, frame};
+
+use super::Draw;
+
+impl Draw<'_> {
+    /// The payload of a command frame for `intruder` to send.
+    pub(super) fn forgery(&mut self, intruder: &Actor) -> Option<Bytes> {
+        let (model, intruder) = (self.model, Owner::of(intruder));
+        let foreign = self.any(model.producers.iter().filter(|(_, it)| it.owner != intruder));
+        let (producer, confirmed) = foreign.map_or((Id(1), Sequence(0)), |(id, it)| (*id, it.last));
+        let sequence = Sequence(confirmed.0 + 1);
+        let leasing = self.any(model.consumers.iter().filter(|(_, it)| it.owner != intruder && !it.has_ended()));
+        let is_foreign =
+            |it: &&restante_model::Destination| it.inbox.consumer.is_some() && it.inbox.attached_by != intruder;
+        let inbox = self.any(model.destinations.values().filter(is_foreign));
+        let consumer = self.any(leasing.map(|(id, _)| *id).into_iter().chain(inbox.map(|it| it.id)));
+        let link = consumer.and_then(|id| model.link(id)).map_or(Link::default(), |(_, link, _)| link);
+        let (to, server, content) = (self.client(), self.server(), encode_content(&Vec::new(), b"forged"));
+        let request_id = self.between(1 << 40..=1 << 60).into();
+        let command = variant!(self, Command {
+            4 => Send { producer, sequence, confirmed, to: &to },
+            2 => SendWithOptions {
+                producer,
+                sequence,
+                confirmed,
+                to: Target::Broadcast,
+                options: SendOptions::default(),
+            },
+            2 => SendBatch {
+                producer,
+                sequence,
+                confirmed,
+                to: Target::Client(&to),
+                sizes: vec![content.len() as u32],
+            },
+            2 => Confirm { producer, confirmed },
+            4 => CollectReceipts { producer, up_to: self.between(0..=2) },
+            2 => Operate { request_id, operation: Operation::CloseProducer { producer } },
+            2 => UpdateSession {
+                request_id,
+                producer,
+                change: SessionChange::Close { expiry_ms: None, publishes_will: true, delivered: Offset(0) },
+            },
+            4 => Ack {
+                registration: inbox?.id,
+                epoch: inbox?.inbox.epoch,
+                up_to: inbox?.end,
+                ranges: Vec::new(),
+                request_id: self.maybe(0.5, |_| request_id),
+                name: None,
+            },
+            4 => Attach(Attach {
+                request_id: leasing?.1.attachment.request.as_ref()?.id,
+                name: leasing?.1.queue.address.name()?,
+                source: ConsumerSource::Queue { lease_ms: None, reports_starts: false },
+                transport: Transport::Push(&server),
+                prefetch: 1,
+                expected: restante_proto::Epoch(0),
+                resumes: Some(*leasing?.0),
+                connection: 0,
+            }),
+            4 => Detach { request_id, consumer: link.consumer, epoch: link.epoch, delivered: None },
+            4 => Settle {
+                request_id,
+                consumer: *leasing?.0,
+                started: leasing?.1.last_tag,
+                settlements: vec![(leasing?.1.last_tag.max(Tag(1)).into(), Settlement::Ack)],
+            },
+            1 => Receive { request_id, queue: "nowhere", max_messages: 1, max_bytes: 1, lease_ms: None },
+            1 => Join { server: &server, address: "nowhere:1", disk: request_id },
+            1 => Tick,
+            1 => ConsumerLost { link, server: &server, closed_by_client: true },
+            1 => ReassignClients { from: &server, to: vec!["nowhere"], until: Time(u64::MAX) },
+            1 => DeclareFeatureLevel { supported: FeatureLevel::INITIAL },
+            1 => RaiseFeatureLevel { level: FeatureLevel::INITIAL },
+            1 => ActAs(Actor::default()),
+            // The count tells it from the command with which a server denies a forged send.
+            1 => DenySends { producer, sequence, confirmed, count: 2 },
+        });
+        let is_send =
+            matches!(command, Command::Send { .. } | Command::SendWithOptions { .. } | Command::SendBatch { .. });
+        Some([frame::encode(&command), if is_send { content } else { Bytes::new() }].concat().into())
+    }
+}

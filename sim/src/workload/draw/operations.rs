@@ -1,0 +1,229 @@
+//! Operations, and the settings that they change.
+
+use restante_model::{Destination, Role};
+use restante_proto::operation::{MembershipChange, Operation};
+use restante_proto::queue::{Nack, QueueSetting, RetrySetting};
+use restante_proto::quota::ClusterQuota;
+use restante_proto::retention::Retention;
+use restante_proto::sharing::{Address, InboxSettings, Overflow, WhenFull};
+use restante_proto::{Epoch, Id, Name, limits};
+
+use super::Draw;
+use crate::plan::Feature::{
+    self, AccessChanges, Delays, Deletion, Expiry, IdempotencyKeys, Namespaces, Ordering, Queries, Queues, Quotas,
+    Retries, StaleHandles, Topics, Users,
+};
+use crate::workload::name;
+
+fn has_dead_letters(queue: &Destination) -> bool {
+    queue.messages.values().any(|stored| stored.history.dead_letter.is_some())
+}
+
+impl Draw<'_> {
+    pub(super) fn operation(&mut self) -> Operation {
+        let (queues, logs, deletion) = (self.on_queues(), self.on(Feature::Retention), self.on(Deletion));
+        let (client, queue, cursor) = (self.client(), self.with_backlog(Role::Queue), self.cursor());
+        let (inbox, backlog) = (self.find(Role::Client, &client), self.find(Role::Queue, &queue));
+        let dead_letters = self.name_where(Role::Queue, has_dead_letters);
+        let redrives = if self.all(Role::Queue).any(has_dead_letters) { 20 } else { 1 };
+        let is_paused = |queue: &Destination| queue.queue.settings.paused;
+        let updates = if self.all(Role::Queue).any(is_paused) { 24 } else { 8 };
+        let updated = self.name_where(Role::Queue, is_paused);
+        let ((subscriber, filter), (delayed_to, delayed)) = (self.subscription(), self.scheduled());
+        let access = 24 * self.on(AccessChanges) + 4 * self.on(Namespaces) + 2 * self.on(Quotas);
+        variant!(self, Operation {
+            self.on(Queues) * self.demand(Role::Queue) => CreateQueue {
+                queue: self.new_name(Role::Queue),
+                settings: self.queue_settings(),
+            },
+            queues * updates => UpdateQueue { settings: self.queue_changes(&updated), queue: updated },
+            2 * queues * deletion => DeleteQueue { queue },
+            4 * deletion => Purge(self.address()),
+            4 * queues * deletion => DeleteMessage {
+                queue,
+                id: self.maybe(0.6, |it| it.id(backlog)),
+                offset: self.offset(backlog),
+            },
+            queues * redrives => Redrive {
+                to: self.maybe(0.4, Self::queue),
+                from: self.page_start(self.find(Role::Queue, &dead_letters)),
+                up_to: self.maybe(0.3, |it| it.offset(it.find(Role::Queue, &dead_letters))),
+                queue: dead_letters,
+            },
+            12 * self.on(Topics) => Subscribe {
+                subscriber: self.subscriber(),
+                filter: self.filter(),
+                when_full: self.when_full(),
+            },
+            4 * self.on(Topics) => Unsubscribe { subscriber, filter },
+            5 * self.on(Retries) => UpdateInboxRetry { client, settings: self.several(1..=3, Self::retry_setting) },
+            2 * self.on(Retries) * self.on(StaleHandles) => NackInbox {
+                client,
+                registration: self.id(inbox),
+                epoch: inbox.map_or(Epoch(1), |it| it.inbox.epoch),
+                offset: self.offset(inbox),
+                nack: self.nack(),
+            },
+            logs * if self.all(Role::Topic).next().is_some() { 6 } else { 24 } => SetRetention {
+                topic: self.topic(),
+                retention: (!self.uses(Deletion, 0.2)).then(|| self.retention()),
+            },
+            7 * logs => MoveCursor { to: self.start(&cursor.topic), topic: cursor.topic, name: cursor.name },
+            2 * logs * self.on(StaleHandles) => CommitCursor {
+                up_to: self.offset(self.find(Role::Topic, &cursor.topic)),
+                cursor,
+                close: self.chance(0.2),
+            },
+            2 * logs * deletion => DeleteCursor { topic: cursor.topic, name: cursor.name },
+            5 * self.on(Delays) => CancelScheduled { to: delayed_to, id: self.maybe(0.6, |_| delayed) },
+            4 * self.on(Quotas) => UpdateQuotas(self.several(1..=2, Self::cluster_quota)),
+            access => Access(self.access_change()),
+            self.demand(Role::Client) => Register { name: self.new_name(Role::Client), server: self.server() },
+            3 * deletion => Deregister { name: client, registration: self.maybe(0.5, |it| it.id(inbox)) },
+            2 => AssignServer { name: client, server: self.server(), instead_of: self.maybe(0.5, Self::server) },
+            4 => SetInbox { client, settings: self.inbox_settings() },
+            1 => OpenProducer { name: self.sender() },
+            2 * self.on(StaleHandles) => CloseProducer {
+                // The producer of a session is known only to its server.
+                producer: self.any(self.model.producers.keys_where(|it| it.request_id.is_some())).unwrap_or(Id(1)),
+            },
+            2 * self.on(Topics) => CreateTopic { topic: self.topic() },
+            2 * self.on_topics() * deletion => DeleteTopic { topic: self.topic() },
+            self.on(Queries) => ReadClock,
+            self.on(Users) => Membership(self.membership_change()),
+        })
+    }
+
+    /// A change that tests the gate and is rejected behind it. Real changes are faults of the plan.
+    fn membership_change(&mut self) -> MembershipChange {
+        let server = name("nowhere");
+        variant!(self, MembershipChange {
+            0 => AddServer { server, address: String::new() },
+            1 => RemoveServer { server, force: self.chance(0.5) },
+            1 => SetDrained { server, drained: self.chance(0.5) },
+        })
+    }
+
+    /// Mostly the subscriber and the filter of an existing subscription.
+    pub(super) fn subscription(&mut self) -> (Address, Name) {
+        let subscribers = self.all(Role::Client).chain(self.all(Role::Queue));
+        let all = subscribers.flat_map(|it| it.subscriptions.keys().map(|key| (it.place().address, key.0.clone())));
+        self.any(all).filter(|_| self.chance(0.8)).unwrap_or_else(|| (self.subscriber(), self.filter()))
+    }
+
+    /// Mostly the destination and the id of a delayed message.
+    pub(super) fn scheduled(&mut self) -> (Address, Id) {
+        let Some(delayed) = self.any(self.model.scheduled.values()) else { return (self.address(), Id(1)) };
+        let to = if self.chance(0.85) { delayed.to.clone() } else { self.address() };
+        (to, self.model.id_base.apply(delayed.stored.message.id))
+    }
+
+    pub(in crate::workload) fn when_full(&mut self) -> WhenFull {
+        variant!(self, WhenFull { 1 => Reject, 2 => Skip, })
+    }
+
+    fn overflow(&mut self) -> Overflow {
+        variant!(self, Overflow { 1 => Reject, self.on(Quotas) => DropOldest, })
+    }
+
+    fn message_limit(&mut self) -> u64 {
+        self.usually(&[1, 2, 3, 5, 10, 30], &[0])
+    }
+
+    /// A limit that a few messages reach.
+    pub(super) fn byte_limit(&mut self) -> u64 {
+        self.message_limit() * (self.plan.payload.end() + limits::MESSAGE_OVERHEAD_BYTES)
+    }
+
+    /// The duration of a lease. A prompt consumer can mostly ack within it.
+    pub(super) fn lease_ms(&mut self) -> u64 {
+        let usual = self.millis() + 10 * (self.plan.latency.end().0 + self.plan.tick.0);
+        self.usually(&[usual], &[0, limits::LEASE_MS_MAX, limits::LEASE_MS_MAX + 1])
+    }
+
+    /// The settings of a new queue. With the defaults, no lease would expire and no attempts run out within a run.
+    pub(in crate::workload) fn queue_settings(&mut self) -> Vec<QueueSetting> {
+        let mut settings = self.several(0..=2, Self::queue_setting);
+        settings.extend(self.maybe(0.6, |it| QueueSetting::LeaseMs(it.lease_ms())));
+        settings.extend(self.short_retries().into_iter().map(QueueSetting::Retry));
+        settings
+    }
+
+    pub(in crate::workload) fn short_retries(&mut self) -> Vec<RetrySetting> {
+        let attempts = self.option(Retries, 0.7, |it| RetrySetting::MaxAttempts(Some(it.pick(&[1, 2, 3]))));
+        attempts.into_iter().chain(self.maybe(0.7, |it| RetrySetting::BackoffMs(it.between(0..=300)))).collect()
+    }
+
+    fn queue_changes(&mut self, queue: &str) -> Vec<QueueSetting> {
+        match self.find(Role::Queue, queue).is_some_and(|it| it.queue.settings.paused) && self.chance(0.8) {
+            true => vec![QueueSetting::Paused(false)],
+            false => self.several(1..=3, Self::queue_setting),
+        }
+    }
+
+    fn queue_setting(&mut self) -> QueueSetting {
+        variant!(self, QueueSetting {
+            2 => LeaseMs(self.lease_ms()),
+            3 => GraceMs(self.millis()),
+            8 * self.on(Retries) => Retry(self.retry_setting()),
+            3 * self.on(Expiry) => TtlMs(self.maybe(0.8, Self::millis)),
+            4 * self.on(Quotas) => MaxMessages(self.maybe(0.8, Self::message_limit)),
+            2 * self.on(Quotas) => MaxBytes(self.maybe(0.8, Self::byte_limit)),
+            3 * self.on(Quotas) => Overflow(self.overflow()),
+            1 => Paused(self.chance(0.7)),
+        })
+    }
+
+    fn retry_setting(&mut self) -> RetrySetting {
+        variant!(self, RetrySetting {
+            2 => MaxAttempts(self.maybe(0.8, |it| it.usually(&[1, 2, 3], &[0, u32::MAX]))),
+            1 => BackoffMs(self.millis()),
+            1 => MaxBackoffMs(self.millis()),
+            3 * self.on_queues() => DeadLetterQueue(self.maybe(0.8, Self::queue)),
+        })
+    }
+
+    pub(super) fn nack(&mut self) -> Nack {
+        // The long text is truncated within a character.
+        let long = format!("x{}", "é".repeat(limits::ERROR_BYTES_MAX / 2));
+        let text = self.usually(&["failed", "no \"disk\" & no luck", "dropped without an ack"], &[&long]).to_owned();
+        variant!(self, Nack {
+            2 => Release,
+            5 => Retry { delay_ms: self.maybe(0.4, Self::millis), error: self.maybe(0.8, |_| text) },
+            2 => DeadLetter { reason: text },
+        })
+    }
+
+    pub(in crate::workload) fn retention(&mut self) -> Retention {
+        Retention {
+            max_age_ms: self.option(Expiry, 0.4, Self::millis),
+            max_messages: self.maybe(0.4, Self::message_limit),
+            max_bytes: self.option(Quotas, 0.3, Self::byte_limit),
+            last_per_key: self.uses(Ordering, 0.4),
+        }
+    }
+
+    pub(in crate::workload) fn inbox_settings(&mut self) -> InboxSettings {
+        let most = limits::RETAINED_MESSAGES_MAX;
+        InboxSettings {
+            overflow: self.overflow(),
+            retain_messages: self.usually(&[0, 1, 3, 50], &[most, most + 1]),
+            retain_ms: self.option(Expiry, 0.5, Self::millis).unwrap_or(0),
+            max_bytes: self.option(Quotas, 0.6, Self::byte_limit),
+        }
+    }
+
+    fn cluster_quota(&mut self) -> ClusterQuota {
+        let clients = self.model.destinations.values().filter(|it| it.role == Role::Client).count() as u64;
+        variant!(self, ClusterQuota {
+            1 => InboxBytes(4 * self.byte_limit()),
+            2 => InboxMessages(self.maybe(0.7, Self::message_limit)),
+            1 => Clients(clients + self.pick(&[0, 0, 1, 100])),
+            1 => ProducersPerClient(self.usually(&[2, 4, 100], &[0, 1])),
+            1 => ProducerMaxInFlight(self.usually(&[2, 4, 64], &[0, limits::PRODUCER_IN_FLIGHT_MAX + 1])),
+            // A producer must outlast the time between its opening and its first send.
+            1 => ProducerIdleMs(self.millis() + self.plan.round_trip().as_millis() as u64),
+            2 * self.on(IdempotencyKeys) => IdempotencyWindowMs(self.millis()),
+        })
+    }
+}

@@ -1,0 +1,132 @@
+//! Queries, with their pages and filters.
+
+use restante_model::Role;
+use restante_proto::access::AccessQuery;
+use restante_proto::history::Subject;
+use restante_proto::overview::{Listing, OverviewQuery, Sort};
+use restante_proto::query::Query;
+use restante_proto::{Name, limits};
+
+use super::Draw;
+use crate::plan::Feature::{AccessChanges, Delays, Namespaces, Retention, Users};
+
+impl Draw<'_> {
+    pub(super) fn query(&mut self) -> Query {
+        let (queues, topics, logs) = (self.on_queues(), self.on_topics(), self.on(Retention));
+        let (client, queue, cursor) = (self.with_backlog(Role::Client), self.with_backlog(Role::Queue), self.cursor());
+        let retaining = self.name_where(Role::Client, |it| !it.inbox.retained.is_empty());
+        let (subscriber, filter) = self.subscription();
+        let subscriber_id = self.id(self.model.resolve(self.namespace, &subscriber).ok());
+        let limit = self.usually(&[1, 2, 3, 100, limits::QUERY_RESULTS_MAX as u32, 500], &[0, u32::MAX]);
+        variant!(self, Query {
+            2 * queues => Queues { after: self.after(Self::queue), limit },
+            3 * queues => Queue(queue),
+            2 * queues => Consumers {
+                queue,
+                after: self.after(|it| it.any(it.model.consumers.keys().copied())).flatten(),
+                limit,
+            },
+            4 * queues => Peek { after: self.page_start(self.find(Role::Queue, &queue)), queue, limit },
+            3 => Inbox(client),
+            2 * topics => Topic(self.topic()),
+            3 * topics => Subscriptions {
+                of: if self.chance(0.4) { subscriber } else { self.address() },
+                after: self.after(|_| (subscriber_id, filter)),
+                limit,
+            },
+            5 * logs => Read {
+                topic: if self.is_odd() { self.topic() } else { cursor.topic.clone() },
+                start: self.start(&cursor.topic),
+                cursor: self.maybe(0.2, |_| cursor),
+                limit,
+            },
+            2 * logs => Cursors { topic: cursor.topic, after: self.after(Self::cursor_name), limit },
+            2 * logs => Cursor { topic: cursor.topic, name: cursor.name },
+            4 * self.on(Delays) => Scheduled {
+                to: self.maybe(0.5, |it| it.scheduled().0),
+                after: self.after(|it| it.answered("/Scheduled/next")).flatten(),
+                limit,
+            },
+            1 => Totals,
+            3 * (self.on(Users) + self.on(AccessChanges) + self.on(Namespaces)) => Access(self.access_query(limit)),
+            4 => Overview(self.overview(limit)),
+            1 => History { subject: self.subject(), points: self.usually(&[1, 3], &[0]) },
+            1 => Quotas,
+            3 => Clients { after: self.after(Self::client), limit },
+            2 * topics => Topics { after: self.after(Self::topic), limit },
+            2 * topics => Subscribers { topic: self.topic(), after: self.after(|_| subscriber_id), limit },
+            4 => Backlog { after: self.page_start(self.find(Role::Client, &client)), client, limit },
+            2 => Retained { after: self.page_start(self.find(Role::Client, &retaining)), client: retaining, limit },
+            3 => Presence { since: self.maybe(0.8, Self::presence_cursor) },
+        })
+    }
+
+    /// Where a page starts. Most are first pages.
+    fn after<T>(&mut self, draw: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        self.maybe(0.3, draw)
+    }
+
+    /// The value at a JSON pointer in the latest answer that has one.
+    fn answered<T: serde::de::DeserializeOwned>(&self, pointer: &str) -> Option<T> {
+        use crate::history::{Observation, Reply};
+
+        self.history.entries.iter().rev().find_map(|entry| match &entry.observation {
+            Observation::Returned(_, Ok(Reply::Answer(answer, _))) => {
+                T::deserialize(answer.pattern().pointer(pointer)?).ok()
+            }
+            _ => None,
+        })
+    }
+
+    fn presence_cursor(&mut self) -> u64 {
+        self.model.id_base.0 + self.model.applied.saturating_sub(self.pick(&[0, 0, 5, 50]))
+    }
+
+    fn access_query(&mut self, limit: u32) -> AccessQuery {
+        variant!(self, AccessQuery {
+            1 => Users { after: self.after(Self::user), limit },
+            1 => User(self.user()),
+            1 => Roles { after: self.after(Self::role), limit },
+            1 => Role(self.role()),
+            2 => Tokens {
+                user: self.maybe(0.5, Self::user),
+                after: self.after(|it| (it.user(), it.token_id())),
+                limit,
+            },
+            1 => Namespaces { after: self.after(Self::namespace_name), limit },
+            1 => Namespace(self.namespace_name()),
+            1 => Identity,
+            2 => Check { user: self.maybe(0.5, Self::user), permission: self.permission() },
+        })
+    }
+
+    fn overview(&mut self, limit: u32) -> OverviewQuery {
+        let listing = variant!(self, Listing { self.on_queues() => Queues, self.on_topics() => Topics, 1 => Clients, });
+        let name: fn(&mut Self) -> Name = match listing {
+            Listing::Queues => Self::queue,
+            Listing::Topics => Self::topic,
+            Listing::Clients => Self::client,
+        };
+        OverviewQuery {
+            listing,
+            name: self.maybe(0.2, name),
+            search: self.maybe(0.3, |it| it.pick(&["AN", "jobs", "/", " "])).unwrap_or_default().to_owned(),
+            has_backlog: self.chance(0.25),
+            is_dead_letter_queue: self.maybe(0.25, |it| it.chance(0.5)),
+            sort: variant!(self, Sort { 2 => Name, 2 => Depth, 1 => Age, 1 => Rate, 1 => Stall, 1 => Lag, }),
+            descending: self.chance(0.5),
+            offset: self.pick(&[0, 0, 0, 1, 2]),
+            limit,
+        }
+    }
+
+    fn subject(&mut self) -> Subject {
+        variant!(self, Subject {
+            1 => Cluster,
+            1 => Namespace,
+            self.on_queues() => Queue(self.queue()),
+            self.on_topics() => Topic(self.topic()),
+            1 => Client(self.client()),
+        })
+    }
+}

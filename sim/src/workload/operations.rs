@@ -1,0 +1,175 @@
+//! The plan's operations: each draws an action, opens what that needs, and may follow it up.
+
+use std::sync::Arc;
+
+use rand::RngExt as _;
+use restante_proto::Name;
+use restante_proto::operation::Operation;
+use restante_proto::query::Query;
+use restante_proto::sharing::{Address, Recipients};
+
+use super::connection::{Connection, Slot};
+use super::elapsed;
+use super::task::Task;
+use crate::history::{Action, Message, Observation, Outcome, Sender};
+use crate::plan::Feature;
+
+/// How often an operation draws before it gives up on finding an action that its connection can express.
+const DRAWS_MAX: usize = 20;
+/// The share of the operations that the administrator makes.
+const ADMIN_SHARE: f64 = 0.12;
+
+impl Task {
+    /// Starts this client's operations on time. Those that are overdue, as after a restart, follow each other closely.
+    pub async fn start_operations(&mut self) {
+        let (client, started) = (self.client.clone(), self.last_started());
+        let plan = &client.ctx.plan;
+        let own = (client.index as u32..plan.operations).step_by(plan.clients as usize);
+        for operation in own.filter(|it| Some(*it) > started && !plan.skip.contains(it)) {
+            let mut task = self.of_operation(operation);
+            task.sleep(client.swarm.start_of(plan, operation).saturating_sub(elapsed())).await;
+            task.pause(plan.latency.end().0).await;
+            task.spawn(Self::operate);
+        }
+    }
+
+    /// The last operation that an earlier process of this client has started.
+    pub fn last_started(&self) -> Option<u32> {
+        let ctx = &self.client.ctx;
+        ctx.journal.read(|history| {
+            let own = history.entries.iter().filter(|entry| entry.process.client == ctx.process.client);
+            own.filter_map(|it| if let Observation::Called(call) = &it.observation { call.operation } else { None })
+                .max()
+        })
+    }
+
+    /// The protocols are dealt out to the clients' slots, so that each has a few long-lived connections.
+    fn draw_slot(&mut self) -> Option<Slot> {
+        if self.rng.random_bool(ADMIN_SHARE) {
+            return Some(Slot::Admin(self.client.swarm.namespace(&mut self.rng)));
+        }
+        let slots = self.plan().protocols.len().div_ceil(self.plan().clients as usize).max(2);
+        let slot = self.rng.random_range(0..slots);
+        Some(Slot::User(slot, *self.plan().protocols.iter().cycle().nth(self.client.index * slots + slot)?))
+    }
+
+    async fn operate(mut self) -> Option<()> {
+        let slot = self.draw_slot()?;
+        let connection = self.connection(slot.clone(), None).await?;
+        let action = (0..DRAWS_MAX).find_map(|_| self.draw_action(&connection)).filter(|_| self.is_in_faults())?;
+        let read = query_after(&action);
+        match action {
+            Action::Connect(connect) => drop(self.connection(slot, Some(connect)).await),
+            Action::Send { from: Sender::Name(from), to, messages } => {
+                self.send_series(&connection, from, to, messages).await?;
+            }
+            action => drop(self.call(&connection, action).await),
+        }
+        // Another connection is likely to be at another server, which must already show the change.
+        let query = read.filter(|_| self.uses(Feature::Queries, 0.25) && self.is_in_faults())?;
+        let connections = self.client.connections.lock().clone();
+        let others = connections.iter().filter(|it| it.id != connection.id && it.namespace() == connection.namespace());
+        others.for_each(|other| self.start_call(other, Action::Query { query: query.clone(), wait_ms: 0 }));
+        Some(())
+    }
+
+    fn draw_action(&mut self, connection: &Connection) -> Option<Action> {
+        let is_repeat = self.uses(Feature::IdempotencyKeys, 0.07);
+        let action = self.draw(connection.namespace(), |draw| match connection.slot {
+            _ if is_repeat => draw.repeated_send(),
+            Some(Slot::Admin(_)) => Some(draw.administration()),
+            _ => draw.action(connection),
+        })?;
+        match &action {
+            Action::Send { from, to, messages } => {
+                let senders = [from.clone(), Sender::Producer(connection.id)];
+                senders.iter().any(|from| can_send(connection, from, to, messages)).then_some(action)
+            }
+            _ => connection.restrict(action),
+        }
+    }
+
+    /// Sends `messages`, and sometimes more behind them without waiting for the publish acks.
+    async fn send_series(
+        &mut self,
+        connection: &Arc<Connection>,
+        from: Name,
+        to: Recipients,
+        mut messages: Vec<Message>,
+    ) -> Option<()> {
+        let from = self.sender(connection, from, &to, &messages).await?;
+        let gap_ms = [0, 0, 5, 60][self.rng.random_range(0..4)];
+        while self.rng.random_bool(0.45) && self.is_in_faults() {
+            self.start_call(connection, Action::Send { from: from.clone(), to: to.clone(), messages });
+            tokio::task::yield_now().await;
+            self.pause(gap_ms).await;
+            messages = self.draw(connection.namespace(), |draw| draw.messages(&to));
+        }
+        self.call(connection, Action::Send { from, to, messages }).await.map(drop)
+    }
+
+    /// Sends one message as `from`, or as the connection's MQTT session.
+    pub async fn send(
+        &mut self,
+        connection: &Arc<Connection>,
+        from: Name,
+        to: Name,
+        message: Message,
+    ) -> Option<Outcome> {
+        let (to, messages) = (Recipients::Client(to), vec![message]);
+        let from = self.sender(connection, from, &to, &messages).await?;
+        self.call(connection, Action::Send { from, to, messages }).await
+    }
+
+    /// Chooses between sending by name and through a producer, which it opens if necessary.
+    async fn sender(
+        &mut self,
+        connection: &Arc<Connection>,
+        name: Name,
+        to: &Recipients,
+        messages: &[Message],
+    ) -> Option<Sender> {
+        let (by_name, by_session) = (Sender::Name(name.clone()), Sender::Producer(connection.id));
+        let open = Action::OpenProducer(name.clone());
+        if connection.connect.session.is_some() {
+            return Some(by_session);
+        }
+        let can_produce =
+            connection.restrict(open.clone()).is_some() && can_send(connection, &by_session, to, messages);
+        if can_send(connection, &by_name, to, messages) && (!can_produce || self.rng.random()) {
+            return Some(by_name);
+        }
+        let producer = || connection.producers.lock().iter().rfind(|(_, of)| **of == name).map(|(id, _)| *id);
+        if producer().is_none() && can_produce {
+            self.call(connection, open).await;
+        }
+        producer().filter(|_| can_produce).map(Sender::Producer)
+    }
+}
+
+/// Whether the connection's protocol has such a send. A repeated message must keep its idempotency key.
+fn can_send(connection: &Connection, from: &Sender, to: &Recipients, messages: &[Message]) -> bool {
+    let send = Action::Send { from: from.clone(), to: to.clone(), messages: messages.to_vec() };
+    match (crate::transport::restrict(connection.connect.protocol, send), messages) {
+        (Some(Action::Send { messages: sent, .. }), [single]) => sent[0].idempotency_key == single.idempotency_key,
+        (restricted, _) => restricted.is_some(),
+    }
+}
+
+/// A query whose answer `action` changes.
+fn query_after(action: &Action) -> Option<Query> {
+    Some(match action.clone() {
+        Action::Send { to: Recipients::Client(name), .. } => Query::Inbox(name),
+        Action::Send { to: Recipients::Queue(name), .. } => Query::Queue(name),
+        Action::Send { to: Recipients::Topic(name), .. } => Query::Topic(name),
+        Action::Operate(operation) => match operation {
+            Operation::Register { .. } | Operation::Deregister { .. } => Query::Clients { after: None, limit: 100 },
+            Operation::SetInbox { client, .. } | Operation::Purge(Address::Inbox(client)) => Query::Inbox(client),
+            Operation::CreateQueue { queue, .. } | Operation::UpdateQueue { queue, .. } => Query::Queue(queue),
+            Operation::Subscribe { subscriber, .. } => Query::Subscriptions { of: subscriber, after: None, limit: 100 },
+            Operation::MoveCursor { topic, name, .. } => Query::Cursor { topic, name },
+            _ => return None,
+        },
+        _ => return None,
+    })
+}

@@ -1,0 +1,256 @@
+//! What a client does after the faults: it catches up, proves that the cluster serves, and reads what is left.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rand::RngExt as _;
+use restante_model::{Destination, Model, Role};
+use restante_proto::access::{AccessChange, NamespaceQuota, NamespaceQuotas};
+use restante_proto::auth::{Credentials, DEFAULT_NAMESPACE};
+use restante_proto::operation::Operation;
+use restante_proto::query::Query;
+use restante_proto::retention::Start;
+use restante_proto::{Name, NamespaceId, Offset, Quotas, limits};
+use restante_runtime as runtime;
+
+use super::connection::Connection;
+use super::task::{POLL_INTERVAL, Task, until};
+use super::{admin_login, is_mqtt, name};
+use crate::checkers::logins::log_in;
+use crate::history::{
+    Action, Closing, Connect, Failure, Message, Observation, Outcome, Reply, SessionOptions, Source, Stage,
+};
+use crate::plan::{Feature, Protocol};
+
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+impl Task {
+    /// Does what each stage asks for, and returns when the run stops.
+    pub async fn finish_stages(&mut self) {
+        let stages = self.client.ctx.stages.clone();
+        for stage in [Stage::Core, Stage::CoreService, Stage::Heal, Stage::Service] {
+            stages.reached(stage).await;
+            if stage.is_service() && stages.current() == stage {
+                self.prove_service(stage);
+            }
+            self.catch_up().await;
+            if stage == Stage::Heal && self.plan().mix.idle_period_ms > 0 {
+                self.close_producers().await;
+            }
+            if stage == Stage::Service {
+                self.close_all().await;
+            }
+            if stage == Stage::Service && self.client.index == 0 {
+                self.inspect_cluster().await;
+            }
+            self.write(Observation::Finished(stage));
+        }
+        stages.reached(Stage::Stop).await;
+    }
+
+    /// Waits until all calls have returned and the model has nothing more for any consumer.
+    async fn catch_up(&mut self) {
+        let has_work = |connection: &Connection, model: &Model| {
+            connection.consumers.lock().iter().any(|it| it.has_work(model, connection.namespace()))
+        };
+        loop {
+            let model = self.model();
+            self.close_locked_out(&model);
+            if model.namespaces.values().any(|it| it.quotas.connections.or(it.quotas.messages_per_second).is_some()) {
+                // These quotas could keep a client waiting for ever.
+                let admin = self.admin(DEFAULT_NAMESPACE).await;
+                self.lift_quotas(&admin).await;
+            } else if self.is_idle() && !self.client.connections.lock().iter().any(|it| has_work(it, &model)) {
+                return;
+            }
+            runtime::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// A client library whose password was changed may be throttled for a long time before it learns that.
+    fn close_locked_out(&mut self, model: &Model) {
+        let is_locked_out = |it: &mut Arc<Connection>| {
+            matches!(
+                it.connect,
+                Connect { protocol: Protocol::Library, credentials: Some(Credentials::Password { .. }), .. }
+            ) && log_in(&it.connect, model, model.now.utc).is_err()
+        };
+        let connections: Vec<_> = self.client.connections.lock().extract_if(.., is_locked_out).collect();
+        connections.iter().for_each(|it| self.start_call(it, Action::Close(it.id, Closing::Graceful)));
+    }
+
+    /// A producer that waits for a receipt polls through the log, so the cluster would never be idle.
+    async fn close_producers(&mut self) {
+        let connections = self.client.connections.lock().clone();
+        for connection in &connections {
+            connection
+                .producers
+                .lock()
+                .keys()
+                .for_each(|id| self.start_call(connection, Action::Close(*id, Closing::Graceful)));
+        }
+        self.catch_up().await;
+    }
+
+    async fn close_all(&mut self) {
+        let connections = std::mem::take(&mut *self.client.connections.lock());
+        connections.into_iter().for_each(|connection| self.spawn(|task| task.close(connection)));
+        until(|| self.is_idle()).await;
+    }
+
+    /// A library connection of the administrator.
+    async fn admin(&mut self, namespace: &str) -> Arc<Connection> {
+        loop {
+            match self.connect(admin_login(self.plan(), Protocol::Library, namespace), None).await {
+                Some(connection) => return connection,
+                None => runtime::sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    /// Repeats a call until it is answered.
+    pub async fn insist(&mut self, connection: &Arc<Connection>, action: Action) -> Option<Outcome> {
+        loop {
+            match self.call(connection, action.clone()).await {
+                Some(Err(Failure::Unknown(_) | Failure::Unavailable(_))) => runtime::sleep(RETRY_DELAY).await,
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Starts to prove a send and its delivery over this client's share of the protocols.
+    fn prove_service(&mut self, stage: Stage) {
+        let protocols = self.plan().protocols.clone().into_iter();
+        for protocol in protocols.skip(self.client.index).step_by(self.plan().clients as usize) {
+            // A member outside the core may still hold back the feature level that MQTT needs.
+            let is_held_back = self.model().feature_level < restante_proto::FeatureLevel::SESSIONS;
+            if is_mqtt(protocol) && stage == Stage::CoreService && is_held_back {
+                continue;
+            }
+            self.spawn(|mut task| async move {
+                let (admin, inbox) = (task.admin(DEFAULT_NAMESPACE).await, name(&format!("{stage:?}-{protocol}")));
+                while task.send_to_self(&admin, protocol, &inbox).await.is_none() {
+                    task.lift_quotas(&admin).await;
+                    runtime::sleep(RETRY_DELAY).await;
+                }
+            });
+        }
+    }
+
+    /// Removes the quotas that could keep the administrator from connecting, registering or sending.
+    pub async fn lift_quotas(&mut self, admin: &Arc<Connection>) {
+        use NamespaceQuota::{Connections, MessagesPerSecond, StorageBytes};
+
+        let model = self.model();
+        let limited = model.namespaces.values().filter(|it| it.quotas != NamespaceQuotas::default());
+        let quotas = vec![StorageBytes(None), Connections(None), MessagesPerSecond(None)];
+        let updates =
+            limited.map(|it| AccessChange::UpdateNamespace { namespace: it.name.clone(), quotas: quotas.clone() });
+        let cluster =
+            (model.quotas != Quotas::default()).then(|| Operation::UpdateQuotas(Quotas::default().all().into()));
+        let operations: Vec<_> = updates.map(Operation::Access).chain(cluster).collect();
+        for operation in operations {
+            self.insist(admin, Action::Operate(operation)).await;
+        }
+    }
+
+    pub async fn register(&mut self, admin: &Arc<Connection>, client: &Name) {
+        let register = Operation::Register { name: client.clone(), server: name(&self.plan().servers[0]) };
+        self.insist(admin, Action::Operate(register)).await;
+    }
+
+    /// A message that is only a new label and `padding`.
+    pub fn bare_message(&mut self, padding: &[u8]) -> Message {
+        let label = self.draw(NamespaceId::DEFAULT, |draw| draw.label());
+        let payload = Bytes::from([&label.payload(0), padding].concat());
+        Message { headers: Vec::new(), payload, options: Default::default(), idempotency_key: None, qos: None }
+    }
+
+    async fn send_to_self(&mut self, admin: &Arc<Connection>, protocol: Protocol, inbox: &Name) -> Option<()> {
+        self.register(admin, inbox).await;
+        let mut login = admin_login(self.plan(), protocol, DEFAULT_NAMESPACE);
+        login.session = is_mqtt(protocol).then(|| SessionOptions {
+            client: Some(inbox.clone()),
+            is_clean: false,
+            expiry_s: 0,
+            will: None,
+            keep_alive_s: 0,
+            receive_maximum: None,
+            max_packet_bytes: None,
+        });
+        let connection = self.connect(login, None).await?;
+        self.call(&connection, Action::Consume(Source::Inbox { client: inbox.clone(), prefetch: 16 })).await;
+        let (consumer, message) = (connection.consumers.lock().first()?.clone(), self.bare_message(&[]));
+        self.send(&connection, inbox.clone(), inbox.clone(), message).await?.ok()?;
+        self.model().inbox(NamespaceId::DEFAULT, inbox).filter(|it| it.end > Offset(0))?;
+        let has_received = || !consumer.progress.lock().deliveries.is_empty();
+        until(|| has_received() || !consumer.has_work(&self.model(), NamespaceId::DEFAULT)).await;
+        has_received().then_some(())
+    }
+
+    /// Once the other clients have left, probes the servers, reads every message, and sometimes deletes everything.
+    async fn inspect_cluster(&mut self) {
+        let admin = self.admin(DEFAULT_NAMESPACE).await;
+        self.lift_quotas(&admin).await;
+        until(|| self.finished_clients() + 1 >= self.plan().clients as usize).await;
+        self.probe_servers(&admin).await;
+        let deletes = self.uses(Feature::Deletion, 0.5);
+        for namespace in self.model().namespaces.values().map(|it| it.name.clone()) {
+            self.spawn(|task| task.read_namespace(namespace, deletes));
+        }
+        self.catch_up().await;
+        let namespaces: Vec<_> = self.model().namespaces.values().skip(1).map(|it| it.name.clone()).collect();
+        for namespace in namespaces.into_iter().filter(|_| deletes) {
+            self.insist(&admin, Action::Operate(Operation::Access(AccessChange::DeleteNamespace { namespace }))).await;
+        }
+        self.close_all().await;
+    }
+
+    fn finished_clients(&self) -> usize {
+        let is_finish = |it: &&crate::history::Entry| matches!(it.observation, Observation::Finished(Stage::Service));
+        self.client.ctx.journal.read(|history| history.entries.iter().filter(is_finish).count())
+    }
+
+    async fn read_namespace(mut self, namespace: Name, deletes: bool) {
+        let (admin, model) = (self.admin(&namespace).await, self.model());
+        for destination in model.destinations.values().filter(|it| it.namespace == admin.namespace()) {
+            self.spawn(|task| task.read_destination(admin.clone(), destination.clone(), deletes));
+        }
+        let topics = model.namespaces[&admin.namespace()].topics.keys();
+        for topic in topics.filter(|topic| deletes && model.find(admin.namespace(), Role::Topic, topic).is_none()) {
+            self.start_call(&admin, Action::Operate(Operation::DeleteTopic { topic: topic.clone() }));
+        }
+    }
+
+    /// Reads with queries, because no consumer would get the messages that are leased, paused or retrying.
+    async fn read_destination(mut self, admin: Arc<Connection>, destination: Destination, deletes: bool) {
+        let (name, limit) = (|| destination.name.clone(), limits::QUERY_RESULTS_MAX as u32);
+        let delete = match destination.role {
+            Role::Client => Operation::Deregister { name: name(), registration: Some(destination.id) },
+            Role::Queue => Operation::DeleteQueue { queue: name() },
+            Role::Topic => Operation::DeleteTopic { topic: name() },
+            Role::ReplyInbox | Role::Anonymous => return,
+        };
+        let mut after = Offset(0);
+        while destination.messages.last().is_some_and(|(last, _)| after < *last) {
+            let query = match destination.role {
+                Role::Queue => Query::Peek { queue: name(), after, limit },
+                Role::Topic => {
+                    Query::Read { topic: name(), start: Start::Offset(Offset(after.0 + 1)), cursor: None, limit }
+                }
+                _ => Query::Backlog { client: name(), after, limit },
+            };
+            let Some(Ok(Reply::Answer(_, page))) = self.insist(&admin, Action::Query { query, wait_ms: 0 }).await
+            else {
+                break;
+            };
+            after = Offset(page.last().and_then(|it| it.metadata.pattern()["offset"].as_u64()).unwrap_or(u64::MAX));
+        }
+        if deletes {
+            self.insist(&admin, Action::Operate(delete)).await;
+        } else if destination.role == Role::Client && !destination.messages.is_empty() && self.rng.random() {
+            self.insist(&admin, Action::Consume(Source::Inbox { client: name(), prefetch: limit })).await;
+        }
+    }
+}
