@@ -10,6 +10,7 @@ use restante_proto::{ProducerId, Sequence, Time};
 use super::fanout::{self, Outgoing};
 use crate::catalog::sessions::{Link, Session, StoredWill};
 use crate::entry::context::{CommandContext, EffectSink};
+use crate::index::annotations::key_hashes;
 use crate::index::deadline::Deadline;
 use crate::index::log::Span;
 use crate::index::schedule::{Delayed, DelayedTo, topic_schedule};
@@ -36,7 +37,8 @@ pub(super) fn store_will(
         contents,
     };
     fanout::store_run(logs, &send, 1, false);
-    Box::new(StoredWill { will, message: context.id, due: None })
+    let key = key_hashes(send.sizes, contents).pop().flatten();
+    Box::new(StoredWill { will, key, message: context.id, due: None })
 }
 
 /// The row in the schedule of a will that waits for its delay to end.
@@ -56,7 +58,7 @@ pub(super) fn schedule_will(logs: &mut Logs<'_>, key: u32, stored: &mut StoredWi
     let extra = run.extra.as_mut().map(Arc::make_mut).ok_or_else(|| inconsistent("a will has no topic"))?;
     (extra.due, extra.expires_at) = (Some(due_at), (*ttl_ms > 0).then(|| deadline.plus_ms(*ttl_ms)));
     (run.timestamp, stored.due) = (timestamp, Some(due));
-    let delayed = Delayed { to, span, key: None, history: None };
+    let delayed = Delayed { to, span, key: stored.key, history: None };
     logs.reserve_for(&delayed)?;
     logs.index.insert_delayed(deadline, delayed)
 }

@@ -29,6 +29,8 @@ pub(crate) enum Link {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredWill {
     pub will: Will,
+    /// The hash of its message's key.
+    pub key: Option<u128>,
     pub message: MessageId,
     /// `None` while the session holds the message. Otherwise that is a delayed publish, which is due at this time.
     pub due: Option<Time>,
