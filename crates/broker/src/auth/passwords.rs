@@ -32,19 +32,26 @@ struct History {
     throttle: Throttle,
     /// The last right password per user and address, so that HTTP Basic needs no slow hash per request.
     verified: Recent<Verified>,
+    /// The last password per user and address that this server could not judge, because its state may be stale.
+    undecided: Recent<Digest>,
 }
 
 struct Verified {
     /// Identifies the generation of the password.
     proof: Proof,
+    password: Digest,
+}
+
+/// A fast, salted hash of a password.
+struct Digest {
     salt: [u8; 16],
     digest: Key,
 }
 
-impl Verified {
-    fn new(proof: Proof, password: &Secret) -> Self {
+impl Digest {
+    fn new(password: &Secret) -> Self {
         let salt = new_salt();
-        Self { proof, salt, digest: key_of(&[&salt, password.expose().as_bytes()]) }
+        Self { salt, digest: key_of(&[&salt, password.expose().as_bytes()]) }
     }
 
     /// The comparison need not take constant time, because the salt is secret.
@@ -68,7 +75,7 @@ impl Guess<'_> {
         if self.is_counted {
             return Ok(false);
         }
-        let (History { throttle, verified }, now) = (&mut *self.history.lock(), runtime::now());
+        let (History { throttle, verified, .. }, now) = (&mut *self.history.lock(), runtime::now());
         let verified = verified.get(&self.attempt.pair);
         // The throttle comes first. Otherwise a cached password could be guessed at any rate.
         let delay = throttle.delay(&self.attempt, verified.is_some(), now);
@@ -78,12 +85,20 @@ impl Guess<'_> {
         let Some(verified) = verified.filter(|known| login.is_some_and(|login| login.proof == known.proof)) else {
             return Ok(false);
         };
-        let is_right = verified.matches(password);
+        let is_right = verified.password.matches(password);
         if !is_right {
             throttle.count_failure(&self.attempt, now);
             self.is_counted = true;
         }
         Ok(is_right)
+    }
+
+    /// Counts consecutive logins with `password` as one. A stale server tells its clients to retry, and their password
+    /// may be right.
+    fn count_once(&mut self, password: &Secret) {
+        let undecided = &mut self.history.lock().undecided;
+        self.is_counted |= undecided.get(&self.attempt.pair).is_some_and(|last| last.matches(password));
+        undecided.insert(self.attempt.pair, Digest::new(password));
     }
 }
 
@@ -139,7 +154,7 @@ impl Passwords {
         if let Some(login) = known_login()? {
             return Ok(login);
         }
-        let failure = catch_up.await.err().unwrap_or(rejected(AuthFailure::WrongPassword));
+        let caught_up = catch_up.await;
         let has_failed_often = self.history.lock().throttle.has_failed_often(&attempt, runtime::now());
         let worker = self.workers.acquire(has_failed_often).await?;
         // The logins ahead in the queue may have verified this password, or used up the attempts.
@@ -147,16 +162,20 @@ impl Passwords {
             return Ok(login);
         }
         guess.is_being_hashed = true;
+        if caught_up.is_err() {
+            guess.count_once(password);
+        }
         let (stored_hash, login) = stored().unzip();
         let (cost, given) = (self.cost, password.clone());
         let is_right = worker.run(move || is_right(cost, &given, stored_hash.as_deref())).await;
         let Some(login) = login.filter(|_| is_right) else {
             // Count the failure before the next login gets the worker.
             drop(guess);
-            return Err(failure);
+            return Err(caught_up.err().unwrap_or(rejected(AuthFailure::WrongPassword)));
         };
         guess.is_being_hashed = false;
-        self.history.lock().verified.insert(attempt.pair, Verified::new(login.proof, password));
+        let verified = Verified { proof: login.proof, password: Digest::new(password) };
+        self.history.lock().verified.insert(attempt.pair, verified);
         Ok(login)
     }
 }
@@ -254,6 +273,19 @@ mod tests {
         };
         assert_eq!(check("wrong").await, Err(unavailable.clone()));
         assert!(check(RIGHT).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn stale_server_throttles_guesses_but_not_retries() {
+        let (passwords, unavailable) = (passwords(), RequestError::Unavailable(ErrorCode::NoLeader));
+        let check = async |password: &str| {
+            passwords.check(|| None, ready(Err(unavailable.clone())), from("h:1"), &Secret::new(password)).await
+        };
+        for _ in 0..20 {
+            assert_eq!(check(RIGHT).await, Err(unavailable.clone()));
+        }
+        let guesses = join_all((0..20).map(async |n| check(&format!("guess {n}")).await)).await;
+        assert!(guesses.iter().any(is_throttled));
     }
 
     #[tokio::test]
