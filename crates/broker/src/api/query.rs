@@ -11,7 +11,7 @@ use restante_proto::operation::{Operation, Outcome};
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
 use restante_proto::retention::Start;
-use restante_proto::{RequestId, Time, limits};
+use restante_proto::{ErrorCode, RequestId, Time, limits};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Instant};
 use restante_state::{PendingRun, Response, StateMachine};
@@ -135,7 +135,13 @@ impl Session {
         // The cursor orders a presence poll, so it needs no read barrier.
         if let Query::Presence { since } = *query {
             self.authorize(Request::Query(query)).await?;
-            let answer = Answer::Presence(self.presence(since, wait).await);
+            let changes = self.presence(since, wait).await;
+            // A server that cannot serve repeats the cursor that it was given, and so has none for a new watcher.
+            if since.is_none() && changes.events.is_some() {
+                self.grants()?;
+                return Err(RequestError::Unavailable(ErrorCode::NoLeader));
+            }
+            let answer = Answer::Presence(changes);
             return Ok(QueryResult { answer, runs: Vec::new(), permit: None });
         }
         let deadline = runtime::now() + wait.min(limits::READ_WAIT_MAX);

@@ -121,8 +121,6 @@ impl Watcher {
 
 async fn poll_presence(caller: &Caller, since: Option<u64>, wait: Duration) -> Result<PresenceChanges, Problem> {
     match caller.connect()?.query(&query::Query::Presence { since }, wait).await?.answer {
-        // A server that is unavailable repeats the cursor that it was given, and so has none for a new watcher.
-        Answer::Presence(PresenceChanges { events: Some(_), .. }) if since.is_none() => Err(ErrorCode::NoLeader.into()),
         Answer::Presence(changes) => Ok(changes),
         _ => Err(Problem::unexpected_answer()),
     }
