@@ -7,6 +7,7 @@ use crate::error::Error;
 use crate::message::Delivery;
 use crate::session::Response;
 use restante_proto::operation::{Operation, Outcome};
+use restante_proto::permission::not_for_clients;
 use restante_proto::query::{Answer, Query};
 
 impl Client {
@@ -14,7 +15,12 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Rejected`], or a timeout, after which the operation may or may not have been applied.
+    /// [`Operation::AssignServer`] is always rejected, because only HTTP clients can be reassigned.
     pub async fn operate(&self, operation: Operation) -> Result<Outcome, Error> {
+        // A server would close the connection, and the retries would interrupt every other call.
+        if matches!(operation, Operation::AssignServer { .. }) {
+            return Err(not_for_clients().into());
+        }
         match self.request(|session, now, token| session.operate(now, operation, token)).await? {
             Response::Operated(outcome) => Ok(outcome),
             other => unexpected(&other),
