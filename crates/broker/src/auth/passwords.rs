@@ -75,7 +75,7 @@ impl Guess<'_> {
         if self.is_counted {
             return Ok(false);
         }
-        let (History { throttle, verified, .. }, now) = (&mut *self.history.lock(), runtime::now());
+        let (History { throttle, verified, undecided }, now) = (&mut *self.history.lock(), runtime::now());
         let verified = verified.get(&self.attempt.pair);
         // The throttle comes first. Otherwise a cached password could be guessed at any rate.
         let delay = throttle.delay(&self.attempt, verified.is_some(), now);
@@ -86,7 +86,8 @@ impl Guess<'_> {
             return Ok(false);
         };
         let is_right = verified.password.matches(password);
-        if !is_right {
+        // The cached password may be stale too. The retry of an undecided one counts only once it proves wrong.
+        if !is_right && !undecided.get(&self.attempt.pair).is_some_and(|last| last.matches(password)) {
             throttle.count_failure(&self.attempt, now);
             self.is_counted = true;
         }
@@ -286,6 +287,17 @@ mod tests {
         }
         let guesses = join_all((0..20).map(async |n| check(&format!("guess {n}")).await)).await;
         assert!(guesses.iter().any(is_throttled));
+    }
+
+    #[tokio::test]
+    async fn stale_server_that_has_cached_the_old_password_does_not_throttle_the_new_one() {
+        let (passwords, unavailable) = (passwords(), RequestError::Unavailable(ErrorCode::NoLeader));
+        check(&passwords, RIGHT, "h:1").await.unwrap();
+        for _ in 0..20 {
+            let (no_leader, new) = (ready(Err(unavailable.clone())), Secret::new("another one"));
+            let result = passwords.check(|| stored(RIGHT, 1), no_leader, from("h:1"), &new).await;
+            assert_eq!(result, Err(unavailable.clone()));
+        }
     }
 
     #[tokio::test]
