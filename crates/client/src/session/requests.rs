@@ -77,6 +77,14 @@ pub enum AdminRequest {
     CreateToken { user: Name, token: Secret, description: String, expires_at: Option<Timestamp> },
 }
 
+/// Encodes an operation unless it is invalid. A server would close the connection for that, and the retries would
+/// interrupt every other call.
+fn put_valid(out: &mut bytes::BytesMut, request_id: RequestId, operation: Operation) -> Result<(), ErrorCode> {
+    operation.validate()?;
+    operation.command(request_id).put(out, &[]);
+    Ok(())
+}
+
 impl RequestKind {
     pub(super) fn description(&self) -> &'static str {
         match self {
@@ -312,7 +320,7 @@ impl Session {
         self.put_request(id);
     }
 
-    /// Encodes a request into the control buffer, if connected. Fails the request if the server is too old for it.
+    /// Encodes a request into the control buffer, if connected. Fails it if it is invalid or the server is too old.
     pub(super) fn put_request(&mut self, id: u64) {
         if let Err(error_code) = self.encode_request(id)
             && let Some(request_id) = self.requests.pending.get(&id).map(|pending| pending.request_id)
@@ -332,7 +340,7 @@ impl Session {
         match &pending.kind {
             RequestKind::Start => return Ok(()),
             RequestKind::Register { name } => {
-                Operation::Register { name: name.clone(), server: server.clone() }.command(request_id).put(control, &[])
+                put_valid(control, request_id, Operation::Register { name: name.clone(), server: server.clone() })?;
             }
             RequestKind::OpenProducer { producer } => match self.producers.name(*producer) {
                 Some(name) => Operation::OpenProducer { name: name.clone() }.command(request_id).put(control, &[]),
@@ -369,7 +377,7 @@ impl Session {
                 Operation::Membership(change) => {
                     put_supported(control, versions, &Request::ChangeMembership { request_id, change })?
                 }
-                operation => operation.command(request_id).put(control, &[]),
+                operation => put_valid(control, request_id, operation)?,
             },
             RequestKind::Query { query, wait, until } => {
                 // On a new connection, the server's `Welcome` has just arrived.
