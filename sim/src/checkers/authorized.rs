@@ -23,6 +23,8 @@ use crate::plan::{EPOCH_MS, Protocol};
 
 /// How long a connection may outlast its credential.
 pub(super) const REVOCATION_TIME: Duration = Duration::from_secs(1);
+/// This many refused connections stay well below the ten failures after which a server throttles a user.
+const HARMLESS_REFUSALS: usize = 3;
 
 /// Checks that a call that succeeded was permitted. Sends and settlements are checked by their commands.
 pub(super) fn check_success(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
@@ -182,14 +184,19 @@ pub(super) fn may_reach_rate(audit: &Audit<'_>, record: &Record<'_>) -> bool {
     (asked + logged) as u64 >= rate || audit.is_disturbed(record, from, record.end.at)
 }
 
-/// Whether a password login under the user name of `record` may have failed by `end`, for which servers throttle it.
+/// Whether enough password logins under the user name of `record` may have failed by `end` for a server to throttle it.
 pub(super) fn has_failed_logins(audit: &Audit<'_>, record: &Record<'_>, end: Moment) -> bool {
     fn name<'a>(record: &Record<'a>) -> Option<(&'a str, &'a str)> {
         let Some(Credentials::Password { user, .. }) = &record.connect.credentials else { return None };
         Some(split_login_name(user))
     }
-    let mut logins = audit.calls().filter(|it| it.id == it.connection && it.start < end && name(it) == name(record));
-    name(record).is_some() && logins.any(|login| may_be_logged_out(audit, login, login.start, end))
+    let logins = audit.calls().filter(|it| it.id == it.connection && it.start < end && name(it) == name(record));
+    let mut failed = logins.filter(|login| may_be_logged_out(audit, login, login.start, end)).enumerate();
+    // Unless a connection is refused at once, it may log in any number of times.
+    let may_repeat = |it: &Record<'_>| {
+        !it.has_failed() || it.start.at + audit.round_trip < it.end.at || audit.is_disturbed(it, it.start.at, it.end.at)
+    };
+    name(record).is_some() && failed.any(|(earlier, login)| earlier >= HARMLESS_REFUSALS || may_repeat(login))
 }
 
 /// Checks that a call and the later ones of its namespace stay within the quotas that all servers together allow.

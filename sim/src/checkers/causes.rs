@@ -15,7 +15,7 @@ use restante_proto::queue::{Nack, Settlement};
 use restante_proto::{Epoch, Id, Offset, Tag};
 
 use super::audit::{Audit, Checked, Record, ensure};
-use super::authorized::{check_permitted, needs_of};
+use super::authorized::{check_permitted, may_deny, needs_of};
 use super::deliveries::topics::skippable_end;
 use super::failures::{may_be_interrupted, may_change_sockets};
 use super::links::{Link, at_tag, commands_of, highest_received, is_command_of, settles_in};
@@ -303,11 +303,21 @@ impl<'b, 'a> Suspect<'b, 'a> {
         )
     }
 
-    fn check_detach(self, consumer: Id, epoch: Epoch, delivered: Option<u64>) -> Checked {
-        let holders = Vec::from_iter(self.audit.holders(consumer, epoch).filter(|(holder, _)| {
+    /// Whether the consumer of `holder` may have been detached before the application learned of its end.
+    fn is_detached_for(self, holder: &Record<'_>) -> bool {
+        let Self { audit, logged } = self;
+        match holder.protocol() {
             // A server detaches the consumer of a WebSocket that has closed.
-            self.has_left(holder) || (holder.protocol() == Protocol::WebSocket && self.may_have_left(holder))
-        }));
+            Protocol::WebSocket => self.may_have_left(holder),
+            // The client library detaches a consumer that is denied when it resumes.
+            Protocol::Library => may_deny(audit, holder, &needs_of(audit, holder), holder.start.applied..=logged.state),
+            _ => false,
+        }
+    }
+
+    fn check_detach(self, consumer: Id, epoch: Epoch, delivered: Option<u64>) -> Checked {
+        let holders = self.audit.holders(consumer, epoch);
+        let holders = Vec::from_iter(holders.filter(|(it, _)| self.has_left(it) || self.is_detached_for(it)));
         self.require(!holders.is_empty(), Guarantee::Exclusive, "a consumer was detached, but not by the application")?;
         let Some(delivered) = delivered else { return Ok(()) };
         let is_true = holders.iter().any(|(holder, link)| {

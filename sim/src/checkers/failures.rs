@@ -10,6 +10,7 @@ use restante_proto::operation::Operation;
 use restante_proto::query::Query;
 use restante_proto::queue::{LeaseStatus, QueueSettings, RetrySetting, check_lease};
 use restante_proto::retention::OpenCursor;
+use restante_proto::session::is_assigned_name;
 use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, ExceededQuota, Id, Sequence, frame, limits};
 
@@ -108,6 +109,8 @@ pub(super) fn has_invalid_arguments(audit: &Audit<'_>, record: &Record<'_>) -> b
         Action::Operate(Operation::UpdateQuotas(quotas)) => quotas.iter().any(|quota| quota.check().is_err()),
         Action::Operate(Operation::Redrive { queue, to, .. }) => to.as_ref() == Some(queue),
         Action::Operate(operation) => operation.validate().is_err(),
+        // The name of its reply inbox would have the prefix that is reserved for MQTT.
+        Action::Request { from, .. } if is_assigned_name(from) => true,
         // The state machine clamps what the client library and the HTTP API refuse.
         Action::Consume(Source::Inbox { prefetch, .. } | Source::Queue { prefetch, .. })
             if record.protocol() == Protocol::Library && !(1..=limits::PREFETCH_MAX).contains(prefetch) =>

@@ -2,14 +2,18 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use argon2::{Argon2, PasswordVerifier};
 use restante_broker::hash_token;
 use restante_model::{Model, Need};
 use restante_proto::auth::{Actor, AuthFailure, Credentials, Secret};
-use restante_proto::{AccessKind, ErrorCode, NamespaceId, Timestamp};
+use restante_proto::{AccessKind, ErrorCode, Name, NamespaceId, Timestamp};
 
-use crate::history::Connect;
+use super::authorized::utc;
+use super::tolerance::clock_error_ms;
+use crate::history::{Connect, History};
+use crate::plan::{Plan, Protocol};
 
 /// Whether `hash` is that of `password`.
 pub(super) fn is_hash_of(password: &Secret, hash: &str) -> bool {
@@ -19,6 +23,16 @@ pub(super) fn is_hash_of(password: &Secret, hash: &str) -> bool {
     }
     let verify = || Argon2::default().verify_password(password.expose().as_bytes(), hash).is_ok();
     VERIFIED.with_borrow_mut(|known| *known.entry((password.expose().into(), hash.into())).or_insert_with(verify))
+}
+
+/// Whether a session or a ticket has been valid in `namespace` from its creation until `at`, by every server's clock.
+pub(crate) fn has_lasted(history: &History, plan: &Plan, token: Secret, namespace: Option<Name>, at: Duration) -> bool {
+    let (id, now) = (hash_token(&token).id(), Timestamp(utc(at).saturating_add(clock_error_ms(plan))));
+    let credentials = Some(Credentials::Token(token));
+    let connect = Connect { protocol: Protocol::Http, credentials, namespace, session: None };
+    let entries = history.ledger.iter().skip_while(|entry| !entry.state.tokens.contains_key(&id));
+    let mut logins = entries.map(|entry| log_in(&connect, &entry.state, now));
+    logins.next().is_some_and(|first| first.is_ok() && logins.all(|login| login == first))
 }
 
 /// What a server in `state` makes of a connection at the instant `now`.

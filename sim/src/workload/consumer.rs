@@ -5,24 +5,28 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use restante_model::{Model, Role, Status};
+use restante_proto::access::{AccessChange, ListChange};
 use restante_proto::internal::ANONYMOUS;
+use restante_proto::operation::Operation;
 use restante_proto::queue::Nack;
 use restante_proto::sharing::Address;
 use restante_proto::{NamespaceId, Offset};
 use restante_runtime as runtime;
 
-use super::connection::Connection;
+use super::connection::{Connection, Slot};
 use super::name;
 use super::task::Task;
 use crate::history::{
     Action, CallId, Closing, Delivery, DeliveryId, Label, Observation, Received, Reply, Settle, Source,
 };
-use crate::plan::Feature;
+use crate::plan::{Feature, Protocol};
 
 /// A consumer only acks after this many deliveries, so that nacks and results cannot feed each other for ever.
 const VARIED_DELIVERIES_MAX: usize = 40;
 /// A consumer closes after this many acks that came too late, because its leases may be too short for any ack.
 const LATE_ACKS_MAX: usize = 20;
+/// Number of settlements that a consumer tries while its permission is revoked.
+const DENIED_SETTLEMENTS_MAX: usize = 5;
 
 /// A consumer, or an MQTT connection.
 pub(super) struct Consumer {
@@ -142,6 +146,9 @@ impl Task {
             return;
         }
         let action = |settle| Action::Settle { consumer: consumer.id, delivery: id, settle };
+        if consumer.progress.lock().deliveries[0] == id && self.uses(Feature::AccessChanges, 0.25) {
+            self.settle_while_revoked(&connection, action).await;
+        }
         loop {
             let is_hoarded = self.rng.random_bool(consumer.temperament.hoarded_share);
             self.pause(if is_hoarded { self.plan().duration.0 } else { consumer.temperament.work_ms }).await;
@@ -171,6 +178,36 @@ impl Task {
             }
             return;
         }
+    }
+
+    /// Takes the permissions to consume from the user's own role, tries some settlements, and grants them again. Random
+    /// changes hardly ever fall between a delivery and its settlement. Only over HTTP does a handle outlast the change.
+    async fn settle_while_revoked(
+        &mut self,
+        connection: &Arc<Connection>,
+        action: impl Fn(Settle) -> Action,
+    ) -> Option<()> {
+        let is_http = matches!(
+            connection.connect.protocol,
+            Protocol::Http | Protocol::EventStream | Protocol::WebSocket | Protocol::LegacyHttp
+        );
+        let user =
+            connection.actor.subject.as_ref().filter(|it| is_http && self.client.swarm.users.contains(&it.name))?;
+        let home = self.model().namespaces.get(&user.namespace)?.clone();
+        let mut held = Vec::from_iter(home.roles.get(&user.name)?.iter().map(|grant| grant.permission.clone()));
+        held.retain(|permission| permission.to_string().starts_with("consume"));
+        let update = |permissions| {
+            Action::Operate(Operation::Access(AccessChange::UpdateRole { role: user.name.clone(), permissions }))
+        };
+        let admin = self.connection(Slot::Admin(home.name), None).await?;
+        self.call(&admin, update(ListChange::Remove(held.clone()))).await;
+        for _ in 0..DENIED_SETTLEMENTS_MAX {
+            let settle = self.draw(connection.namespace(), |draw| draw.settle());
+            if !self.is_in_faults() || matches!(self.call(connection, action(settle)).await, Some(Ok(_))) {
+                break;
+            }
+        }
+        self.call(&admin, update(ListChange::Add(held))).await.map(drop)
     }
 
     /// Mostly replies to a request: at once, or with the settlement that it returns.

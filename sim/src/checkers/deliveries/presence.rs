@@ -9,7 +9,6 @@ use serde_json::Value;
 
 use super::{Owed, owed_to_consumer};
 use crate::checkers::audit::{Audit, Checked, Record, ensure};
-use crate::checkers::failures::may_be_interrupted;
 use crate::guarantee::Guarantee;
 use crate::history::{Known, Received, brief};
 use crate::plan::Protocol;
@@ -36,10 +35,7 @@ fn visibility(audit: &Audit<'_>, record: &Record<'_>, client: &ClientInfo, until
 }
 
 pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
-    // Presence may lag: a server that cannot tell the current cursor gives a new watcher the start of the log.
-    let first = record.receptions.first().map_or(record.end, |reception| reception.end);
-    let oldest = if may_be_interrupted(audit, record, record.start, first) { 0 } else { record.start.everywhere };
-    let all = changes(audit, record, oldest, audit.end.known);
+    let all = changes(audit, record, record.start.everywhere, audit.end.known);
     let (mut rest, mut statuses) = (all.iter(), BTreeMap::new());
     for (at, received) in record.received() {
         let Received::Presence(seen) = received else { continue };

@@ -68,12 +68,15 @@ impl<'a> Socket<'a> {
         codes
     }
 
-    /// Whether a quota of connections applied to the CONNECT.
+    /// Whether a quota of connections applied to the CONNECT. None applies to an administrator of the cluster.
     pub(super) fn may_exceed_connections(&self) -> bool {
         let mut logins =
             self.logins(self.applied_by(self.opened.at)..=self.closed.applied, self.opened.at..self.closed.at);
         logins.any(|(state, login)| {
-            login.is_ok_and(|actor| state.namespaces[&actor.namespace].quotas.connections.is_some())
+            login.is_ok_and(|actor| {
+                state.namespaces[&actor.namespace].quotas.connections.is_some()
+                    && (actor.subject.is_none() || !state.meets(&actor, &Need::ClusterAdmin))
+            })
         })
     }
 }

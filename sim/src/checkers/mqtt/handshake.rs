@@ -83,7 +83,11 @@ impl Socket<'_> {
             .extend(commands.filter(|logged| self.may_have_sent(logged)).filter_map(|logged| code_of(logged.error()?)));
         codes.extend(self.may_exceed_connections().then_some(Code::QuotaExceeded));
         // The login may have ended just after it was accepted.
-        let is_revoked = self.revocations(closed.applied, closed.at).contains(&DisconnectReasonCode::NotAuthorized);
+        let is_unknown = self
+            .logins(self.applied_by(opened.at)..=closed.applied, opened.at..closed.at)
+            .all(|(_, login)| login.is_err_and(|error| code_of(&error) == Some(Code::BadUserNameOrPassword)));
+        let is_revoked =
+            !is_unknown && self.revocations(closed.applied, closed.at).contains(&DisconnectReasonCode::NotAuthorized);
         let record = self.audit.call(self.call);
         let has_password = matches!(self.connect.credentials, Some(Credentials::Password { .. }));
         let is_throttled = has_password && has_failed_logins(self.audit, record, record.end);

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
 use rand::RngExt;
 use restante_proto::Name;
-use restante_proto::auth::Credentials;
+use restante_proto::auth::{Credentials, Secret};
 use restante_runtime::{self as runtime, BoxFuture, Instant};
 use serde_json::{Value, json};
 
@@ -18,6 +18,8 @@ use super::problem::{Error, Problem};
 use super::request::{Request, Retry, route};
 use super::socket::{Response, Socket};
 use super::{document, legacy};
+use crate::checkers::logins::has_lasted;
+use crate::env::context;
 use crate::history::{Failure, Stage};
 use crate::rng::SeededRng;
 use crate::scenario::ClientContext;
@@ -180,15 +182,24 @@ impl Api {
     /// Sends `request` to one server, with a ticket, a cookie or the user's own credentials.
     pub async fn attempt(&self, server: &str, request: &Request) -> Result<Success, Error> {
         if let Some(derived) = self.with_derived_login(server, request).await? {
-            match self.exchange(server, derived).await {
+            match self.exchange(server, derived.clone()).await {
                 // A session or a ticket can end before the credentials do.
                 Err(Error::Problem(it)) if it.status() == 401 && it.outcome() != "unknown" => {
-                    *self.cookie.lock() = None
+                    require(self.may_be_refused(&derived), "a valid session or ticket is accepted", &it.json)?;
+                    *self.cookie.lock() = None;
                 }
                 result => return result,
             }
         }
         self.exchange(server, self.with_credentials(request.clone())).await
+    }
+
+    /// Whether the session or the ticket of `request` may have ended. The journal has neither, so no checker can tell.
+    fn may_be_refused(&self, request: &Request) -> bool {
+        let cookie = request.headers.iter().find(|(name, _)| name == "cookie").and_then(|it| it.1.rsplit('=').next());
+        let token = Secret::new(request.query.get("ticket").map(text).or(cookie).unwrap_or_default());
+        let (namespace, now) = (self.namespace.clone(), context::expect(|run| run.elapsed()));
+        !self.ctx.journal.read(|history| has_lasted(history, &self.ctx.plan, token, namespace, now))
     }
 
     async fn with_derived_login(&self, server: &str, request: &Request) -> Decoded<Option<Request>> {

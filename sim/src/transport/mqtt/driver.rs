@@ -190,7 +190,11 @@ impl Driver {
     /// Handles a packet, and returns whether it answers a request.
     fn handle(&mut self, packet: Packet) -> Result<bool, Hangup> {
         match packet {
-            Packet::Publish(publish) => _ = self.exchanges.on_publish(publish).map(|it| self.received.send(it)),
+            Packet::Publish(publish) => {
+                if let Some(message) = self.exchanges.on_publish(publish) {
+                    let _ = self.received.send(message);
+                }
+            }
             Packet::Pubrel(release) => self.exchanges.on_release(release.pid),
             Packet::Pingresp => {}
             Packet::Disconnect(disconnect) => {

@@ -1,6 +1,7 @@
 //! Finds a server, and repeats a frame until one answers it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -40,7 +41,7 @@ impl Native {
     /// Logs in at the next server in turn. Returns `None` if that cannot serve.
     pub(super) async fn dial(&self) -> Result<Option<Arc<Socket>>, Failure> {
         let (addresses, round_trip) = (self.ctx.addresses(), self.ctx.plan.round_trip());
-        let turn = self.next_server.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let turn = self.next_server.fetch_add(1, Relaxed);
         match runtime::timeout(
             round_trip,
             Frames::open(&self.ctx.host, &addresses[turn % addresses.len()], &self.login),
@@ -48,7 +49,11 @@ impl Native {
         .await
         {
             Ok(Ok(Ok(frames))) => Ok(Some(Socket::start(frames, round_trip))),
-            Ok(Ok(Err(code))) if !is_temporary(&code) => Err(rejected(&code)),
+            Ok(Ok(Err(code))) if !is_temporary(&code) => {
+                // The waiting calls dial one after another, and must not each wait for a server that is down.
+                self.next_server.store(turn, Relaxed);
+                Err(rejected(&code))
+            }
             _ => Ok(None),
         }
     }

@@ -32,7 +32,7 @@ impl<'a> Draw<'a> {
     pub(super) fn name_where(&mut self, role: Role, fits: impl Fn(&Destination) -> bool) -> Name {
         let fitting = self.any(self.all(role).filter(|it| fits(it))).filter(|_| self.chance(0.8));
         let existing = fitting.or_else(|| self.any(self.all(role)).filter(|_| self.chance(0.8)));
-        let other = if self.chance(0.25) { name("missing") } else { self.pick(self.pool(role)) };
+        let other = if self.chance(0.6) { name("missing") } else { self.pick(self.pool(role)) };
         existing.map_or(other, |it| it.name.clone())
     }
 

@@ -2,9 +2,10 @@
 
 use restante_model::Role;
 use restante_proto::access::AccessQuery;
+use restante_proto::auth::Actor;
 use restante_proto::history::Subject;
 use restante_proto::overview::{Listing, OverviewQuery, Sort};
-use restante_proto::query::Query;
+use restante_proto::query::{Answer, Query};
 use restante_proto::{Name, limits};
 
 use super::Draw;
@@ -44,7 +45,7 @@ impl Draw<'_> {
             2 * logs => Cursor { topic: cursor.topic, name: cursor.name },
             4 * self.on(Delays) => Scheduled {
                 to: self.maybe(0.5, |it| it.scheduled().0),
-                after: self.after(|it| it.answered("/Scheduled/next")).flatten(),
+                after: self.after(Self::scheduled_position).flatten(),
                 limit,
             },
             1 => Totals,
@@ -66,16 +67,11 @@ impl Draw<'_> {
         self.maybe(0.3, draw)
     }
 
-    /// The value at a JSON pointer in the latest answer that has one.
-    fn answered<T: serde::de::DeserializeOwned>(&self, pointer: &str) -> Option<T> {
-        use crate::history::{Observation, Reply};
-
-        self.history.entries.iter().rev().find_map(|entry| match &entry.observation {
-            Observation::Returned(_, Ok(Reply::Answer(answer, _))) => {
-                T::deserialize(answer.pattern().pointer(pointer)?).ok()
-            }
-            _ => None,
-        })
+    /// Where the second page of the scheduled messages may start.
+    fn scheduled_position(&mut self) -> Option<(u64, u64)> {
+        let first = Query::Scheduled { to: None, after: None, limit: self.pick(&[1, 2]) };
+        let answer = self.model.answer(&Actor { namespace: self.namespace, subject: None }, &first).ok()?;
+        if let Answer::Scheduled { next, .. } = restante_model::normalize(answer) { next } else { None }
     }
 
     fn presence_cursor(&mut self) -> u64 {
