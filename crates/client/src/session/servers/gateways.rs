@@ -90,7 +90,9 @@ impl Servers {
         if let Some(untried) = self.last_resort(&detours) {
             return self.select(untried);
         }
-        let turn = if !was_on_detour && self.gateways_reach_several() { LONG_TURN } else { TURN };
+        // A detour after each rejection would delay the error by as many connect timeouts.
+        let stays = self.gateways_reach_several() || self.round.is_some();
+        let turn = if !was_on_detour && stays { LONG_TURN } else { TURN };
         let began = self.gateways.turn_began;
         let is_over = began.map_or(was_on_detour, |began| self.outage.saturating_sub(began) >= turn);
         if is_over || began.is_none() {
