@@ -37,7 +37,7 @@ impl std::fmt::Display for Verdict {
         match self {
             Self::Passed => f.write_str("passed"),
             Self::Safety(violations) => {
-                write!(f, "safety: {} violations", violations.len())?;
+                write!(f, "safety: {}", counted(violations.len(), "violation"))?;
                 violations.iter().take(10).try_for_each(|violation| write!(f, "\n  {violation}"))
             }
             Self::Disagreement(what) => write!(f, "safety: {what}"),
@@ -46,4 +46,9 @@ impl std::fmt::Display for Verdict {
             Self::Harness(what) => write!(f, "harness: {what}"),
         }
     }
+}
+
+/// A count with its noun, such as `1 server` or `3 servers`.
+pub(crate) fn counted(count: impl std::fmt::Display, noun: &str) -> String {
+    format!("{count} {noun}{}", if count.to_string() == "1" { "" } else { "s" })
 }

@@ -65,6 +65,7 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
     let mut records: Vec<_> = audit.calls().collect();
     records.sort_by_key(|record| record.end);
     let (mut waits, mut unanswered) = (Vec::new(), BTreeMap::<_, Range<Duration>>::new());
+    let refused = mqtt::silently_refused(audit);
     for record in records {
         let connection = Some(record.connection).filter(|id| *id != record.id);
         let key = (record.process, record.protocol(), connection);
@@ -75,7 +76,10 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
         let during = start.max(throttled_until(audit, record))..record.end.at;
         // An MQTT connection ends with its socket, and its own checker demands a cause for that.
         let ends_with_socket = record.connect.session.is_some() && !matches!(record.action, Action::Connect(_));
-        if !ends_with_socket && record.outcome.is_some_and(|outcome| !is_answer(outcome)) {
+        if !ends_with_socket
+            && !refused.contains(&record.id)
+            && record.outcome.is_some_and(|outcome| !is_answer(outcome))
+        {
             unanswered.insert(key, during.clone());
         }
         let what = format!("the answer to {:?} over {}", ActionKind::from(record.action), record.protocol());

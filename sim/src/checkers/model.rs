@@ -20,10 +20,6 @@ use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{Applied, Journal};
 use crate::scenario::StoredMessage;
 
-/// Counters are compared only every this many entries. A comparison costs about as much as an entry, and a wrong
-/// counter stays wrong.
-const COUNTER_CHECK_INTERVAL: u64 = 8;
-
 /// Checks applied entries against the reference model.
 #[derive(Default)]
 pub(super) struct ModelChecker {
@@ -93,8 +89,7 @@ impl ModelChecker {
         let Some(model) = &mut self.model else { return Ok(()) };
         let followed = conformance::follow(model, entry.index, &Bytes::copy_from_slice(&entry.entry), &entry.effects);
         let (verdict, steps) = match followed {
-            Ok(steps) if entry.index.is_multiple_of(COUNTER_CHECK_INTERVAL) => (check_counts(model, entry), steps),
-            Ok(steps) => (Ok(()), steps),
+            Ok(steps) => (check_counts(model, entry), steps),
             Err(mismatch) => (Err(describe(&mismatch)), mismatch.steps),
         };
         for event in steps.iter().flat_map(|step| &step.events) {

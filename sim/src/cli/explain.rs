@@ -39,6 +39,9 @@ pub(super) struct Explain {
 
 impl Explain {
     pub(super) fn execute(self) -> Result<u8, CommandError> {
+        if self.from.zip(self.to).is_some_and(|(from, to)| from > to) {
+            return Err(CommandError { message: "`--from` must not be later than `--to`".to_owned(), io_kind: None });
+        }
         let plan = read_plan(&self.plan)?;
         let (outcome, record) = record(&plan, &Cluster);
         let timeline = Timeline::new(&plan, &outcome, &record);

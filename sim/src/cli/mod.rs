@@ -50,7 +50,15 @@ enum Command {
 const EXIT_INTERRUPTED: u8 = 130;
 
 pub(crate) fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let arguments = match Arguments::try_parse() {
+        Ok(arguments) => arguments,
+        // Clap would exit with 2, which is the code of a liveness failure.
+        Err(error) if error.use_stderr() => {
+            let _ = error.print();
+            return ExitCode::from(Verdict::Harness(String::new()).exit_code());
+        }
+        Err(help) => help.exit(),
+    };
     silence_simulated_panics();
     match execute(arguments.command) {
         Ok(code) => ExitCode::from(code),

@@ -137,7 +137,9 @@ impl Scenario for Cluster {
                 return Err(format!("{server} still has no contact with the leader and cannot serve clients"));
             }
             if let Some((name, count)) = leaked_resource(resources) {
-                return Err(format!("{server} has no clients but still holds {name}={count} ({resources:?})"));
+                return Err(format!(
+                    "{server} has no clients but still holds resources: its `{name}` count is {count}"
+                ));
             }
         }
         Ok(())

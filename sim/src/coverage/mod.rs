@@ -56,7 +56,8 @@ impl Executed {
         let succeeded = executed.count_results(history);
         let features = Feature::VARIANTS.iter().filter(|it| features::has_occurred(**it, history, &succeeded));
         let mut aspects: BTreeSet<Aspect> = features.copied().map(Aspect::Feature).collect();
-        aspects.extend(protocols(&succeeded).map(Aspect::Protocol));
+        // The administrator falls back to the library even if the plan does not have it.
+        aspects.extend(protocols(&succeeded).filter(|it| plan.protocols.contains(it)).map(Aspect::Protocol));
         aspects.extend(history.faults.iter().map(|started| Aspect::Fault(started.fault.kind())));
         executed.pairs = aspects.iter().flat_map(|one| aspects.range(one..).map(|other| ((*one, *other), 1))).collect();
         executed.fault_time = history.health.required_time(plan, plan.duration.into());

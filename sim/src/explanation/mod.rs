@@ -23,6 +23,8 @@ const SUBJECT_LINES: usize = 20;
 const CONTEXT_LINES: usize = 6;
 /// Maximum number of lines from after the violation.
 const LATER_LINES: usize = 3;
+/// Maximum number of destinations that become subjects because an entry touched them.
+const TOUCHED_MAX: usize = 3;
 /// A longer line is cut off. The transcript has all of it.
 const LINE_CHARS: usize = 360;
 /// Maximum number of violations that are explained.
@@ -59,7 +61,11 @@ impl Explanation {
     pub fn new(outcome: &Outcome) -> Self {
         let transcript = Transcript::new(&outcome.history);
         let run = Run { lines: &transcript.lines, history: &outcome.history, end: outcome.simulated };
-        let at_end = |kind, sentence| vec![run.finding(kind, sentence, run.end, &[])];
+        let at_end = |kind, sentence| {
+            let mut finding = run.finding(kind, sentence, run.end, &[]);
+            finding.shown.extend(with_parents(run.lines, run.last(run.end, CONTEXT_LINES, |_| true).into_iter()));
+            vec![finding]
+        };
         let findings = match &outcome.verdict {
             Verdict::Passed => Vec::new(),
             Verdict::Safety(violations) => {
@@ -68,7 +74,7 @@ impl Explanation {
                 distinct.take(VIOLATIONS_MAX).map(|it| run.explain(it)).collect()
             }
             Verdict::Liveness(violation) => vec![run.explain(violation)],
-            Verdict::Disagreement(text) => at_end("agreement", format!("Servers contradict each other: {text}")),
+            Verdict::Disagreement(text) => vec![run.explain_disagreement(text)],
             Verdict::Crash(text) => at_end("crash", format!("A process crashed: {text}")),
             Verdict::Harness(text) => at_end("harness", format!("The simulator itself failed: {text}")),
         };
@@ -125,11 +131,37 @@ impl Run<'_> {
     fn explain(&self, Violation { guarantee, text, at, subjects, answers }: &Violation) -> Finding {
         let sentence = format!("The guarantee \"{guarantee}\" was violated: {text}");
         let at = at.map_or(self.end, |at| at.min(self.end));
-        let mut finding = self.finding(&guarantee.to_string(), sentence, at, subjects);
+        let subjects =
+            if let [Subject::Entry(index)] = subjects[..] { self.touched_by(index) } else { subjects.clone() };
+        let mut finding = self.finding(&guarantee.to_string(), sentence, at, &subjects);
         if let Some((model, actual)) = answers.as_deref().cloned() {
             finding.facts.splice(0..0, [("Model", model), ("Actual", actual)]);
         }
         finding
+    }
+
+    /// Servers usually diverge when one loads its state, so this adds the last faults of each server that `text` names.
+    fn explain_disagreement(&self, text: &str) -> Finding {
+        let words = Vec::from_iter(text.split([' ', ',']));
+        let after = |word: &'static str| words.windows(2).filter(move |pair| pair[0] == word).map(|pair| pair[1]);
+        let index = after("entry").find_map(|index| index.parse().ok());
+        let subjects = index.map(|index| self.touched_by(index)).unwrap_or_default();
+        let mut finding =
+            self.finding("agreement", format!("Servers contradict each other: {text}"), self.end, &subjects);
+        for server in after("on") {
+            let hits = |line: &Line| line.origin == Origin::Runner && line.text.split(' ').any(|word| word == server);
+            finding.shown.extend(self.last(self.end, CONTEXT_LINES, hits));
+        }
+        finding
+    }
+
+    /// The entry `index`, and the first destinations that it touched.
+    fn touched_by(&self, index: u64) -> Vec<Subject> {
+        let steps = self.history.ledger.iter().filter(|applied| applied.index == index).flat_map(|it| &it.steps);
+        let places = steps.flat_map(|step| &step.events).filter_map(|event| Some(event.place()?.id));
+        let mut seen = BTreeSet::new();
+        let objects = places.filter(|id| seen.insert(*id)).take(TOUCHED_MAX).map(Subject::Object);
+        [Subject::Entry(index)].into_iter().chain(objects).collect()
     }
 
     fn finding(&self, kind: &str, sentence: String, at: Duration, subjects: &[Subject]) -> Finding {
@@ -156,7 +188,7 @@ impl Run<'_> {
         let parts = [
             self.last(at, CONTEXT_LINES, |line| line.origin == Origin::Runner),
             self.last(at, CONTEXT_LINES, |line| is_related(line) && line.labels().next().is_none()),
-            self.last(at, CONTEXT_LINES, |line| is_related(line) || involved.is_empty()),
+            self.last(at, CONTEXT_LINES, is_related),
         ];
         parts.concat()
     }

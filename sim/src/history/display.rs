@@ -100,7 +100,7 @@ impl Display for Connect {
         let Some(session) = &self.session else { return Ok(()) };
         let will = session.will.as_ref().map(|(will, message)| format!("{message}{}", details([fields(will)])));
         let options = details([fields(&SessionOptions { will: None, ..session.clone() })]);
-        write!(f, "{options}{}", optional(" with the will", will))
+        write!(f, "{options}{}", optional(" with will:", will))
     }
 }
 

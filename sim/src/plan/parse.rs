@@ -12,6 +12,10 @@ use super::{Fault, Interval, LEADER, Millis, Plan};
 /// The most operations that a plan may have.
 const OPERATIONS_MAX: u32 = 100_000;
 
+/// The settings apart from those of the mix, for error messages.
+const SETTINGS: &str = "seed servers spares clients features protocols operations skip payload payload-cache \
+    retain-entries segment-bytes cache-bytes election-timeout latency blocking-delay sync-time tick duration core";
+
 /// A syntax or range error in plan text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} of the plan, {text:?}: {reason}")]
@@ -92,7 +96,10 @@ impl Plan {
             "core" => self.core = names(rest)?,
             "at" => self.faults.push(interval(rest)?),
             word if self.mix.read_line(word, rest)? => {}
-            other => return Err(format!("unknown setting `{other}`; a fault line starts with `at`")),
+            other => {
+                let mix = Vec::from_iter(self.mix.settings().into_iter().map(|(name, ..)| name)).join(" ");
+                return Err(format!("unknown setting `{other}`: expected `at` or one of `{SETTINGS} {mix}`"));
+            }
         }
         Ok(())
     }

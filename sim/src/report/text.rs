@@ -11,6 +11,7 @@ use crate::plan::Plan;
 use crate::recording::{Message, Recording};
 use crate::run::Outcome;
 use crate::timeline::{Kind, Moment, Timeline};
+use crate::verdict::counted;
 
 /// Selects the events to print.
 #[derive(Debug, Clone, Default)]
@@ -75,7 +76,9 @@ fn write_header(out: &mut dyn Write, plan: &Plan, outcome: &Outcome) -> io::Resu
         [] => "no server".to_owned(),
     };
     let Plan { seed, clients, operations, duration, .. } = plan;
-    writeln!(out, "Seed {seed}: {servers}; {clients} clients with {operations} operations; {duration} with faults.")?;
+    let (clients, operations) = (counted(clients, "client"), counted(operations, "operation"));
+    let faults = if plan.faults.is_empty() { "without" } else { "with" };
+    writeln!(out, "Seed {seed}: {servers}; {clients} with {operations}; {duration} {faults} faults.")?;
     writeln!(
         out,
         "{} events in {:.3} s, trace {:016x}.\n",

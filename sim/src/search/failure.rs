@@ -106,7 +106,8 @@ pub struct SavedFailure<'a> {
 impl SavedFailure<'_> {
     /// The command that replays the plan.
     pub fn command(&self) -> String {
-        format!("{REPLAY_COMMAND} {}", self.path.display())
+        let bug = std::env::var("RESTANTE_INJECTED_BUG").map(|bug| format!("RESTANTE_INJECTED_BUG={bug} "));
+        format!("{}{REPLAY_COMMAND} {}", bug.unwrap_or_default(), self.path.display())
     }
 
     #[expect(clippy::disallowed_methods, reason = "plans are saved on the real disk")]

@@ -119,7 +119,7 @@ fn describe(lanes: &[Lane], record: &Recording, event: &RecordedEvent) -> Option
                 (false, false) => (Kind::Follows, format!("votes for {leader} in term {term}")),
             }
         }
-        "client_connection" if *event.text == *"(none)" => (Kind::Connected, "has lost its server".to_owned()),
+        "client_connection" if *event.text == *"(none)" => (Kind::Connected, "is disconnected".to_owned()),
         "client_connection" => (Kind::Connected, format!("is connected to {}", event.text)),
         kind if kind.contains('.') || kind.starts_with("client_") || ["apply", "draw", "role"].contains(&kind) => {
             return None;

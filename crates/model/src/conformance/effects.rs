@@ -61,22 +61,26 @@ struct Predicted<'a> {
 /// # Errors
 /// The first difference. The model has applied the entry nevertheless.
 pub fn follow(model: &mut Model, index: u64, entry: &Bytes, effects: &[String]) -> Result<Vec<Step>, Box<Mismatch>> {
+    let before = model.destinations.clone();
     let steps = model.apply(index, entry);
     let predicted = Vec::from_iter(steps.iter().flat_map(predict));
     let reported = Vec::from_iter(effects.iter().flat_map(|effect| single_effects(effect)).map(without_wording));
     let Some((expected, actual)) = first_difference(&predicted, &reported) else { return Ok(steps) };
     let events = || expected.iter().flat_map(|it| it.event.into_iter().chain(&it.step.events));
-    let named = actual
-        .and_then(|text| ["registration: Id(", "queue: Id(", " id: Id("].iter().find_map(|label| number(text, label)));
-    let named = named.and_then(|id| model.destinations.get(&Id(id)));
-    let stored = named.zip(actual).and_then(|(it, text)| it.messages.get(&Offset(number(text, " offset: Offset(")?)));
+    let effect = expected.map(|it| &it.text).or(actual).map_or("", String::as_str);
+    let id = ["registration: Id(", "queue: Id(", " id: Id("].iter().find_map(|label| number(effect, label)).map(Id);
+    let named = Vec::from_iter([&model.destinations, &before].into_iter().filter_map(|all| all.get(&id?)));
+    let message = match id.and(number(effect, " offset: Offset(")) {
+        Some(offset) => named.iter().find_map(|it| Some(&it.messages.get(&Offset(offset))?.message)),
+        None => events().find_map(Event::message),
+    };
     Err(Box::new(Mismatch {
         index,
         expected: expected.map(|it| it.text.clone()),
         actual: actual.cloned(),
         cause: expected.map(|it| it.step.cause.clone()),
-        message: events().find_map(Event::message).or(stored.map(|stored| &stored.message)).cloned(),
-        place: events().find_map(Event::place).cloned().or(named.map(Destination::place)),
+        message: expected.and_then(|it| it.event?.message()).or(message).cloned(),
+        place: named.first().copied().map(Destination::place).or_else(|| events().find_map(Event::place).cloned()),
         steps: steps.clone(),
     }))
 }

@@ -96,6 +96,14 @@ impl Socket<'_> {
         codes
     }
 
+    /// MQTT 3 has no reason code for a quota, so a server refuses such a CONNECT by closing the socket.
+    pub(super) fn is_closed_for_quota(&self) -> bool {
+        !self.is_v5()
+            && self.connack().is_none()
+            && self.hangup == Some(&Hangup::Server)
+            && self.refusals().contains(&Code::QuotaExceeded)
+    }
+
     /// Checks that the server's packets are well formed, and that a CONNECT that has failed had a reason to.
     pub(super) fn check_handshake(&self) -> Checked {
         let (at, applied) = (self.closed.at, self.closed.applied);
@@ -111,7 +119,7 @@ impl Socket<'_> {
                 let has_cause = self.is_disturbed(self.opened.at..at)
                     || !self.states(self.opened.applied..=applied).all(serves)
                     || self.revocations(applied, at).contains(&DisconnectReasonCode::AdministrativeAction)
-                    || (!self.is_v5() && self.refusals().contains(&Code::QuotaExceeded));
+                    || self.is_closed_for_quota();
                 if has_cause { Ok(()) } else { Err(self.violation(Available, at, "a CONNECT got no CONNACK", "")) }
             }
             _ => Ok(()),
@@ -123,7 +131,7 @@ impl Pair<'_> {
     pub(super) fn check_connect(&self) -> Checked {
         let (socket, logged) = (self.socket, &self.stay.attach);
         let Command::Attach(attach) = &logged.command else { unreachable!("a stay starts with an attach") };
-        let fail = |guarantee, rule| self.violation(guarantee, socket.opened.at, rule, brief(logged.actor));
+        let fail = |guarantee, rule| self.violation(guarantee, logged.at, rule, brief(logged.actor));
         let logins = socket.logins(socket.applied_by(socket.opened.at)..=logged.position, socket.opened.at..logged.at);
         let mut states = logins.filter(|(_, login)| login.as_ref() == Ok(logged.actor)).map(|(state, _)| state);
         let Some(latest) = states.clone().next() else {

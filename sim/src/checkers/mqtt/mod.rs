@@ -26,6 +26,7 @@ use self::stay::Stay;
 use super::audit::Audit;
 use super::available::Wait;
 use crate::guarantee::{Guarantee, Subject, Violation};
+use crate::history::CallId;
 
 type Checked<T = ()> = Result<T, Violation>;
 
@@ -37,6 +38,11 @@ pub(crate) fn check(audit: &Audit<'_>) -> Checked {
 /// The periods in which a server owed an MQTT client a packet, a command or the end of its connection.
 pub(crate) fn waits(audit: &Audit<'_>) -> Vec<Wait> {
     judge(audit).unwrap_or_default()
+}
+
+/// The connects that a server has refused without a CONNACK, so that their clients cannot tell.
+pub(crate) fn silently_refused(audit: &Audit<'_>) -> Vec<CallId> {
+    Socket::all(audit).into_iter().filter(Socket::is_closed_for_quota).map(|socket| socket.call).collect()
 }
 
 fn judge(audit: &Audit<'_>) -> Checked<Vec<Wait>> {

@@ -186,9 +186,9 @@ impl<'a> Pair<'a> {
         if request.answer.is_none() && next.is_none() {
             return self.owe_command("a change to a subscription", request.sent.at.max(self.stay.attach.at), None);
         }
-        let violation =
-            self.violation(Honest, request.sent.at, "a permitted change to a subscription is not in the log", "");
-        Err(violation.answers(brief(&request.change), brief(&next)))
+        let at = request.answer.map_or(request.sent.at, |(moment, _)| moment.at).max(self.stay.attach.at);
+        let violation = self.violation(Honest, at, "a permitted change to a subscription is not in the log", "");
+        Err(violation.answers(brief(&request.change), "no such command at this point in the session"))
     }
 
     /// `a/#` includes `a`, and a full subscriber at QoS 1 or 2 rejects publishes, exactly if the user may ask for that.

@@ -140,13 +140,17 @@ impl Fault {
     }
 
     pub(super) fn parse(kind: &str, args: &str) -> Result<Self, String> {
+        const KINDS: &str = "crash bounce stop power-cut pause ambush partition bridge one-way isolate hold loss \
+            delay reset close-port drop reject mtu slow-sync stuck-sync sync-errors io-errors full-disk flip rot \
+            truncate remove-file lost-directory lost-write lost-disk put-back flip-snapshot clock-jump clock-drift \
+            add remove transfer drain rolling-restart";
         HostFault::parse(kind, args)
             .map(|fault| fault.map(Self::Host))
             .or_else(|| NetworkFault::parse(kind, args).map(|fault| fault.map(Self::Network)))
             .or_else(|| DiskFault::parse(kind, args).map(|fault| fault.map(Self::Disk)))
             .or_else(|| ClockFault::parse(kind, args).map(|fault| fault.map(Self::Clock)))
             .or_else(|| MembershipFault::parse(kind, args).map(|fault| fault.map(Self::Membership)))
-            .unwrap_or_else(|| Err(format!("unknown fault `{kind}`")))
+            .unwrap_or_else(|| Err(format!("unknown fault `{kind}`: expected one of `{KINDS}`")))
     }
 }
 

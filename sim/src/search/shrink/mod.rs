@@ -18,6 +18,7 @@ use std::ops::ControlFlow;
 use self::passes::PASSES;
 use crate::plan::Plan;
 use crate::search::parallel::{Observer, run_ordered};
+use crate::verdict::counted;
 
 /// Proposes smaller plans, and continues from each one that still fails.
 #[derive(Debug, Clone)]
@@ -176,10 +177,14 @@ impl Shrinker {
 pub fn size(plan: &Plan) -> String {
     let (faults, servers) = (plan.faults.len(), plan.servers.len());
     let (operations, features) = (operations(plan).count(), plan.features.len());
-    format!(
-        "{faults} faults, {servers} servers, {} clients, {operations} operations, {features} features",
-        plan.clients
-    )
+    [
+        counted(faults, "fault"),
+        counted(servers, "server"),
+        counted(plan.clients, "client"),
+        counted(operations, "operation"),
+        counted(features, "feature"),
+    ]
+    .join(", ")
 }
 
 /// The progress or result of shrinking.
