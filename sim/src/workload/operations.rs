@@ -16,6 +16,8 @@ use crate::plan::Feature;
 
 /// How often an operation draws before it gives up on finding an action that its connection can express.
 const DRAWS_MAX: usize = 20;
+/// So many queries in a row take about as long as one change.
+const POLLS_DURING_CHANGE: usize = 3;
 /// The share of the operations that the administrator makes.
 const ADMIN_SHARE: f64 = 0.12;
 
@@ -57,7 +59,10 @@ impl Task {
         let slot = self.draw_slot()?;
         let connection = self.connection(slot.clone(), None).await?;
         let action = (0..DRAWS_MAX).find_map(|_| self.draw_action(&connection)).filter(|_| self.is_in_faults())?;
-        let read = query_after(&action);
+        let read = query_after(&action).filter(|_| self.uses(Feature::Queries, 0.25));
+        if let Some(query) = &read {
+            self.poll_elsewhere(&connection, query, POLLS_DURING_CHANGE);
+        }
         match action {
             Action::Connect(connect) => drop(self.connection(slot, Some(connect)).await),
             Action::Send { from: Sender::Name(from), to, messages } => {
@@ -65,12 +70,23 @@ impl Task {
             }
             action => drop(self.call(&connection, action).await),
         }
-        // Another connection is likely to be at another server, which must already show the change.
-        let query = read.filter(|_| self.uses(Feature::Queries, 0.25) && self.is_in_faults())?;
-        let connections = self.client.connections.lock().clone();
-        let others = connections.iter().filter(|it| it.id != connection.id && it.namespace() == connection.namespace());
-        others.for_each(|other| self.start_call(other, Action::Query { query: query.clone(), wait_ms: 0 }));
+        self.poll_elsewhere(&connection, &read?, 1);
         Some(())
+    }
+
+    /// Repeats `query` on the other connections. They are likely to be at other servers, which must show every change.
+    fn poll_elsewhere(&mut self, own: &Connection, query: &Query, count: usize) {
+        let connections = self.client.connections.lock().clone();
+        for other in connections.into_iter().filter(|it| it.id != own.id && it.namespace() == own.namespace()) {
+            let poll = Action::Query { query: query.clone(), wait_ms: 0 };
+            self.spawn(|mut task| async move {
+                for _ in 0..count {
+                    if !(task.is_in_faults() && matches!(task.call(&other, poll.clone()).await, Some(Ok(_)))) {
+                        break;
+                    }
+                }
+            });
+        }
     }
 
     fn draw_action(&mut self, connection: &Connection) -> Option<Action> {

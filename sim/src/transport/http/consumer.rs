@@ -1,6 +1,7 @@
 //! A consumer: it reads on demand, settles deliveries and detaches.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use restante_proto::internal::ANONYMOUS;
@@ -23,6 +24,9 @@ use super::{closed, messages};
 use crate::history::{CallId, Closing, DeliveryId, Failure, Known, Outcome, Received, Reply, Settle, Source};
 use crate::plan::Protocol;
 
+/// How long the ack of a lease waits for others.
+const ACK_LINGER: Duration = Duration::from_millis(20);
+
 /// What a consumer settles its deliveries with.
 pub(super) enum Target {
     Inbox { client: Name, registration: Id, epoch: Epoch, socket: Option<Frames> },
@@ -41,6 +45,8 @@ pub(super) struct Consumer {
     reading: Mutex<Option<oneshot::Sender<()>>>,
     /// The last offset that the application has received.
     delivered: Mutex<Offset>,
+    /// The leases that the next list of acks will hold, each with the call that waits for it.
+    listed: Mutex<Vec<(String, oneshot::Sender<Outcome>)>>,
 }
 
 impl Consumer {
@@ -52,7 +58,7 @@ impl Consumer {
         let task = futures::future::select(stopped, Box::pin(read(api.clone(), reader, demand.clone(), output)));
         runtime::spawn(async { drop(task.await) });
         let (received, reading, delivered) = (received.into(), Some(reading).into(), Offset(0).into());
-        Ok(Self { api, protocol, target, received, demand, reading, delivered })
+        Ok(Self { api, protocol, target, received, demand, reading, delivered, listed: Mutex::default() })
     }
 
     pub async fn receive(&self) -> Received {
@@ -179,7 +185,7 @@ impl Consumer {
         let ack = route!("POST /v1/leases/{lease}/ack", lease);
         let (request, settlement) = match settle {
             Settle::AckAndSend { .. } => return self.ack_and_send(ack.body(json!({})), ANONYMOUS, settle).await,
-            Settle::Ack | Settle::AckUpTo if self.api.chance(0.4) => return self.ack_in_list(lease).await,
+            Settle::Ack | Settle::AckUpTo if self.api.chance(0.7) => return self.ack_in_list(lease).await,
             Settle::Ack | Settle::AckUpTo => (ack, Settlement::Ack),
             Settle::Nack(nack) => {
                 let body = nack_body(&nack, self.api.chance(0.5));
@@ -193,19 +199,33 @@ impl Consumer {
         self.send(request).await.map_or_else(unsettled, |json| settled(&json, &settlement))
     }
 
+    /// Acks a lease in one request with the others that are acked at about the same time.
     async fn ack_in_list(&self, lease: String) -> Outcome {
-        let leases = vec![lease; 1 + self.api.below(2)];
+        let (waiter, outcome) = oneshot::channel();
+        self.listed.lock().push((lease, waiter));
+        runtime::sleep(ACK_LINGER).await;
+        let (leases, waiters): (Vec<_>, Vec<_>) = std::mem::take(&mut *self.listed.lock()).into_iter().unzip();
+        if !leases.is_empty() {
+            let outcomes = self.ack_all(leases).await.unwrap_or_else(|failure| vec![Err(failure); waiters.len()]);
+            waiters.into_iter().zip(outcomes).for_each(|(waiter, outcome)| drop(waiter.send(outcome)));
+        }
+        outcome.await.expect("calls are not cancelled")
+    }
+
+    async fn ack_all(&self, mut leases: Vec<String>) -> Result<Vec<Outcome>, Failure> {
+        leases.extend(self.api.maybe(leases[0].clone()));
         let request = route!("POST /v1/leases/ack").body(json!({ "leases": leases }));
         let success = self.api.send(request.retry(Retry::Idempotent)).await?;
-        let status: LeaseStatus = parse(&success.json["statuses"][0])?;
-        let acked = if status == LeaseStatus::Acked { leases.len() } else { 0 };
-        let expected = json!({ "acked": acked, "statuses": vec![status; leases.len()] });
-        require(success.json == expected, "each listed lease has its status", &success.json)?;
-        match status {
+        let statuses: Vec<LeaseStatus> = parse(&success.json["statuses"])?;
+        let acked = statuses.iter().filter(|status| **status == LeaseStatus::Acked).count();
+        let is_complete = statuses.len() == leases.len() && success.json["acked"] == acked;
+        require(is_complete, "each listed lease has its status", &success.json)?;
+        let outcome = |status| match status {
             LeaseStatus::Acked => Ok(Reply::Done),
             _ if success.follows_unknown => Err(Failure::Unknown(format!("a retry found that {status}"))),
             _ => Ok(Reply::DeliveryEnded(Known::exactly(&status))),
-        }
+        };
+        Ok(statuses.into_iter().map(outcome).collect())
     }
 
     /// Adds the results of `settle` to the body of `request`, whose route has the sender `default`, and sends it.

@@ -182,6 +182,12 @@ pub(super) async fn query(api: &Api, protocol: Protocol, query: &Query, wait: Du
         _ => decode::items(&json["messages"]).iter().map(decode::message).collect::<Result<_, _>>()?,
     };
     let answer = answers::answer(query, json)?;
+    if matches!(query, Query::Backlog { .. } | Query::Retained { after: Offset(1..), .. }) && api.chance(0.5) {
+        // Ids only grow, so a lower one is that of an earlier registration or of none.
+        let stale = json!({ "registration": decode::parse::<u64>(&json["registration"])?.saturating_sub(1) });
+        let is_rejected = api.send(request.clone().query(stale)).await.is_err();
+        decode::require(is_rejected, "the offsets of another registration are rejected", json)?;
+    }
     if !request.is_legacy() && api.chance(0.5) {
         views::compare(api, protocol, query, request, &success, version).await?;
     }

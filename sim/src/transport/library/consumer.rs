@@ -20,7 +20,7 @@ use restante_proto::{Name, Offset};
 use restante_runtime::BoxFuture;
 
 use super::translate::{self, failure};
-use crate::history::{Closing, DeliveryId, Known, Message, Outcome, Received, Reply, Settle, Source};
+use crate::history::{Closing, DeliveryId, Failure, Known, Message, Outcome, Received, Reply, Settle, Source};
 use crate::plan::Feature;
 use crate::rng::SeededRng;
 use crate::scenario::ClientContext;
@@ -116,14 +116,26 @@ impl Consumer {
                 self.jobs.insert(id, job);
                 return Poll::Ready(Ok(Received::Message(id, delivery)));
             }
-            Handle::Topic(reader) => match ready!(reader.poll_next_unpin(task)).ok_or(Error::Closed)?? {
-                TopicEvent::Message(delivery) => (Some(reader.bookmark().log), delivery),
-                TopicEvent::Missed(count) => return Poll::Ready(Ok(Received::Missed(count))),
-                TopicEvent::Moved(to) => {
-                    self.deliveries.clear();
-                    return Poll::Ready(Ok(Received::Moved(to.after)));
+            Handle::Topic(reader) => {
+                let passed = reader.bookmark().after;
+                match ready!(reader.poll_next_unpin(task)).ok_or(Error::Closed)?? {
+                    // An application that stored such a bookmark would skip or repeat this message.
+                    TopicEvent::Message(it) if it.offset <= passed || reader.bookmark().after < it.offset => {
+                        let text = format!(
+                            "offset {} moved the bookmark from {passed} to {}",
+                            it.offset,
+                            reader.bookmark().after
+                        );
+                        return Poll::Ready(Ok(Received::Ended(Failure::Malformed(text))));
+                    }
+                    TopicEvent::Message(delivery) => (Some(reader.bookmark().log), delivery),
+                    TopicEvent::Missed(count) => return Poll::Ready(Ok(Received::Missed(count))),
+                    TopicEvent::Moved(to) => {
+                        self.deliveries.clear();
+                        return Poll::Ready(Ok(Received::Moved(to.after)));
+                    }
                 }
-            },
+            }
             Handle::Presence(watcher) => loop {
                 match ready!(pin!(watcher.next()).poll(task)) {
                     Err(Error::TimedOut { .. } | Error::Unreachable { .. }) => {}

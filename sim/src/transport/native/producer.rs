@@ -72,7 +72,7 @@ impl Sends<'_> {
             // A gap follows from an earlier failure, and other failures may be those of an earlier copy.
             wire::Reply::SendFailed { producer, sequence, reason } if *producer == self.producer => {
                 sequence.0 >= self.first
-                    && !outcomes.contains_key(&sequence.0)
+                    && (!outcomes.contains_key(&sequence.0) || matches!(reason, SendFailure::Unavailable(_)))
                     && !matches!(reason, SendFailure::Gap { .. })
             }
             _ => false,
@@ -145,8 +145,16 @@ impl Native {
     ) -> Vec<Result<SendOutcome, Failure>> {
         let sends = Sends { producer: producer.id, first: producer.last + 1, to: to.target(), messages };
         let mut outcomes = BTreeMap::new();
-        let result =
-            if producer.is_broken { Err(closed()) } else { self.transmit(producer, &sends, &mut outcomes).await };
+        let mut result = if producer.is_broken { Err(closed()) } else { Ok(()) };
+        // A prefix that goes ahead makes the next copy start with duplicates and end with new messages.
+        if result.is_ok() && sends.messages.len() > 1 && self.misbehaves(0.4) {
+            let count = self.rng.lock().random_range(1..sends.messages.len());
+            let prefix = Sends { to: to.target(), messages: sends.messages[..count].to_vec(), ..sends };
+            result = self.transmit(producer, &prefix, &mut outcomes).await;
+        }
+        if result.is_ok() {
+            result = self.transmit(producer, &sends, &mut outcomes).await;
+        }
         producer.is_broken = result.is_err();
         let failure = result.err().unwrap_or_else(|| Failure::Malformed("a publish ack was skipped".to_owned()));
         (sends.first..sends.end()).map(|sequence| outcomes.remove(&sequence).ok_or_else(|| failure.clone())).collect()

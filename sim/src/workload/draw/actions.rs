@@ -19,12 +19,27 @@ use crate::workload::is_mqtt;
 impl Draw<'_> {
     /// An action for `connection`, or `None` if the draw should be repeated. A send names its sender.
     pub(in crate::workload) fn action(&mut self, connection: &Connection) -> Option<Action> {
+        if !is_mqtt(connection.connect.protocol)
+            && self.uses(Users, 0.08)
+            && let Some(action) = self.partly_permitted_operation(connection)
+        {
+            return Some(action);
+        }
         let current = self.model;
         self.maybe_go_stale();
         let action = self.any_action(connection)?;
         // A denial tests most if it hinges on one permission.
         let missing = needs_of(&action).iter().filter(|need| !current.meets(&connection.actor, need)).count();
         self.chance([1.0, 0.6, 0.15][missing.min(2)]).then_some(action)
+    }
+
+    /// An operation that needs several permissions, of which `connection` lacks exactly one.
+    fn partly_permitted_operation(&mut self, connection: &Connection) -> Option<Action> {
+        let model = self.model;
+        (0..20).map(|_| Action::Operate(self.operation())).find(|action| {
+            let needs = needs_of(action);
+            needs.len() > 1 && needs.iter().filter(|need| !model.meets(&connection.actor, need)).count() == 1
+        })
     }
 
     /// An action for the administrator.
