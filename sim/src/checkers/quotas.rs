@@ -30,7 +30,7 @@ mod tests {
 
     #[test]
     fn cluster_starts_with_the_configured_quotas() {
-        let plan: Plan = "clients 3\ninboxes 2\nspare-clients 1\ninbox-messages 5".parse().unwrap();
+        let plan: Plan = "max-clients 7\ninbox-messages 5".parse().unwrap();
         let read = |applied, quotas: Option<Quotas>| {
             let quotas = quotas.map(|quotas| frame::encode(&quotas).to_vec());
             read(&plan, "a", &Event::MembershipApplying { applied, id_base: 0, quotas, members: Vec::new() })
