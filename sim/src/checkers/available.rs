@@ -65,6 +65,7 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
     let mut records: Vec<_> = audit.calls().collect();
     records.sort_by_key(|record| record.end);
     let (mut waits, mut unanswered) = (Vec::new(), BTreeMap::<_, Range<Duration>>::new());
+    let mut last_answered = BTreeMap::<_, &Record<'_>>::new();
     let refused = mqtt::silently_refused(audit);
     for record in records {
         let connection = Some(record.connection).filter(|id| *id != record.id);
@@ -72,6 +73,12 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
         let mut start = record.start.at + record.action.wait();
         if let Some(earlier) = unanswered.remove(&key).filter(|earlier| start <= earlier.end + RETRY_GAP) {
             start = start.min(earlier.start);
+        }
+        // A producer's calls keep their order (P3), so each is owed only once the one before it has been answered.
+        if matches!(audit.call(record.handle()).action, Action::OpenProducer(_)) {
+            let before = last_answered.get(&record.handle()).filter(|before| before.id < record.id);
+            start = before.map_or(start, |before| start.max(before.end.at));
+            last_answered.extend(record.outcome.is_some_and(is_answer).then_some((record.handle(), record)));
         }
         let during = start.max(throttled_until(audit, record))..record.end.at;
         // An MQTT connection ends with its socket, and its own checker demands a cause for that.

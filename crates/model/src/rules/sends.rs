@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use restante_proto::command::{MESSAGE_KEY, TRACE_HEADERS, decode_content};
+use restante_proto::command::{TRACE_HEADERS, decode_content};
 use restante_proto::queue::LeaseStatus;
 use restante_proto::sharing::{AckAndSend, Address, Delivered, LastValue, SendOptions, Target, Unreached, WhenFull};
 use restante_proto::{
@@ -162,10 +162,8 @@ impl Model {
         if let Target::Topic(topic) = to {
             message.topic = Some(valid_name(topic));
         }
-        let (headers, _) = decode_content(&message.content).unwrap_or_default();
-        let key = headers.into_iter().find(|(name, _)| name == MESSAGE_KEY).map(|(_, key)| key.into());
         let Producer { sender, ref owner, .. } = self.producers[&message.producer];
-        let (due, stored) = (Some(due).filter(|due| !due.is_due(self.now)), Stored { key, ..Stored::new(message) });
+        let (due, stored) = (Some(due).filter(|due| !due.is_due(self.now)), Stored::with_key(message));
         Outgoing { namespace: owner.namespace, sender, to, options, due, stored }
     }
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::command::message_key;
 use restante_proto::consumer::{Attach, Attached};
 use restante_proto::internal::is_reply_name;
 use restante_proto::session::{SessionState, Will, is_assigned_name};
@@ -122,9 +121,8 @@ impl Model {
         };
         let due = Deadline::Elapsed(later(self.now.elapsed, delay_ms.min(max_delay_ms)));
         let (timestamp, expires) = (self.now.utc, due.end_of_ttl(ttl_ms));
-        let stored = Stored::new(Message { timestamp, due: due.utc(self.now), expires, ..Message::clone(&message) });
-        let key = message_key(&message.content).map(|key| String::from_utf8_lossy(key).into());
-        let stored = Stored { key, ..stored };
+        let stored =
+            Stored::with_key(Message { timestamp, due: due.utc(self.now), expires, ..Message::clone(&message) });
         let (namespace, to) = (self.destinations[&id].namespace, Address::Topic(topic));
         self.schedule(Delayed { namespace, to, destination: None, due, stored, last_value });
     }

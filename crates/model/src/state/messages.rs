@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use restante_proto::client::Delivery;
+use restante_proto::command::message_key;
 use restante_proto::queue::History;
 use restante_proto::sharing::{Address, DeliveryOutcome, DeliveryReceipt, LastValue};
 use restante_proto::{
@@ -81,6 +82,12 @@ pub enum Status {
 }
 
 impl Stored {
+    /// A new copy that has the key in the headers of `message`.
+    pub(crate) fn with_key(message: Message) -> Self {
+        let key = message_key(&message.content).map(|key| key.escape_ascii().to_string().into());
+        Self { key, ..Self::new(message) }
+    }
+
     pub(crate) fn new(message: impl Into<Arc<Message>>) -> Self {
         let (message, history) = (message.into(), History::default());
         Self { entered_at: message.visible_at, message, key: None, is_moved: false, history, status: Status::Waiting }
