@@ -102,7 +102,7 @@ pub fn send(sender: &str, to: &Target<'_>, content: &Bytes) -> Vec<Need> {
     [vec![Need::Sender(sender.to_owned())], message(to, content)].concat()
 }
 
-/// What the recipients and the headers of a message need, whoever its sender is.
+/// What the recipients and the headers of a message need, regardless of its sender.
 pub fn message(to: &Target<'_>, content: &Bytes) -> Vec<Need> {
     let mut needs = match to {
         Target::Client(name) => vec![on(Send, Client, name)],

@@ -218,7 +218,7 @@ impl Model {
         Err(ErrorCode::PermissionDenied { user, permission: format!("{missing:?}") })
     }
 
-    /// Anyone may send to a reply inbox. Whoever may send under its requester's name may open it.
+    /// Anyone may send to a reply inbox. A user who may send under its requester's name may open it.
     fn permits_on_client(&self, actor: &Actor, action: Action, name: &str) -> bool {
         match (requester_of(name), action) {
             (Some(_), Action::Send) => true,

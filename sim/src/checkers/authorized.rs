@@ -24,7 +24,7 @@ use crate::plan::{EPOCH_MS, Protocol};
 /// How long a connection may outlast its credential.
 pub(super) const REVOCATION_TIME: Duration = Duration::from_secs(1);
 /// This many refused connections stay well below the ten failures after which a server throttles a user.
-const HARMLESS_REFUSALS: usize = 3;
+const HARMLESS_REJECTIONS: usize = 3;
 
 /// Checks that a call that succeeded was permitted. Sends and settlements are checked by their commands.
 pub(super) fn check_success(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
@@ -196,7 +196,7 @@ pub(super) fn has_failed_logins(audit: &Audit<'_>, record: &Record<'_>, end: Mom
     let may_repeat = |it: &Record<'_>| {
         !it.has_failed() || it.start.at + audit.round_trip < it.end.at || audit.is_disturbed(it, it.start.at, it.end.at)
     };
-    name(record).is_some() && failed.any(|(earlier, login)| earlier >= HARMLESS_REFUSALS || may_repeat(login))
+    name(record).is_some() && failed.any(|(earlier, login)| earlier >= HARMLESS_REJECTIONS || may_repeat(login))
 }
 
 /// Checks that a call and the later ones of its namespace stay within the quotas that all servers together allow.

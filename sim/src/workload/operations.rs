@@ -16,7 +16,7 @@ use crate::plan::Feature;
 
 /// How often an operation draws before it gives up on finding an action that its connection can express.
 const DRAWS_MAX: usize = 20;
-/// So many queries in a row take about as long as one change.
+/// This many queries in a row take about as long as one change.
 const POLLS_DURING_CHANGE: usize = 3;
 /// The share of the operations that the administrator makes.
 const ADMIN_SHARE: f64 = 0.12;

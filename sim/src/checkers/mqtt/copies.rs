@@ -35,12 +35,12 @@ pub(super) struct Held<'a> {
     /// The position of the entry that took it away.
     pub until: Option<usize>,
     /// What the connection's commands did with it.
-    pub fate: Option<(&'a Logged<'a>, Fate<'a>)>,
+    pub disposition: Option<(&'a Logged<'a>, Disposition<'a>)>,
 }
 
 /// What a command does with a message.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Fate<'a> {
+pub(super) enum Disposition<'a> {
     Acked,
     /// It is acked together with this packet id, for which a PUBREL is then due.
     Recorded(u16),
@@ -62,15 +62,15 @@ pub(super) enum Duty {
 }
 
 impl Held<'_> {
-    /// Whether doing `duty` without sending a packet explains the fate.
+    /// Whether doing `duty` without sending a packet explains the disposition.
     pub fn follows(&self, duty: &Duty) -> bool {
-        match (duty, self.fate.map(|(_, fate)| fate)) {
+        match (duty, self.disposition.map(|(_, disposition)| disposition)) {
             (Duty::Send(_), _) => false,
-            (Duty::Claim, Some(Fate::Claimed(source))) => self.source == Some(source),
+            (Duty::Claim, Some(Disposition::Claimed(source))) => self.source == Some(source),
             (_, None)
-            | (Duty::Discard, Some(Fate::Acked))
-            | (Duty::DeadLetter, Some(Fate::Nacked(Nack::DeadLetter { .. })))
-            | (Duty::Release, Some(Fate::Nacked(Nack::Release))) => true,
+            | (Duty::Discard, Some(Disposition::Acked))
+            | (Duty::DeadLetter, Some(Disposition::Nacked(Nack::DeadLetter { .. })))
+            | (Duty::Release, Some(Disposition::Nacked(Nack::Release))) => true,
             _ => false,
         }
     }
@@ -102,7 +102,7 @@ impl<'a> Pair<'a> {
                 is_redelivered: false,
                 since: position,
                 until: None,
-                fate: None,
+                disposition: None,
             };
             let mut has_arrivals = position == stay.attach.position;
             for event in entry.steps.iter().flat_map(|step| &step.events) {
@@ -130,43 +130,44 @@ impl<'a> Pair<'a> {
             }
         }
         for logged in &stay.commands {
-            for (key, fate) in self.fates(logged) {
-                let Some(held) = held.get_mut(&key).filter(|held| held.fate.is_none()) else {
+            for (key, disposition) in self.dispositions(logged) {
+                let Some(held) = held.get_mut(&key).filter(|held| held.disposition.is_none()) else {
                     let rule = "a message was settled twice, or before it could be sent";
                     return Err(self.violation(Durable, logged.at, rule, brief(&logged.command)));
                 };
-                held.fate = Some((logged, fate));
+                held.disposition = Some((logged, disposition));
             }
         }
         Ok(held)
     }
 
-    fn fates(&self, logged: &'a Logged<'a>) -> Vec<(Key, Fate<'a>)> {
-        let (inbox, mut fates) = (self.stay.session.registration, Vec::new());
+    fn dispositions(&self, logged: &'a Logged<'a>) -> Vec<(Key, Disposition<'a>)> {
+        let (inbox, mut dispositions) = (self.stay.session.registration, Vec::new());
         match &logged.command {
-            Command::Ack { .. } => fates.extend(logged.step.events.iter().filter_map(|event| match event {
-                Event::Removed { offset, cause: Removal::Acked, .. } => Some(((inbox, offset.0), Fate::Acked)),
+            Command::Ack { .. } => dispositions.extend(logged.step.events.iter().filter_map(|event| match event {
+                Event::Removed { offset, cause: Removal::Acked, .. } => Some(((inbox, offset.0), Disposition::Acked)),
                 _ => None,
             })),
             Command::UpdateSession { change: SessionChange::Progress { delivered, .. }, .. } => {
-                fates.extend(delivered.iter().map(|(offset, id)| ((inbox, offset.0), Fate::Recorded(*id))));
+                dispositions
+                    .extend(delivered.iter().map(|(offset, id)| ((inbox, offset.0), Disposition::Recorded(*id))));
             }
             Command::UpdateSession { change: SessionChange::Claim { source, consumer, tag }, .. } => {
-                fates.push(((*consumer, tag.0), Fate::Claimed(source)));
+                dispositions.push(((*consumer, tag.0), Disposition::Claimed(source)));
             }
             Command::Settle { consumer, settlements, .. } => {
                 for (tags, settlement) in settlements {
-                    let fate = match settlement {
-                        Settlement::Ack => Fate::Acked,
-                        Settlement::Nack(nack) => Fate::Nacked(nack),
+                    let disposition = match settlement {
+                        Settlement::Ack => Disposition::Acked,
+                        Settlement::Nack(nack) => Disposition::Nacked(nack),
                         Settlement::Extend { .. } => continue,
                     };
-                    fates.extend((tags.first.0..=tags.last.0).map(|tag| ((*consumer, tag), fate)));
+                    dispositions.extend((tags.first.0..=tags.last.0).map(|tag| ((*consumer, tag), disposition)));
                 }
             }
             _ => {}
         }
-        fates
+        dispositions
     }
 
     /// The duties that the server may have had for a message, by any of `versions` before `applied` log entries.

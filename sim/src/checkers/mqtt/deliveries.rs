@@ -14,7 +14,7 @@ use restante_proto::queue::Nack;
 use restante_proto::session::{SessionChange, Source};
 use restante_proto::{Id, Offset};
 
-use super::copies::{Duty, Fate, Held, Key};
+use super::copies::{Disposition, Duty, Held, Key};
 use super::mapping::qos_pid;
 use super::socket::{Moment, ack_of, disconnect, first_after};
 use super::subscriptions::Version;
@@ -75,7 +75,8 @@ impl<'a> Pair<'a> {
 
     fn about(&self, held: &Held<'_>, guarantee: Guarantee, at: Duration, rule: &str) -> Violation {
         let label = decode_content(&held.stored.message.content).ok().and_then(|(_, payload)| Label::of(&payload));
-        let mut violation = self.violation(guarantee, at, rule, brief(&(label, held.source, held.fate.map(|it| it.1))));
+        let mut violation =
+            self.violation(guarantee, at, rule, brief(&(label, held.source, held.disposition.map(|it| it.1))));
         violation.subjects.splice(..0, label.map(|label| Subject::Message(label.0)));
         violation
     }
@@ -100,13 +101,13 @@ impl<'a> Pair<'a> {
                 } else if let Some(lost) = skipped.find(|held| !self.may_skip(holdings, held, moment)) {
                     failures.push((1, self.about(lost, Durable, moment.at, "a message was skipped")));
                 } else if let Err(violation) =
-                    self.check_timing(held, arrival).and_then(|()| self.check_fate(held, arrival))
+                    self.check_timing(held, arrival).and_then(|()| self.check_disposition(held, arrival))
                 {
                     failures.push((0, violation));
                 } else {
                     let mut reading = reading.clone();
                     reading.last.insert(key.0, key.1);
-                    reading.lost_acks += usize::from(is_acked && held.fate.is_none());
+                    reading.lost_acks += usize::from(is_acked && held.disposition.is_none());
                     reading.keys.push(key);
                     extended.push(reading);
                 }
@@ -150,7 +151,7 @@ impl<'a> Pair<'a> {
     fn check_timing(&self, held: &Held<'_>, (moment, publish): Arrival<'_>) -> Checked {
         let earlier = moment.at.saturating_sub(self.socket.round_trip);
         let was_gone = held.until.is_some_and(|until| until < self.socket.audit.state_at(earlier));
-        if was_gone && held.fate.is_none() && !self.socket.is_disturbed(earlier..moment.at) {
+        if was_gone && held.disposition.is_none() && !self.socket.is_disturbed(earlier..moment.at) {
             return Err(self.about(held, Honest, moment.at, "a message was sent after its removal"));
         }
         if self.socket.states(held.since + 1..=moment.applied).all(|state| self.is_revoked(state)) {
@@ -167,20 +168,20 @@ impl<'a> Pair<'a> {
     }
 
     /// What the log does with a message that was sent must be what the client's ack asks for.
-    fn check_fate(&self, held: &Held<'_>, arrival: Arrival<'_>) -> Checked {
-        let Some((logged, fate)) = held.fate else { return Ok(()) };
+    fn check_disposition(&self, held: &Held<'_>, arrival: Arrival<'_>) -> Checked {
+        let Some((logged, disposition)) = held.disposition else { return Ok(()) };
         let ack = ack_of(&self.socket.sent, arrival).filter(|(sent, _)| sent.applied <= logged.position).map(|it| it.1);
         let is_plain_queue = matches!(held.source, Some(Source::Queue(_)));
-        let is_right = match (arrival.1.qos_pid, ack, fate) {
-            (QosPid::Level0, ..) | (QosPid::Level1(_), Some((0, _)), _) => fate == Fate::Acked,
-            (QosPid::Level2(id), Some((0, _)), _) => fate == Fate::Recorded(id.value()),
-            (_, Some(_), Fate::Acked) => !held.is_leased,
-            (_, Some((_, given)), Fate::Nacked(Nack::Retry { delay_ms: None, error: Some(reason) }))
+        let is_right = match (arrival.1.qos_pid, ack, disposition) {
+            (QosPid::Level0, ..) | (QosPid::Level1(_), Some((0, _)), _) => disposition == Disposition::Acked,
+            (QosPid::Level2(id), Some((0, _)), _) => disposition == Disposition::Recorded(id.value()),
+            (_, Some(_), Disposition::Acked) => !held.is_leased,
+            (_, Some((_, given)), Disposition::Nacked(Nack::Retry { delay_ms: None, error: Some(reason) }))
                 if is_plain_queue =>
             {
                 given.is_none_or(|given| given.starts_with(reason))
             }
-            (_, Some((_, given)), Fate::Nacked(Nack::DeadLetter { reason })) if !is_plain_queue => {
+            (_, Some((_, given)), Disposition::Nacked(Nack::DeadLetter { reason })) if !is_plain_queue => {
                 given.is_none_or(|given| given.starts_with(reason))
             }
             _ => false,
@@ -195,7 +196,7 @@ impl<'a> Pair<'a> {
     /// Whether the server had a reason not to send a message before `moment`.
     fn may_skip(&self, holdings: &Holdings<'_, '_>, held: &Held<'_>, moment: Moment) -> bool {
         let has_expired = held.is_leased && self.ttl_range(held, moment.at).is_some_and(|(least, _)| least <= 0);
-        (held.fate.is_none() && held.until.is_some_and(|until| until < moment.applied))
+        (held.disposition.is_none() && held.until.is_some_and(|until| until < moment.applied))
             || (has_expired && held.follows(&Duty::Release))
             || self.duties(held, holdings.versions, moment.applied).iter().any(|duty| held.follows(duty))
     }
@@ -206,13 +207,13 @@ impl<'a> Pair<'a> {
         let has_read_all = disconnect(&socket.received).is_some()
             || (socket.hangup == Some(&Hangup::Server) && !socket.is_disturbed(socket.opened.at..socket.closed.at));
         for (_, held) in holdings.held.iter().filter(|(key, _)| key.1 > reading.last(key.0)) {
-            let Some((logged, fate)) = held.fate else { continue };
+            let Some((logged, disposition)) = held.disposition else { continue };
             if self.may_skip(holdings, held, Moment { index: 0, at: logged.at, applied: logged.position }) {
                 continue;
             }
             let needs_no_ack = |duty: &Duty| matches!(duty, Duty::Send(publish) if publish.qos_pid == QosPid::Level0);
             if has_read_all
-                || fate != Fate::Acked
+                || disposition != Disposition::Acked
                 || !self.duties(held, holdings.versions, logged.position).iter().any(needs_no_ack)
             {
                 return Err(self.about(held, Durable, logged.at, "a message was settled without being sent"));
@@ -262,8 +263,10 @@ impl<'a> Pair<'a> {
             // Closing the connection ends its leases too, but must settle those that were acked.
             let is_unsubscribed = held.source.is_some_and(|source| self.unsubscribes(source).any(|sent| sent < acked));
             let closed = self.stay.detach_of(key.0).map(|it| it.position).or(self.stay.end.map(|end| end.position));
-            let settled =
-                held.fate.map(|(logged, _)| logged.at).or(gone.filter(|_| is_unsubscribed || held.until != closed));
+            let settled = held
+                .disposition
+                .map(|(logged, _)| logged.at)
+                .or(gone.filter(|_| is_unsubscribed || held.until != closed));
             self.owe_command("the settlement of an acked message", acked.at, settled)?;
         }
         Ok(())

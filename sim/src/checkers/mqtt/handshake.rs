@@ -72,7 +72,7 @@ impl Socket<'_> {
     }
 
     /// The reason codes with which the server may have refused the CONNECT.
-    fn refusals(&self) -> Vec<Code> {
+    fn rejections(&self) -> Vec<Code> {
         let (opened, closed, mut codes) = (self.opened, self.closed, Vec::new());
         for (state, login) in self.logins(opened.applied..=closed.applied, opened.at..closed.at) {
             let error = login.and_then(|actor| state.authorize(&actor, &self.needs(state, &actor))).err();
@@ -101,7 +101,7 @@ impl Socket<'_> {
         !self.is_v5()
             && self.connack().is_none()
             && self.hangup == Some(&Hangup::Server)
-            && self.refusals().contains(&Code::QuotaExceeded)
+            && self.rejections().contains(&Code::QuotaExceeded)
     }
 
     /// Checks that the server's packets are well formed, and that a CONNECT that has failed had a reason to.
@@ -109,9 +109,9 @@ impl Socket<'_> {
         let (at, applied) = (self.closed.at, self.closed.applied);
         match (self.hangup, self.connack()) {
             (Some(Hangup::Malformed(reason)), _) => Err(self.violation(Honest, at, "a server violates MQTT", reason)),
-            (_, Some((_, connack))) if !self.is_accepted() && !self.refusals().contains(&connack.reason_code) => {
+            (_, Some((_, connack))) if !self.is_accepted() && !self.rejections().contains(&connack.reason_code) => {
                 let violation = self.violation(Authorized, at, "a CONNECT was refused without a cause", brief(connack));
-                Err(violation.answers(brief(&self.refusals()), brief(&connack.reason_code)))
+                Err(violation.answers(brief(&self.rejections()), brief(&connack.reason_code)))
             }
             (Some(Hangup::Server | Hangup::Timeout), None) => {
                 let serves =

@@ -112,11 +112,11 @@ impl Api {
             3 => self.with_cookie(route!("POST /v1/auth/session"), cookie),
             _ => return Ok(()),
         };
-        self.require_refusal(&server, misuse).await
+        self.require_rejection(&server, misuse).await
     }
 
     /// Sends a request whose session or ticket is not valid for it in any state.
-    async fn require_refusal(&self, server: &str, request: Request) -> Decoded<()> {
+    async fn require_rejection(&self, server: &str, request: Request) -> Decoded<()> {
         let head = json!(request.head());
         require(self.exchange(server, request).await.is_err(), "a misused session or ticket is refused", &head)
     }
@@ -128,7 +128,7 @@ impl Api {
         if self.exchange(&server, self.with_cookie(route!("DELETE /v1/auth/session"), &cookie)).await.is_err() {
             return Ok(());
         }
-        self.require_refusal(&server, self.with_cookie(route!("GET /v1/auth/identity"), &cookie)).await
+        self.require_rejection(&server, self.with_cookie(route!("GET /v1/auth/identity"), &cookie)).await
     }
 
     /// Sends `request` until it is answered, a retry is unsafe, or the liveness bound has passed.
@@ -215,7 +215,7 @@ impl Api {
             Ok(created) => {
                 let ticket = json!({ "ticket": text(&created.json["ticket"]) });
                 if self.chance(0.1) {
-                    self.require_refusal(server, route!("GET /v1/auth/identity").query(ticket.clone())).await?;
+                    self.require_rejection(server, route!("GET /v1/auth/identity").query(ticket.clone())).await?;
                 }
                 Ok(Some(request.clone().query(ticket)))
             }

@@ -1,4 +1,4 @@
-//! Producers. Every copy of a send groups its messages anew, so that copies overlap.
+//! Producers. Every copy of a send groups its messages differently, so that copies overlap.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
