@@ -320,11 +320,13 @@ impl<'b, 'a> Suspect<'b, 'a> {
         let holders = Vec::from_iter(holders.filter(|(it, _)| self.has_left(it) || self.is_detached_for(it)));
         self.require(!holders.is_empty(), Guarantee::Exclusive, "a consumer was detached, but not by the application")?;
         let Some(delivered) = delivered else { return Ok(()) };
+        // No message is left up to the ack floor, so a consumer may count those offsets as received.
+        let floor = self.audit.state(self.logged.state - 1).destinations.get(&consumer).map_or(0, |it| it.floor().0);
         let is_true = holders.iter().any(|(holder, link)| {
             // A server counts all that it has written to a stream.
             let (taken, is_exact) =
                 (self.taken(holder, link), holder.protocol() == Protocol::Library && epoch > Epoch(0));
-            taken <= delivered && (!is_exact || delivered <= taken.max(link.acked.0))
+            taken <= delivered && (!is_exact || delivered <= taken.max(link.acked.0).max(floor))
         });
         self.require(is_true, Guarantee::Deduplicated, "a detach misstates what the application has received")?;
         self.check_started(consumer, Tag(delivered))

@@ -8,6 +8,7 @@ use restante_proto::auth::Actor;
 use restante_proto::overview::{OverviewQuery, Sort};
 use restante_proto::query::{Answer, Query};
 use restante_proto::retention::{Bookmark, Start};
+use restante_proto::sharing::Address;
 use restante_proto::{Offset, Timestamp, limits};
 use serde_json::Value;
 
@@ -83,7 +84,13 @@ struct Read<'b, 'a> {
 impl Read<'_, '_> {
     fn is_answer_in(&self, state: &Model, query: &Query) -> bool {
         let Ok(actor) = &log_in(self.record.connect, state, Timestamp(0)) else { return false };
-        let Ok((answer, messages)) = state.answer_with_messages(actor, query) else { return false };
+        let Ok((mut answer, messages)) = state.answer_with_messages(actor, query) else { return false };
+        // An inbox and its MQTT session can subscribe to the same topic, and HTTP has one policy per filter.
+        if let (Query::Subscriptions { of: Address::Inbox(_), .. }, Answer::Subscriptions(page)) = (query, &mut answer)
+            && self.record.is_http()
+        {
+            page.items.dedup_by_key(|it| (it.filter.clone(), it.when_full));
+        }
         let rows = match &answer {
             Answer::Clients(page) => page.items.len(),
             Answer::Topics(page) => page.items.len(),
