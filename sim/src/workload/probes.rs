@@ -36,7 +36,7 @@ const SLOW: &str = "isolation.slow";
 const MODEST: &str = "isolation.modest";
 /// Time for the stalled connections to get their permits.
 const SETTLE_TIME: Duration = Duration::from_millis(400);
-/// Readiness can change between two requests, and a connection can break for other reasons. So a finding counts only
+/// Readiness can change between two requests, and a connection can break for other reasons. So a check fails only
 /// after this many attempts.
 const ATTEMPTS: usize = 4;
 

@@ -217,7 +217,7 @@ impl<'a> Pair<'a> {
         Ok(())
     }
 
-    /// When the client has sent an UNSUBSCRIBE for `source`.
+    /// The moments at which the client sent an UNSUBSCRIBE for `source`.
     pub(super) fn unsubscribes(&self, source: &Source) -> impl Iterator<Item = Moment> {
         let change = SessionChange::Unsubscribe(source.clone());
         self.socket.sent.iter().filter(move |(_, packet)| self.changes_of(packet).contains(&change)).map(|it| it.0)

@@ -34,7 +34,7 @@ struct Request {
 pub(super) struct Exchanges {
     /// The packets to write now.
     pub output: Vec<Packet>,
-    /// The requests that wait for a packet id, and those behind them.
+    /// The unsent requests, in order. The first one waits for a free packet id.
     waiting: VecDeque<Request>,
     /// The requests that wait for their answer, oldest first.
     unanswered: Vec<(Pid, Request)>,

@@ -108,7 +108,7 @@ impl<'a> Draw<'a> {
         items.into_iter().choose(self.rng)
     }
 
-    /// One of the `usual` values, or rarely one of the `odd` ones.
+    /// Picks one of the `usual` values, or rarely a boundary or invalid value from `odd`.
     fn usually<T: Clone>(&mut self, usual: &[T], odd: &[T]) -> T {
         if self.is_odd() { self.pick(odd) } else { self.pick(usual) }
     }
