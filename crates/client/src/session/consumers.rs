@@ -347,7 +347,11 @@ impl Session {
                 RequestKind::Detach { .. } => closed(),
                 // Earlier copies of the acks may have been applied.
                 RequestKind::Barrier { .. } => Err(reason.clone().for_attempt("flushing acks", true)),
-                _ => Err(request.failure(reason.clone())),
+                // The consumer may have ended after an earlier copy of the nack was applied.
+                _ if request.maybe_applied => {
+                    Err(Error::Unknown { operation: request.kind.description(), cause: Some(Box::new(reason.clone())) })
+                }
+                _ => Err(reason.clone()),
             };
             self.respond(request.token, result);
         }

@@ -62,3 +62,18 @@ fn fencing_fails_a_nack() {
     let fenced = |output: &Output| matches!(output, Output::Response { result: Err(Error::Fenced { .. }), .. });
     assert!(outputs.iter().any(fenced), "{outputs:?}");
 }
+
+#[test]
+fn nack_has_an_unknown_outcome_if_its_consumer_cannot_resume() {
+    let mut harness = Harness::up(settings());
+    nacking(&mut harness);
+    harness.session.disconnected(harness.now, "gone");
+    harness.connect();
+    let sent = harness.commands();
+    let [Sent::Attach { request_id, .. }] = sent[..] else { panic!("{sent:?}") };
+    let error_code = ErrorCode::EpochMismatch { current: Epoch(2) };
+    harness.reply(&Reply::Rejected { request_id: Some(request_id), error_code });
+    let outputs = harness.take_outputs();
+    let unknown = |output: &Output| matches!(output, Output::Response { result: Err(Error::Unknown { .. }), .. });
+    assert!(outputs.iter().any(unknown), "{outputs:?}");
+}
