@@ -2,7 +2,7 @@
 
 use restante_proto::client::ClientInfo;
 use restante_proto::internal::{ANONYMOUS, is_reply_name};
-use restante_proto::operation::Operation;
+use restante_proto::operation::{Operation, Outcome};
 use restante_proto::peer::LeaderRequest;
 use restante_proto::{ErrorCode, Name, RegistrationId, ServerAddress};
 use restante_state::RegistrationView;
@@ -47,16 +47,30 @@ impl Session {
             Some(assigned_server) => self.resolve_server(&ServerSelector::Server(assigned_server.clone())).await?.name,
             None => self.node.replica.me.name.clone(),
         };
-        let created = match self.operate(Operation::Register { name: name.clone(), server: at.clone() }).await {
-            Ok(_) => true,
-            Err(RequestError::Rejected(ErrorCode::AlreadyRegistered { .. })) => false,
-            Err(failure) => return Err(failure),
-        };
-        if !created && assigned_server.is_some() {
-            self.assign_server(name, &at, None).await?;
+        for _ in 0..MAX_ATTEMPTS {
+            let created = self.register_at(name, &at, assigned_server.is_some()).await?;
+            match (self.client(name).await, created) {
+                // The client was deregistered before it could be looked up.
+                (Err(RequestError::Rejected(ErrorCode::NotRegistered)), None) => {}
+                (Err(RequestError::Rejected(ErrorCode::NotRegistered)), Some(registration)) => {
+                    let (name, last_seen) = (name.clone(), self.state().time());
+                    let (online, backlog, backlog_bytes, producers) = Default::default();
+                    let client = ClientInfo {
+                        name,
+                        registration,
+                        server: at,
+                        online,
+                        last_seen,
+                        backlog,
+                        backlog_bytes,
+                        producers,
+                    };
+                    return Ok((client, true));
+                }
+                (client, _) => return Ok((client.map_err(RequestError::after_partial_success)?, created.is_some())),
+            }
         }
-        let client = self.client(name).await.map_err(RequestError::after_partial_success)?;
-        Ok((client, created))
+        Err(RequestError::Busy)
     }
 
     /// Deregisters a client, closing its producers and dropping its backlog.
@@ -80,14 +94,26 @@ impl Session {
         check_not_reserved(name)?;
         self.authorize(Request::ManageClient(name)).await?;
         let assigned = self.resolve_server(assigned).await?;
+        self.register_at(name, &assigned.name, true).await.map(|_| assigned)
+    }
+
+    /// Returns the new registration, or `None` if the client existed. It is then assigned to `server` if `reassigns`.
+    async fn register_at(
+        &self,
+        name: &Name,
+        server: &Name,
+        reassigns: bool,
+    ) -> Result<Option<RegistrationId>, RequestError> {
         for _ in 0..MAX_ATTEMPTS {
-            match self.operate(Operation::Register { name: name.clone(), server: assigned.name.clone() }).await {
-                Ok(_) => return Ok(assigned),
-                Err(RequestError::Rejected(ErrorCode::AlreadyRegistered { .. })) => {}
+            match self.operate(Operation::Register { name: name.clone(), server: server.clone() }).await {
+                Ok(Outcome::Registered { registration }) => return Ok(Some(registration)),
+                Ok(_) => return Err(RequestError::Unknown),
+                Err(RequestError::Rejected(ErrorCode::AlreadyRegistered { .. })) if reassigns => {}
+                Err(RequestError::Rejected(ErrorCode::AlreadyRegistered { .. })) => return Ok(None),
                 Err(failure) => return Err(failure),
             }
-            match self.assign_server(name, &assigned.name, None).await {
-                Ok(()) => return Ok(assigned),
+            match self.assign_server(name, server, None).await {
+                Ok(()) => return Ok(None),
                 // The client was deregistered in between.
                 Err(RequestError::Rejected(ErrorCode::NotRegistered)) => {}
                 Err(failure) => return Err(failure),
