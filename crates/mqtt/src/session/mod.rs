@@ -209,6 +209,9 @@ impl Session {
         if let Err(failure) = self.handle(event, now) {
             // An ack for a later publish would tell the client that the earlier ones are stored too.
             self.inbound.abandon();
+            // A session that is taken over or loses its server first loses the consumers of its queues, which looks like
+            // their deletion. The DISCONNECT must name the cause that follows.
+            self.ending.take_if(|it| matches!(it, Ending::Failed(it) if it.code == Code::AdministrativeAction));
             self.end(Ending::Failed(failure));
         }
     }
@@ -258,9 +261,6 @@ impl Session {
             }
             Reply::Fenced { .. } => {
                 let reason = "another connection has taken over the client id, or the client was deregistered";
-                // A takeover with Clean Start may first delete a shared subscription's queue. Report the takeover as the
-                // reason for the DISCONNECT, not that deletion.
-                self.ending.take_if(|it| matches!(it, Ending::Failed(it) if it.code == Code::AdministrativeAction));
                 return Err(Failure::new(Code::SessionTakenOver, reason));
             }
             Reply::Rejected { request_id: Some(request_id), error_code } => self.on_rejected(request_id, error_code)?,
