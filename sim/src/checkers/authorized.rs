@@ -25,6 +25,8 @@ use crate::plan::{EPOCH_MS, Protocol};
 pub(super) const REVOCATION_TIME: Duration = Duration::from_secs(1);
 /// This many refused connections stay well below the ten failures after which a server throttles a user.
 const HARMLESS_REJECTIONS: usize = 3;
+/// How often one server may count the same call against a quota, on average, because it is retried.
+const ATTEMPTS: u64 = 2;
 
 /// Checks that a call that succeeded was permitted. Sends and settlements are checked by their commands.
 pub(super) fn check_success(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
@@ -162,7 +164,17 @@ pub(super) fn quotas(audit: &Audit<'_>, record: &Record<'_>, from: Moment, to: M
 /// Whether a quota of its namespace may have held back the connection of `record` between two moments.
 pub(super) fn is_throttled(audit: &Audit<'_>, record: &Record<'_>, from: Moment, to: Moment) -> bool {
     let from = audit.moment(from.at.saturating_sub(audit.round_trip));
-    quotas(audit, record, from, to).iter().any(|quotas| quotas.connections.or(quotas.messages_per_second).is_some())
+    quotas(audit, record, from, to).iter().any(|quotas| may_be_reached(audit, quotas, to.at))
+}
+
+/// Whether all clients together may have reached a quota of connections or of messages per second by a time.
+pub(super) fn may_be_reached(audit: &Audit<'_>, quotas: &NamespaceQuotas, by: Duration) -> bool {
+    // A server may count the socket of a call until it notices that the client is gone.
+    let started = || audit.calls().filter(|it| it.start.at <= by);
+    let sockets = || started().filter(|it| it.is_http() || it.id == it.connection).count() as u64;
+    let messages = || started().map(|it| outgoing(it).len() as u64).sum::<u64>();
+    let may_reach = |limit: Option<u64>, used: &dyn Fn() -> u64| limit.is_some_and(|it| used() * ATTEMPTS >= it);
+    may_reach(quotas.connections, &sockets) || may_reach(quotas.messages_per_second, &messages)
 }
 
 /// Whether the namespace of a call may have sent as many messages just before as it takes to empty a server's bucket.

@@ -11,10 +11,12 @@ use restante_proto::FeatureLevel;
 use restante_runtime::Event;
 
 use super::audit::{Audit, Record};
+use super::authorized::{has_failed_logins, may_be_reached};
 use super::{deliveries, mqtt};
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{Action, ActionKind, Health, is_answer};
 use crate::observed::Observed;
+use crate::plan::Protocol;
 
 /// A call continues the wait of an unanswered one if it starts within this time of that one's end.
 const RETRY_GAP: Duration = Duration::from_millis(250);
@@ -100,13 +102,11 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
     waits
 }
 
-/// The last time during a call at which its namespace had a rate quota, which pauses the reads of whole connections, or
-/// a quota of connections, for which the client library waits.
+/// The last time during a call at which a quota of its namespace may have held it back. A rate quota pauses the reads of
+/// whole connections, and the client library waits for a quota of connections.
 fn throttled_until(audit: &Audit<'_>, record: &Record<'_>) -> Duration {
     // The client library also waits for as long as its logins are throttled.
-    if record.protocol() == crate::plan::Protocol::Library
-        && super::authorized::has_failed_logins(audit, record, record.end)
-    {
+    if record.protocol() == Protocol::Library && has_failed_logins(audit, record, record.end) {
         return record.end.at;
     }
     let is_limited = |state: &usize| {
@@ -120,7 +120,7 @@ fn throttled_until(audit: &Audit<'_>, record: &Record<'_>) -> Duration {
         }
         let mut namespaces =
             record.actors.iter().filter_map(|actor| audit.state(*state).namespaces.get(&actor.namespace));
-        namespaces.any(|namespace| namespace.quotas.messages_per_second.or(namespace.quotas.connections).is_some())
+        namespaces.any(|namespace| may_be_reached(audit, &namespace.quotas, record.end.at))
     };
     let end_of = |state: usize| audit.history.ledger.get(state).map_or(record.end.at, |next| next.at);
     record.window().rfind(is_limited).map_or(Duration::ZERO, end_of)

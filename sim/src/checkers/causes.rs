@@ -24,6 +24,7 @@ use super::sends::sender_of;
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{Action, CallId, DeliveryId, Reply, Settle, Source};
 use crate::plan::Protocol;
+use crate::transport::DROPPED;
 
 pub(super) fn check(audit: &Audit<'_>) -> Vec<Violation> {
     let mut used = BTreeSet::new();
@@ -258,6 +259,12 @@ impl<'b, 'a> Suspect<'b, 'a> {
             let is_automatic = |(holder, _): (&Record<'_>, &Link)| match at_tag(settlements, tag) {
                 Some(Settlement::Extend { lease_ms: None }) => matches!(holder.source(), Some(Source::Queue { auto_extend: true, .. })),
                 Some(Settlement::Nack(Nack::Release)) => self.may_release(holder, consumer, tag),
+                // An application that drops its consumer also drops the jobs that it has taken.
+                Some(Settlement::Nack(Nack::Retry { delay_ms: None, error: Some(error) })) if error == DROPPED => {
+                    holder.protocol() == Protocol::Library
+                        && self.has_left(holder)
+                        && holder.deliveries().any(|(_, id, _)| id == DeliveryId::Lease(consumer, tag))
+                }
                 _ => false,
             };
             if self.audit.holders(consumer, Epoch(0)).any(is_automatic) {

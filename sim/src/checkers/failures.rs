@@ -1,7 +1,7 @@
 //! P5 (honest): every failure has a cause, and a rejection is what the model says in some state during the call.
 
 use bytes::Bytes;
-use restante_model::{Event, Model, Owner, Role};
+use restante_model::{Event, Model, Owner, Role, needs};
 use restante_proto::access::{AccessChange, TokenKind};
 use restante_proto::auth::{Actor, TokenHash};
 use restante_proto::command::{Command, encode_content};
@@ -231,15 +231,27 @@ impl Case<'_, '_> {
         let oldest = if *record.action == Action::Status { record.start.everywhere } else { record.start.applied };
         let predicted = audit.states(oldest..=end.known).filter_map(move |state| {
             let actor = record.actor(state)?;
-            state.authorize(actor, &needs).err().or_else(|| self.predict(state, actor))
+            let denial = || state.authorize(actor, &needs).err();
+            Some([self.lookup_error(state, actor), denial().or_else(|| self.predict(state, actor))])
         });
         let steps =
             audit.log.between(record.start.applied, end.known).iter().filter(|logged| self.is_prepared_by(logged));
         commands_of(audit, record)
             .chain(steps)
             .filter_map(|logged| logged.error().cloned())
-            .chain(predicted)
+            .chain(predicted.flatten().flatten())
             .chain(self.endings())
+    }
+
+    /// The client library looks a client up before it deregisters it, which needs less permission.
+    fn lookup_error(&self, state: &Model, actor: &Actor) -> Option<ErrorCode> {
+        let Action::Operate(Operation::Deregister { name, registration: None }) = self.record.action else {
+            return None;
+        };
+        let lookup = Query::Inbox(name.clone());
+        let is_made =
+            self.record.protocol() == Protocol::Library && state.authorize(actor, &needs::query(&lookup)).is_ok();
+        state.answer(actor, &lookup).err().filter(|_| is_made)
     }
 
     fn predict(&self, state: &Model, actor: &Actor) -> Option<ErrorCode> {

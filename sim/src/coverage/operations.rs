@@ -166,8 +166,14 @@ pub(super) fn classes(action: &Action, outcome: &Outcome) -> Vec<Class> {
         // Any call can get these, so they say nothing about this one.
         let is_general = mentions(&["Unauthenticated", "PermissionsChanged", "Connections", "Busy", "NoLeader"]);
         // Over HTTP, any call finds out that its namespace was deleted or has too many connections.
-        let is_access = matches!(action, Operate(Op::Access(_)) | Query { query: Q::Access(_), .. });
-        let is_general = is_general || error == "QuotaExceeded" || (error == "NotFound" && !is_access);
+        let names_access = match action {
+            Query {
+                query: Q::Access(Ask::Users { .. } | Ask::Roles { .. } | Ask::Namespaces { .. } | Ask::Identity),
+                ..
+            } => false,
+            action => matches!(action, Operate(Op::Access(_)) | Query { query: Q::Access(_), .. }),
+        };
+        let is_general = is_general || error == "QuotaExceeded" || (error == "NotFound" && !names_access);
         (is_login || !is_general).then_some(Rejected)
     };
     let of_failure = |failure: &Failure| match failure {

@@ -45,6 +45,11 @@ impl Plan {
             + self.transfer_time(bytes, bandwidth)
     }
 
+    /// The time after which a client gives up a connection attempt.
+    pub fn connect_time(&self) -> Duration {
+        shipped_client().connect_timeout + 2 * self.trip()
+    }
+
     /// The servers' maximum election timeout.
     pub fn longest_election_timeout(&self) -> Duration {
         self.election_timeout

@@ -163,15 +163,15 @@ impl HealthRecorder {
         *set == self.servers || (self.applied.is_some() && self.memberships.values().flatten().all(carries))
     }
 
-    /// Ends the recording of a run that had `faults`.
-    pub(super) fn finish(mut self, faults: &[StartedFault], now: Duration) -> Health {
+    /// Ends the recording of a run that had `faults`. `is_drained` says whether a server still is.
+    pub(super) fn finish(mut self, faults: &[StartedFault], is_drained: bool, now: Duration) -> Health {
         for (client, period) in &self.periods {
             self.health.require(client, period.since..now);
         }
         for StartedFault { fault, during } in faults {
             let aftermath = match fault {
                 // The operator may fail to undo a drain.
-                Fault::Membership(MembershipFault::Drain(_)) => Duration::MAX,
+                Fault::Membership(MembershipFault::Drain(_)) if is_drained => Duration::MAX,
                 // TCP backs off for up to as long as it has been losing packets.
                 _ => self.bound.max(during.end - during.start),
             };
@@ -207,7 +207,7 @@ mod tests {
             let impaired = Impairments { hosts: words.split(' ').map(String::from).collect(), links: links.collect() };
             recorder.update(&impaired, Duration::from_secs(second));
         }
-        let health = recorder.finish(&[], Duration::from_secs(impairments.len() as u64));
+        let health = recorder.finish(&[], false, Duration::from_secs(impairments.len() as u64));
         health.required("client1").iter().map(|it| (it.start.as_secs(), it.end.as_secs())).collect()
     }
 

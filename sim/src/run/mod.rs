@@ -101,7 +101,8 @@ pub fn run(plan: &Plan, scenario: &dyn Scenario, lines: TraceOutput) -> Outcome 
         Err(Verdict::Harness(text.unwrap_or_else(|| "the simulator panicked".to_owned())))
     });
     let (faults, simulated) = (runner.faults.started(), runner.sim.elapsed());
-    let health = std::mem::take(&mut runner.health).finish(&faults, simulated);
+    let is_drained = journal.last_applied().is_some_and(|it| it.state.servers.members.values().any(|it| it.drained));
+    let health = std::mem::take(&mut runner.health).finish(&faults, is_drained, simulated);
     let history = History { faults, health, ..journal.history(ended.is_ok()) };
     let verdict = final_verdict(context, ended, &history, &*runner.oracle);
     // End the trace before dropping the hosts, whose destructors are not part of the run.

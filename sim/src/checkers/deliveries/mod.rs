@@ -37,7 +37,7 @@ pub(super) fn check(audit: &Audit<'_>, record: &Record<'_>) -> Checked {
     })
 }
 
-/// Whether a client of `record` that sees `seen` was given this message. The remaining TTL is not compared.
+/// Whether a client of `record` that sees `seen` was given this message. The TTL is checked apart.
 pub(super) fn shows(record: &Record<'_>, seen: &Delivery, mut metadata: client::Delivery, content: &Bytes) -> bool {
     let (headers, payload) = decode_content(content).unwrap_or_default();
     metadata.ttl_ms = seen.metadata.pattern()["ttl_ms"].as_u64();
@@ -93,6 +93,13 @@ impl Arrival<'_, '_> {
             .map(|left| left.saturating_add(audit.clock_error_ms).saturating_add(audit.round_trip.as_millis() as u64));
         let has_ttl = seen.metadata.pattern().get("ttl_ms").is_none_or(|ttl| ttl.is_null() == most_ms.is_none());
         self.require(has_ttl, Guarantee::OnTime, "a delivery misstates whether it expires")?;
+        if let Some((ttl_ms, left_ms)) = seen.metadata.pattern()["ttl_ms"].as_u64().zip(left_ms) {
+            let passed_ms = (at.at.saturating_sub(audit.time_of(since)) + audit.round_trip).as_millis() as u64;
+            let least_ms = left_ms.saturating_sub(passed_ms).saturating_sub(audit.clock_error_ms);
+            let is_right = (least_ms..=most_ms.unwrap_or(u64::MAX)).contains(&ttl_ms)
+                || audit.is_disturbed(record, audit.time_of(since), at.at);
+            self.require(is_right, Guarantee::OnTime, "a delivery misstates its remaining TTL")?;
+        }
         // Only the client library watches the messages that it has buffered, and not those of topics.
         let is_watched =
             record.protocol() == Protocol::Library && !matches!(record.source(), Some(Source::Topic { .. }));

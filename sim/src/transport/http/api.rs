@@ -263,7 +263,7 @@ impl Api {
         let idle = self.idle.lock().take().filter(|(_, address, until)| address == server && runtime::now() < *until);
         match idle.and_then(|(mut socket, ..)| socket.is_reusable().then_some(socket)) {
             Some(socket) => Ok(socket),
-            None => within(self.ctx.plan.round_trip(), Socket::connect(&self.ctx.host, server)).await,
+            None => within(self.ctx.plan.connect_time(), Socket::connect(&self.ctx.host, server)).await,
         }
     }
 

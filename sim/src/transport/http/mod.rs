@@ -66,6 +66,8 @@ pub(super) fn restrict(protocol: Protocol, mut action: Action) -> Option<Action>
             queries::restrict(query)?;
         }
         Action::Send { from: Sender::Producer(_), messages, .. } => {
+            // Each message is a request that waits for the one before it, and the liveness bound is that of one request.
+            messages.truncate(1);
             messages.iter_mut().for_each(messages::remove_key);
             messages.iter_mut().try_for_each(messages::restrict)?;
         }

@@ -27,7 +27,7 @@ use crate::scenario::ClientContext;
 use crate::transport::{can_settle, closed};
 
 /// The error with which a job is retried if it is dropped.
-const DROPPED: &str = "dropped without an ack";
+pub(crate) const DROPPED: &str = "dropped without an ack";
 
 type Settling = BoxFuture<'static, Outcome>;
 
@@ -40,7 +40,6 @@ enum Handle {
 }
 
 pub(super) struct Consumer {
-    /// Declared before `jobs`, so that it is dropped first and they nack nothing.
     handle: Handle,
     source: Source,
     /// Who the results of an ack-and-send are from.

@@ -103,11 +103,14 @@ impl Native {
     ) -> Vec<Result<Known<SendOutcome>, Failure>> {
         let (first, contents) =
             (producer.last + 1, messages.iter().map(|it| (it.options, encode_content(&it.headers, &it.payload))));
+        // A receipt can arrive before the last of these messages has its outcome.
+        let tracked = (first..).zip(messages).filter(|(_, message)| message.options.receipt);
+        let labels = tracked.filter_map(|(sequence, message)| Some((sequence, Label::of(&message.payload)?)));
+        producer.receipts.lock().awaited.extend(labels);
         let outcomes = self.send_all(producer, to, contents.collect()).await;
-        for ((sequence, message), outcome) in (first..).zip(messages).zip(&outcomes) {
-            let is_tracked = message.options.receipt && !matches!(outcome, Err(_) | Ok(SendOutcome::Rejected(_)));
-            if let Some(label) = Label::of(&message.payload).filter(|_| is_tracked) {
-                producer.receipts.lock().awaited.insert(sequence, label);
+        for (sequence, outcome) in (first..).zip(&outcomes) {
+            if matches!(outcome, Err(_) | Ok(SendOutcome::Rejected(_))) {
+                producer.receipts.lock().awaited.remove(&sequence);
             }
         }
         if !producer.receipts.lock().awaited.is_empty() && Arc::strong_count(&producer.receipts) == 1 {

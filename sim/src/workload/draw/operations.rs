@@ -74,7 +74,7 @@ impl Draw<'_> {
                 cursor,
                 close: self.chance(0.2),
             },
-            2 * logs * deletion => DeleteCursor { topic: cursor.topic, name: cursor.name },
+            6 * logs * deletion => DeleteCursor { topic: cursor.topic, name: cursor.name },
             5 * self.on(Delays) => CancelScheduled { to: delayed_to, id: self.maybe(0.6, |_| delayed) },
             4 * self.on(Quotas) => UpdateQuotas(self.several(1..=2, Self::cluster_quota)),
             access => Access(self.access_change()),
