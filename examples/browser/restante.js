@@ -15,6 +15,7 @@ export async function failOver(failed) {
 
 /** Calls the API and returns its response. It retries until a server answers, so the request must be safe to repeat. */
 export async function call(method, path, body, headers = {}) {
+  let isUnknown = false;
   for (;;) {
     const server = currentServer();
     let response, result;
@@ -28,18 +29,21 @@ export async function call(method, path, body, headers = {}) {
       });
       result = response.status === 204 ? null : await response.json();
     } catch {
+      isUnknown = true;
       // A browser reports a rejected origin in the same way as a server that is down.
       showStatus(`Cannot reach ${server}. Is the cluster running, with RESTANTE_ALLOW_ORIGIN=${location.origin}?`);
       await failOver(server);
       continue;
     }
+    // A rejected retry says nothing about an earlier attempt.
+    isUnknown ||= result?.outcome === "unknown";
     // 429 and 503 mean that nothing was done, and 504 that the outcome is unknown.
     if ([429, 503, 504].includes(response.status)) {
       await failOver(server);
       continue;
     }
     showStatus(`Connected to ${server}`);
-    if (!response.ok) throw Object.assign(new Error(result.detail), { code: result.code });
+    if (!response.ok) throw Object.assign(new Error(result.detail), { code: result.code, isUnknown });
     return result;
   }
 }

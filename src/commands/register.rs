@@ -6,8 +6,8 @@ use restante_proto::{ErrorCode, Name, RegistrationId};
 use serde::Serialize;
 
 use crate::common::connection::Connection;
-use crate::common::failure::{Context as _, Exit, Failure};
-use crate::common::output::Output;
+use crate::common::failure::{Exit, Failure};
+use crate::common::output::{Output, joined};
 
 /// Register clients and create their inboxes.
 ///
@@ -49,7 +49,7 @@ impl Register {
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
         let client = connection.connect(self.server.clone()).await?;
         let mut existing = Vec::new();
-        for name in &self.names {
+        for (index, name) in self.names.iter().enumerate() {
             let (id, server) = match client.register(name).await {
                 Err(Error::Rejected(ErrorCode::AlreadyRegistered { registration })) if self.if_not_exists => {
                     (registration, None)
@@ -58,10 +58,17 @@ impl Register {
                     existing.push(name.as_str());
                     continue;
                 }
-                result => {
-                    let new = result.context(format_args!("cannot register {name}"))?;
-                    (new.id, Some(new.server))
+                Err(error) => {
+                    let mut failure = Failure::from(error).context(format_args!("cannot register {name}"));
+                    if !existing.is_empty() {
+                        failure.text += &format!("; already registered: {}", joined(&existing));
+                    }
+                    if index + 1 < self.names.len() {
+                        failure.text += &format!("; not attempted: {}", joined(&self.names[index + 1..]));
+                    }
+                    return Err(failure);
                 }
+                Ok(new) => (new.id, Some(new.server)),
             };
             let registered = Registered { name, registration: id, server: server.as_deref() };
             self.output.print(&registered, |r| match r.server {

@@ -22,6 +22,7 @@ use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::files;
 use crate::common::interrupt::Interrupt;
+use crate::common::lines::{self, LineOutcomes, Outcome};
 use crate::common::output::{self, Output, counted, grouped};
 use crate::common::values;
 
@@ -35,6 +36,7 @@ use crate::common::values;
 /// first, the delivery receipt goes to the sender's inbox.
 ///
 /// With --lines, it sends until the input ends. Ctrl-C stops reading; a second Ctrl-C stops waiting for publish acks.
+/// It lists the lines that are rejected, not sent or of unknown outcome, and exits with 4 if any is unknown.
 ///
 /// Clients named by --from and --to must be registered, and a queue must exist. A topic need not exist. Sending does not
 /// affect the sender's own consumer.
@@ -139,6 +141,22 @@ struct Delivered {
     outcome: json::DeliveryOutcome,
 }
 
+/// What `--lines --json` prints for each line. The sequence differs from `line` once the producer has been reopened.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum LineReport {
+    Accepted {
+        line: u64,
+        #[serde(flatten)]
+        ack: json::PublishAck,
+    },
+    Failed {
+        line: u64,
+        outcome: Outcome,
+        error: String,
+    },
+}
+
 type Input = Box<dyn AsyncRead + core::marker::Send + Unpin>;
 
 impl Send {
@@ -188,14 +206,19 @@ impl Sender<'_> {
             (None, None) => unreachable!("there is a payload unless --lines is set"),
         };
         // A failed close does not affect accepted messages, and the cluster expires idle producers.
-        if sent.is_err() {
-            // Drop the producer: closing it would wait for unacked sends throughout an outage, while `Client::close`
-            // has a timeout.
-            drop(producer);
-        } else if let Err(error) = producer.close().await {
-            tracing::debug!(%error, "could not close the producer; it will expire");
-        }
-        client.close().await;
+        let closing = async {
+            if sent.is_err() {
+                // Drop the producer: closing it would wait for unacked sends throughout an outage, while
+                // `Client::close` has a timeout.
+                drop(producer);
+            } else if let Err(error) = producer.close().await {
+                tracing::debug!(%error, "could not close the producer; it will expire");
+            }
+            client.close().await;
+            Ok(())
+        };
+        // Ctrl-C skips the close, but not the report of what was sent.
+        drop(Interrupt::new()?.race(closing).await);
         sent
     }
 
@@ -233,8 +256,6 @@ impl Sender<'_> {
             _ = interrupt.next() => None,
             outcome = delivered => Some(outcome),
         };
-        // Only the graceful close remains, so a further Ctrl-C may exit immediately.
-        interrupt.exit_on_next_signal();
         let Some(outcome) = outcome else {
             let hint = match self.args.from.as_str() {
                 ANONYMOUS => "The message was accepted.".to_owned(),
@@ -242,7 +263,7 @@ impl Sender<'_> {
             };
             return Err(Failure::interrupted().hint(hint));
         };
-        let outcome = outcome?;
+        let outcome = outcome.context("the message was accepted, but its delivery is unknown")?;
         let DeliveryOutcome { acked, ended, expired, dropped, dead_lettered } = outcome;
         let delivered = Delivered { ack: accepted, outcome: outcome.into() };
         self.args.output.print(&delivered, |_| match (acked, ended + expired + dropped + dead_lettered) {
@@ -313,116 +334,114 @@ impl Sender<'_> {
             Some((first, last)) => format!(": offsets {} to {} in {}", grouped(first), grouped(last), self.log_text()),
             None => String::new(),
         };
-        format!("sent {}, accepted {}{outcome}\n", grouped(counters.sent), grouped(counters.accepted))
+        format!("sent {}, {}{outcome}\n", grouped(counters.outcomes.sent()), counters.outcomes.counts())
     }
 
     async fn send_lines(&self, producer: &Producer, input: impl AsyncBufRead + Unpin) -> Result<(), Failure> {
         let mut counters = LineCounters::default();
         let mut interrupt = Interrupt::new()?;
         let read = self.read_lines(producer, input, &mut counters, &mut interrupt).await;
-        // Only outstanding publish acks remain, each bounded by `--timeout`. A further Ctrl-C exits immediately.
-        interrupt.exit_on_next_signal();
-        while !counters.in_flight.is_empty() {
-            let received = next_publish_ack(&mut counters.in_flight).await;
-            self.record_outcome(received, &mut counters)?;
+        // Only outstanding publish acks remain, each bounded by `--timeout`. A further Ctrl-C stops waiting for them.
+        let (mut printed, mut is_waiting) = (Ok(()), true);
+        while let Some(mut pending) = counters.in_flight.pop_front() {
+            let received = match is_waiting {
+                true => interrupt.race(async { Ok((&mut pending).await) }).await.ok(),
+                false => None,
+            };
+            is_waiting = received.is_some();
+            let received = received.unwrap_or_else(|| lines::abandon(pending));
+            printed = printed.and(self.record_outcome(received, &mut counters));
         }
         if !self.args.output.json {
-            output::print(&self.summary(&counters))?;
+            printed = output::print(&self.summary(&counters));
         }
-        let ended = read?;
-        match counters.failure {
-            Some(failure) => Err(failure.context(format_args!(
-                "{} of {} lines were not accepted; first error",
-                grouped(counters.sent - counters.accepted),
-                grouped(counters.sent)
-            ))),
-            // Ctrl-C stopped the reading, so some input may be unsent.
-            None if !ended => Err(Failure::interrupted().hint("The remaining input was not sent.")),
-            None => Ok(()),
-        }
+        let stopped = read.err().map(|failure| match failure.exit {
+            // A closed pipe is not a success if it leaves input unsent.
+            Exit::BrokenPipe => Failure::new(Exit::Failed, "stdout was closed before the input ended"),
+            _ => failure,
+        });
+        counters.outcomes.finish(stopped).and(printed)
     }
 
-    /// Sends each input line without waiting for its publish ack. Returns `false` if Ctrl-C came before end of input.
+    /// Sends each input line without waiting for its publish ack. Fails if it stops before the end of the input.
     async fn read_lines(
         &self,
         producer: &Producer,
         mut input: impl AsyncBufRead + Unpin,
         counters: &mut LineCounters,
         interrupt: &mut Interrupt,
-    ) -> Result<bool, Failure> {
+    ) -> Result<(), Failure> {
         let mut line = Vec::new();
         loop {
             // Bound the read, so an oversized line is detected without buffering all of it.
             let mut rest = (&mut input).take(limits::PAYLOAD_BYTES_MAX as u64 + 2);
             let reading = rest.read_until(b'\n', &mut line);
-            let Some(read) = self.await_while_acking(reading, counters, interrupt).await? else { return Ok(false) };
+            let read = self.await_while_acking(reading, counters, interrupt).await?;
             if read.map_err(|error| Failure::new(Exit::Failed, format!("cannot read input: {error}")))? == 0 {
-                return Ok(true);
+                return Ok(());
             }
             if line.last() == Some(&b'\n') {
                 line.pop();
             }
             if line.len() > limits::PAYLOAD_BYTES_MAX {
-                return Err(too_large(&format!("line {}", counters.sent + 1)));
+                return Err(too_large(&format!("line {}", counters.submitted + 1)));
             }
             let submitting =
-                self.submit(producer, self.message(Bytes::copy_from_slice(&line), Some(counters.sent + 1)));
-            let Some(pending) = self.await_while_acking(submitting, counters, interrupt).await? else {
-                return Ok(false);
-            };
+                self.submit(producer, self.message(Bytes::copy_from_slice(&line), Some(counters.submitted + 1)));
+            let pending = self.await_while_acking(submitting, counters, interrupt).await?;
             counters.in_flight.push_back(pending?);
-            counters.sent += 1;
+            counters.submitted += 1;
             line.clear();
         }
     }
 
     /// Awaits `work` while recording publish acks, which take priority so that a fast input cannot make them pile up.
-    /// Returns `None` on Ctrl-C.
+    /// Fails on Ctrl-C.
     async fn await_while_acking<T>(
         &self,
         work: impl Future<Output = T>,
         counters: &mut LineCounters,
         interrupt: &mut Interrupt,
-    ) -> Result<Option<T>, Failure> {
+    ) -> Result<T, Failure> {
         let mut work = std::pin::pin!(work);
         loop {
             let received = tokio::select! {
                 biased;
-                _ = interrupt.next() => return Ok(None),
+                _ = interrupt.next() => return Err(Failure::interrupted()),
                 received = next_publish_ack(&mut counters.in_flight) => received,
-                done = &mut work => return Ok(Some(done)),
+                done = &mut work => return Ok(done),
             };
             self.record_outcome(received, counters)?;
         }
     }
 
-    /// Records the outcome of the oldest in-flight line.
+    /// Records the outcome of the oldest in-flight line, even if it then fails to print it.
     fn record_outcome(
         &self,
         received: Result<PublishAck, SendError>,
         counters: &mut LineCounters,
     ) -> Result<(), Failure> {
-        match received {
+        let line = counters.outcomes.last_line() + 1;
+        let report = match received {
             Ok(ack) => {
-                counters.accepted += 1;
+                counters.outcomes.accept(line);
                 let offset = ack.offset.0;
                 counters.max_inboxes = counters.max_inboxes.max(ack.inboxes);
                 counters.delayed |= ack.scheduled.is_some();
                 counters.offsets = Some(counters.offsets.map_or((offset, offset), |(first, _)| (first, offset)));
-                if self.args.output.json {
-                    output::print(&(output::json(&self.accepted(ack)) + "\n"))?;
+                LineReport::Accepted { line, ack: self.accepted(ack) }
+            }
+            Err(error) => {
+                let (outcome, failure) = (Outcome::of(&error), self.rejection_failure(error));
+                let error = failure.text.clone();
+                // Report the first failure of each kind now, because the input may stay open indefinitely.
+                if let Some(first) = counters.outcomes.fail(line, outcome, failure) {
+                    first.print();
                 }
+                LineReport::Failed { line, outcome, error }
             }
-            Err(error) if counters.failure.is_none() => {
-                let failure = self.add_context(error.into());
-                let line_number = counters.sent - counters.in_flight.len() as u64;
-                // Report the first failure now, because the input may stay open indefinitely.
-                failure.clone().context(format_args!("line {}", grouped(line_number))).print();
-                counters.failure = Some(failure);
-            }
-            Err(_) => {}
-        }
-        Ok(())
+        };
+        if self.args.output.json { output::print(&(output::json(&report) + "\n")) } else { Ok(()) }
     }
 
     /// Builds a message. `line` is its number, with `--lines`.
@@ -460,7 +479,6 @@ impl Sender<'_> {
             (None, _) if retained => Placement::Retained { offset, inboxes, full },
             (None, _) => Placement::In { inboxes, full },
         };
-        // With `--lines`, the sequence is the number of the line.
         json::PublishAck { sequence: Some(sequence.0), ..placement.into() }
     }
 
@@ -532,14 +550,13 @@ async fn next_publish_ack(flying: &mut VecDeque<PublishAckFuture>) -> Result<Pub
 struct LineCounters {
     /// Sends awaiting a publish ack, oldest first.
     in_flight: VecDeque<PublishAckFuture>,
-    sent: u64,
-    accepted: u64,
+    submitted: u64,
+    outcomes: LineOutcomes,
     offsets: Option<(u64, u64)>,
     /// Whether the messages were accepted for delayed delivery.
     delayed: bool,
     /// The largest number of inboxes that any line reached.
     max_inboxes: u32,
-    failure: Option<Failure>,
 }
 
 fn too_large(what: &str) -> Failure {

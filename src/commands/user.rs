@@ -154,7 +154,7 @@ impl User {
                     let set = access.set_password(name, password).await;
                     set.context(format_args!("created user {name}, but cannot set its password"))?;
                 }
-                let user = access.user(name).await.context(cannot("read", name))?;
+                let user = access.user(name).await.context(format_args!("created user {name}, but cannot read it"))?;
                 output.print(&user, |_| format!("created user {name}; roles: {}", joined(roles)))
             }
             Command::List => {

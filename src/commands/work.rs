@@ -16,6 +16,7 @@ use restante_proto::{Name, limits};
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
 use crate::common::interrupt::Interrupt;
+use crate::common::lines::Outcome;
 use crate::common::output::{counted, grouped, print_stderr};
 use crate::common::values;
 use crate::local::program::{self, Program, Verdict};
@@ -73,12 +74,25 @@ pub struct Work {
 }
 
 /// How a job has ended.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ending {
     Acked,
     Failed,
-    /// The lease had ended before the job did, or the outcome is unknown.
+    /// The ack or nack had no effect, usually because the lease had ended before the job did.
     Unsettled,
+    /// The ack or nack may have taken effect.
+    Unknown,
+}
+
+impl Ending {
+    /// The ending of a job whose ack or nack failed with `error`.
+    fn of(error: &Error) -> Self {
+        match error {
+            Error::LeaseEnded(_) | Error::Rejected(_) => Self::Unsettled,
+            Error::Send(error) if Outcome::of(error) != Outcome::Unknown => Self::Unsettled,
+            _ => Self::Unknown,
+        }
+    }
 }
 
 impl Work {
@@ -133,13 +147,14 @@ impl Work {
         };
         let mut running = FuturesUnordered::new();
         let mut to_start = self.count.unwrap_or(u64::MAX);
-        let (mut endings, mut failure, mut signalled) = ([0; 3], None, false);
+        let (mut endings, mut failure, mut signalled) = ([0; 4], None, false);
         while to_start > 0 || !running.is_empty() {
             tokio::select! {
                 biased;
                 _ = interrupt.next() => {
                     if std::mem::replace(&mut signalled, true) {
-                        let hint = format!("Killed {}; the messages will be retried.", counted(running.len() as u64, "job"));
+                        let jobs = counted(running.len() as u64, "job");
+                        let hint = format!("Killed {jobs}; the messages will be retried, unless an ack was in flight.");
                         return Err(Failure::interrupted().hint(hint));
                     }
                     to_start = 0;
@@ -162,9 +177,10 @@ impl Work {
                 },
             }
         }
-        let [acked, failed, unsettled] = endings;
+        let [acked, failed, unsettled, unknown] = endings;
+        let unknown = if unknown > 0 { format!(", {} unknown", grouped(unknown)) } else { String::new() };
         let unsettled = if unsettled > 0 { format!(", {} unsettled", grouped(unsettled)) } else { String::new() };
-        print_stderr(&format!("{} acked, {} failed{unsettled}", counted(acked, "job"), grouped(failed)));
+        print_stderr(&format!("{} acked, {} failed{unsettled}{unknown}", counted(acked, "job"), grouped(failed)));
         failure.map_or(Ok(()), Err)
     }
 
@@ -195,7 +211,7 @@ impl Work {
         Ok(settled.map_or_else(
             |error| {
                 report(&format!("cannot settle the job: {error}"));
-                Ending::Unsettled
+                Ending::of(&error)
             },
             |()| ending,
         ))
@@ -235,4 +251,20 @@ async fn ack(job: Job, results: Option<Address>, stdout: Vec<u8>) -> Result<(), 
     let Some(job) = failed.job.take_if(|_| is_full) else { return Err(failed) };
     program::report(&message, &format!("waiting to send the result: {failed}"));
     job.ack_and_send_when_ready(result.into_iter().collect()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use restante_client::{AbortReason, SendError};
+    use restante_proto::queue::LeaseStatus;
+
+    use super::*;
+
+    #[test]
+    fn ack_that_may_have_taken_effect_is_not_called_unsettled() {
+        assert_eq!(Ending::of(&Error::LeaseEnded(LeaseStatus::Expired)), Ending::Unsettled);
+        for error in [Error::Forgotten, Error::Closed, SendError::Unknown(AbortReason::Closed).into()] {
+            assert_eq!(Ending::of(&error), Ending::Unknown);
+        }
+    }
 }

@@ -212,7 +212,7 @@ impl From<client::SendError> for Failure {
 impl From<client::ReceiptError> for Failure {
     fn from(error: client::ReceiptError) -> Self {
         match error {
-            client::ReceiptError::NotAccepted(error) => error.into(),
+            client::ReceiptError::Send(error) => error.into(),
             error => Failure::new(Exit::Unavailable, with_causes(&error)),
         }
     }

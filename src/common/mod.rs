@@ -8,6 +8,7 @@ pub mod contexts;
 pub mod failure;
 pub mod files;
 pub mod interrupt;
+pub mod lines;
 pub mod logging;
 pub mod memory;
 pub mod output;

@@ -98,8 +98,8 @@ fn lines_are_sent_in_order(cluster: &Cluster) {
     assert!(payloads == lines, "the consumed lines differ from those sent");
 
     let sent = run_with_input(cluster, &["send", "--from", "alice", "--to", "unknown", "--lines"], b"one\ntwo\n");
-    let sent = sent.fails(3, "2 of 2 lines were not accepted");
-    assert_eq!(sent.stdout, "sent 2, accepted 0\n");
+    let sent = sent.fails(3, "lines rejected: 1-2");
+    assert_eq!(sent.stdout, "sent 2, accepted 0, rejected 2\n");
 }
 
 fn binary_payloads_and_headers_round_trip(cluster: &Cluster) {

@@ -70,13 +70,39 @@ fn piped_lines_are_sent_immediately() {
     let rejected = stderr.next().expect("an error line").expect("UTF-8 output");
     assert!(rejected.contains("line 1: ") && rejected.contains("no client of that name"), "{rejected}");
     let ended = interrupt(child);
-    assert_eq!((ended.code, ended.stdout.as_str()), (3, "sent 1, accepted 0\n"));
+    assert_eq!((ended.code, ended.stdout.as_str()), (3, "sent 1, accepted 0, rejected 1\n"));
 
     let log = cluster.directory().join("log");
     fs::write(&log, b"/var/log/x: \xff denied\n").unwrap();
     run(cluster.restante(&["chat", "alice", "--to", "bob"]).stdin(fs::File::open(log).unwrap())).ok();
     let consumed = cluster.run(&["consume", "bob", "--count", "3"]).ok();
     assert!(consumed.ends_with("alice: /var/log/x: \u{fffd} denied\n"), "{consumed}");
+}
+
+#[test]
+fn lines_that_time_out_in_an_outage_are_unknown_and_not_rejected() {
+    let mut cluster = Cluster::start(1);
+    let send = ["send", "--to", "bob", "--lines", "--json", "--timeout", "5s"];
+    let mut child = start(cluster.restante(&send).stdin(Stdio::piped()));
+    let mut input = child.stdin.take().expect("a pipe");
+    let mut reports = BufReader::new(child.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
+    let mut send_line = |number: u64| {
+        writeln!(input, "line {number}").expect("write to stdin");
+        let report: serde_json::Value = serde_json::from_str(&reports.next().expect("a report")).expect("JSON");
+        assert_eq!(report["line"], number);
+        report
+    };
+    assert_eq!(send_line(1)["outcome"], "rejected");
+    cluster.run(&["register", "bob"]).ok();
+    cluster.kill(0);
+    assert_eq!(send_line(2)["outcome"], "unknown");
+    cluster.start_server(0);
+    cluster.wait_for_leader();
+    wait_for("the unknown line to arrive", || cluster.run(&["peek", "bob"]).stdout.contains("line 2").then_some(()));
+    assert_eq!(send_line(3)["offset"], 2);
+    interrupt(child)
+        .fails(4, "3 lines: accepted 1, unknown 1, rejected 1\n  lines unknown: 2\n  lines rejected: 1\n")
+        .fails(4, "from line 4 on was not sent");
 }
 
 #[test]

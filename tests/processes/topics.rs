@@ -146,7 +146,7 @@ async fn delivery_receipt_reserves_capacity_and_counts_deregistered_recipients()
     let third = producer.send_with_receipt(&name("carol"), "z").await.unwrap();
     let rejected = SendError::Rejected(SendRejection::NoCapacityForReceipt);
     assert_eq!(third.ack.await, Err(rejected.clone()));
-    assert_eq!(third.receipt.await, Err(ReceiptError::NotAccepted(rejected)));
+    assert_eq!(third.receipt.await, Err(ReceiptError::Send(rejected)));
     let full = producer.send(&name("alice"), "to myself").await.unwrap().await;
     assert_eq!(full, Err(SendError::Rejected(SendRejection::InboxFull)));
     client.deregister(&name("carol")).await.unwrap();

@@ -126,7 +126,7 @@ impl From<BatchError> for Failure {
 impl From<ReceiptError> for Failure {
     fn from(error: ReceiptError) -> Self {
         match error {
-            ReceiptError::NotAccepted(error) => error.into(),
+            ReceiptError::Send(error) => error.into(),
             error => Self::of("closed", &error, &error),
         }
     }

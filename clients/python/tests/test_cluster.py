@@ -40,6 +40,17 @@ def test_send_without_a_quorum_has_an_unknown_outcome(three_servers: Cluster) ->
         client.close()
 
 
+def test_flush_raises_an_unknown_outcome_before_an_earlier_rejection(three_servers: Cluster) -> None:
+    with three_servers.connect(send_timeout=3, close_timeout=0.1) as client, client.producer() as producer:
+        eventually(producer.send("nobody", "x").done)
+        three_servers.kill("b")
+        three_servers.kill("c")
+        producer.send(client.topic("t"), "x")
+        with pytest.raises(restante.OutcomeUnknownError, match="unknown 1, rejected 1, not sent 0"):
+            producer.flush()
+        client.close()
+
+
 def test_membership_changes(three_servers: Cluster) -> None:
     with three_servers.connect() as client:
         admin = client.admin

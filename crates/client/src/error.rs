@@ -82,14 +82,15 @@ pub enum Error {
         last_error: String,
     },
     /// The connection was lost during a request that cannot be retried automatically, or whose retry was not allowed.
+    /// Or a call of several steps, such as a redrive, failed after its first steps had taken effect.
     #[error(
-        "connection lost while {operation}, so the outcome is unknown; check the current state before retrying{}",
-        cause.as_ref().map_or(String::new(), |cause| format!(" (cannot retry: {cause})"))
+        "interrupted while {operation}, so the outcome is unknown; check the current state before retrying{}",
+        cause.as_ref().map_or(String::new(), |cause| format!(" (cannot continue: {cause})"))
     )]
     Unknown {
         /// The interrupted operation.
         operation: &'static str,
-        /// What prevented the retry, such as a revoked token or permission.
+        /// What prevented the retry or the next step, such as a revoked token or permission.
         cause: Option<Box<Error>>,
     },
     /// The servers do not accept the credentials, or no longer do, and the client has shut down. The request had no effect.
@@ -249,6 +250,15 @@ impl Error {
         }
     }
 
+    /// The error to report for a step of `operation`. If earlier steps had an effect, it must not say that nothing did.
+    pub(crate) fn for_step(self, operation: &'static str, has_effect: bool) -> Self {
+        match self {
+            Self::TimedOut { .. } | Self::Unreachable { .. } | Self::Unknown { .. } | Self::Closed => self,
+            _ if has_effect => Self::Unknown { operation, cause: Some(Box::new(self)) },
+            _ => self,
+        }
+    }
+
     /// The error to report for `operation`. A denial says nothing about an earlier copy that may have been applied.
     pub(crate) fn for_attempt(self, operation: &'static str, maybe_applied: bool) -> Self {
         match maybe_applied && self.is_denial() {
@@ -335,9 +345,9 @@ pub enum AbortReason {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReceiptError {
-    /// The send failed, or its outcome is unknown.
+    /// The message got no publish ack. With [`SendError::Unknown`], it may still be delivered.
     #[error("{0}")]
-    NotAccepted(SendError),
+    Send(SendError),
     /// The producer was closed or expired. The receipt goes to the sender's inbox instead.
     #[error("the producer was closed; the delivery receipt goes to the sender's inbox")]
     ProducerClosed,

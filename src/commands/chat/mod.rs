@@ -16,6 +16,7 @@ use crate::commands::consume;
 use crate::common::connection::Connection;
 use crate::common::failure::{Exit, Failure};
 use crate::common::interrupt::Interrupt;
+use crate::common::lines::{self, LineOutcomes, Outcome};
 use crate::common::output::Output;
 
 /// Send and receive messages interactively.
@@ -94,7 +95,10 @@ impl Chat {
         let mut session = ChatSession {
             chat: self,
             to: self.to.clone(),
+            is_piped: !terminal.is_interactive(),
             terminal,
+            lines_read: 0,
+            outcomes: LineOutcomes::default(),
             in_flight: VecDeque::new(),
             last_server: None,
             disconnected: false,
@@ -118,7 +122,17 @@ impl Chat {
             settled
         };
         let closed_result = interrupt.race(shutdown).await;
-        result.and(closed_result)
+        while let Some((line, pending)) = session.in_flight.pop_front() {
+            session.on_publish_ack(&line, lines::abandon(pending).map(drop))?;
+        }
+        if session.outcomes.last_line() == 0 {
+            return result.and(closed_result);
+        }
+        match result {
+            Ok(()) => session.outcomes.finish(None).and(closed_result),
+            Err(failure) if failure.exit == Exit::BrokenPipe => session.outcomes.finish(None),
+            Err(failure) => session.outcomes.finish(Some(failure)),
+        }
     }
 
     fn add_context(&self, failure: Failure) -> Failure {
@@ -126,13 +140,23 @@ impl Chat {
     }
 }
 
+/// An input line that was sent.
+struct SentLine {
+    number: u64,
+    to: Name,
+}
+
 /// The state of a running chat.
 struct ChatSession<'a> {
     chat: &'a Chat,
     to: Option<Name>,
     terminal: Terminal,
+    is_piped: bool,
+    lines_read: u64,
+    /// Empty unless the input is piped. An interactive chat reports each failure at once.
+    outcomes: LineOutcomes,
     /// Sends awaiting a publish ack, oldest first.
-    in_flight: VecDeque<(Name, PublishAckFuture)>,
+    in_flight: VecDeque<(SentLine, PublishAckFuture)>,
     /// The most recently connected server, used to report failovers.
     last_server: Option<ServerAddress>,
     disconnected: bool,
@@ -182,11 +206,18 @@ impl ChatSession<'_> {
                     }
                     consumer.ack_up_to(delivery.offset);
                 }
-                Event::Sent((to, sent)) => self.on_publish_ack(&to, sent)?,
+                Event::Sent((line, sent)) => {
+                    let must_stop = self.is_piped && sent.is_err();
+                    self.on_publish_ack(&line, sent)?;
+                    if must_stop {
+                        return Err(Failure::new(Exit::Failed, "stopped reading after the first failure"));
+                    }
+                }
                 Event::ServerChanged => self.on_server_change(&mut server)?,
                 Event::Line(None) => return Ok(()),
                 Event::Line(Some(line)) => {
                     let line = line?;
+                    self.lines_read += 1;
                     // During an outage, backpressure can block the send indefinitely, so keep it interruptible.
                     let keep_going = tokio::select! {
                         biased;
@@ -229,7 +260,8 @@ impl ChatSession<'_> {
                         *producer = opened.map_err(|error| self.chat.add_context(error.into()))?;
                         sent = producer.send(&to, text).await;
                     }
-                    self.in_flight.push_back((to, sent.map_err(|error| self.chat.add_context(error.into()))?));
+                    let line = SentLine { number: self.lines_read, to };
+                    self.in_flight.push_back((line, sent.map_err(|error| self.chat.add_context(error.into()))?));
                 }
             },
         }
@@ -244,14 +276,20 @@ impl ChatSession<'_> {
         }
     }
 
-    fn on_publish_ack(&mut self, to: &Name, sent: Result<(), SendError>) -> Result<(), Failure> {
+    fn on_publish_ack(&mut self, line: &SentLine, sent: Result<(), SendError>) -> Result<(), Failure> {
         match sent {
-            Ok(()) => Ok(()),
+            Ok(()) if self.is_piped => self.outcomes.accept(line.number),
+            Ok(()) => {}
             Err(error) => {
-                let failure = Failure::from(error).context(format_args!("cannot send to {to}"));
-                if self.terminal.is_interactive() { self.note(&failure.text) } else { Err(failure) }
+                let outcome = Outcome::of(&error);
+                let failure = Failure::from(error).context(format_args!("cannot send to {}", line.to));
+                if !self.is_piped {
+                    return self.note(&failure.text);
+                }
+                self.outcomes.fail(line.number, outcome, failure);
             }
         }
+        Ok(())
     }
 
     fn on_server_change(&mut self, server: &mut WatchReceiver<Option<ServerAddress>>) -> Result<(), Failure> {
@@ -276,8 +314,9 @@ impl ChatSession<'_> {
     /// Restores the terminal and waits for all outstanding publish acks.
     async fn await_publish_acks(&mut self) -> Result<(), Failure> {
         self.terminal.close();
-        while let Some((to, pending)) = self.in_flight.pop_front() {
-            self.on_publish_ack(&to, pending.await.map(drop))?;
+        while !self.in_flight.is_empty() {
+            let (line, sent) = next_publish_ack(&mut self.in_flight).await;
+            self.on_publish_ack(&line, sent)?;
         }
         Ok(())
     }
@@ -285,17 +324,17 @@ impl ChatSession<'_> {
 
 enum Event {
     Delivery(Option<Result<restante_client::Delivery, Error>>),
-    Sent((Name, Result<(), SendError>)),
+    Sent((SentLine, Result<(), SendError>)),
     ServerChanged,
     Line(Option<Result<String, Failure>>),
 }
 
 /// Waits for the outcome of the oldest send. Never completes if none is in flight.
-async fn next_publish_ack(flying: &mut VecDeque<(Name, PublishAckFuture)>) -> (Name, Result<(), SendError>) {
+async fn next_publish_ack(flying: &mut VecDeque<(SentLine, PublishAckFuture)>) -> (SentLine, Result<(), SendError>) {
     let Some((_, pending)) = flying.front_mut() else { return std::future::pending().await };
     let sent = pending.map(|receipt| receipt.map(drop)).await;
     match flying.pop_front() {
-        Some((to, _)) => (to, sent),
+        Some((line, _)) => (line, sent),
         None => std::future::pending().await,
     }
 }

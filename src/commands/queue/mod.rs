@@ -248,13 +248,14 @@ impl Command {
                     true => format!("created queue {}", target.queue),
                     false => format!("queue {} already exists", target.queue),
                 };
-                target.output.print(&target.info(client).await?, |_| text)
+                target.output.print(&target.info(client).await.context(&text)?, |_| text)
             }
             Self::Show(target) => target.output.print(&target.info(client).await?, view::show),
             Self::Set { target, settings, confirm } => {
                 confirm.dropping(format!("changing queue {}", target.queue), settings.loss(client, target)).await?;
                 target.of(client).update(settings.changes()).await.context(target.cannot("change"))?;
-                target.output.print(&target.info(client).await?, view::show_settings)
+                let info = target.info(client).await.context(format_args!("changed queue {}", target.queue))?;
+                target.output.print(&info, view::show_settings)
             }
             Self::Delete { target: target @ Target { queue, output }, confirm } => {
                 let loss = async {

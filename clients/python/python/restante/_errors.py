@@ -1,6 +1,7 @@
 """The exceptions, arranged by what they say about the outcome."""
 
 import re
+from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
@@ -146,3 +147,11 @@ def build(kind: str, variant: str, message: str, batch: list[Any]) -> RestanteEr
 def invalid(message: str) -> RestanteError:
     """Makes the exception for an argument that is rejected in Python."""
     return build("invalid", "InvalidArgument", message, [])
+
+
+def count_outcomes(outcome: PublishAck | RestanteError) -> Counter[str]:
+    """Counts the messages of a send or a batch as "accepted", "unknown", "rejected" or "not sent"."""
+    if isinstance(outcome, BatchError):
+        return Counter(kind for item in outcome.outcomes for kind in count_outcomes(item))
+    kinds = {PublishAck: "accepted", RejectedError: "rejected", NotSentError: "not sent"}
+    return Counter([next((kind for base, kind in kinds.items() if isinstance(outcome, base)), "unknown")])

@@ -164,8 +164,21 @@ impl BatchError {
 
 impl fmt::Display for BatchError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} of {} messages got no publish ack", self.failures().count(), self.outcomes.len())?;
-        self.failures().next().map_or(Ok(()), |(index, error)| write!(f, "; the first, at index {index}: {error}"))
+        let (mut accepted, mut unknown, mut rejected, mut not_sent) = (0usize, 0usize, 0usize, 0usize);
+        for outcome in &self.outcomes {
+            match outcome {
+                Ok(_) => accepted += 1,
+                Err(SendError::Unknown(_)) => unknown += 1,
+                Err(SendError::Rejected(_) | SendError::PermissionDenied { .. }) => rejected += 1,
+                Err(SendError::NotSent(_) | SendError::Failed(_)) => not_sent += 1,
+            }
+        }
+        let total = self.outcomes.len();
+        write!(
+            f,
+            "batch of {total}: accepted {accepted}, unknown {unknown}, rejected {rejected}, not sent {not_sent}"
+        )?;
+        self.failures().next().map_or(Ok(()), |(index, error)| write!(f, "; first error, at index {index}: {error}"))
     }
 }
 

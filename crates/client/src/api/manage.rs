@@ -112,7 +112,8 @@ impl Client {
     pub(super) async fn remove_all(&self, operation: Operation) -> Result<u64, Error> {
         let mut total = 0u64;
         loop {
-            let outcome = self.operate(operation.clone()).await?;
+            let outcome = self.operate(operation.clone()).await;
+            let outcome = outcome.map_err(|error| error.for_step("removing messages", total > 0))?;
             let Outcome::Removed { messages, more } = outcome else { return Err(mismatch(&outcome)) };
             total = total.saturating_add(messages);
             if !more || messages == 0 {

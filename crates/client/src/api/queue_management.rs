@@ -148,13 +148,15 @@ impl Queue {
     /// Moves the messages that this dead-letter queue holds now to the queue `to`, or else each to its origin, and
     /// resets their attempts.
     ///
-    /// Each message moves atomically. After an error or a cancellation, call this again to move the rest.
+    /// Each message moves atomically. After an error or a cancellation, call this again to move the rest. Once a
+    /// message has moved, a rejection is reported as the cause of an [`Error::Unknown`].
     pub async fn redrive(&self, to: Option<&str>) -> Result<Redriven, Error> {
         let (queue, to) = (self.name()?, to.map(Name::new).transpose()?);
         let (mut total, mut from, mut up_to) = (Redriven::default(), Offset(0), None);
         loop {
             let step = Operation::Redrive { queue: queue.clone(), to: to.clone(), from, up_to };
-            let outcome = self.client.operate(step).await?;
+            let outcome = self.client.operate(step).await;
+            let outcome = outcome.map_err(|error| error.for_step("redriving messages", total.moved > 0))?;
             let Outcome::Redriven { moved, skipped, next } = outcome else { return Err(mismatch(&outcome)) };
             total =
                 Redriven { moved: total.moved.saturating_add(moved), skipped: total.skipped.saturating_add(skipped) };

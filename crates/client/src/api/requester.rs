@@ -151,8 +151,8 @@ impl Requester {
             accepted = true;
             loop {
                 let Some(next) = consumer.next().await else { return Err(Error::Closed.into()) };
-                // The request is stored, so a denial must not be reported as having had no effect.
-                let reply = next.map_err(|error| error.for_attempt("waiting for the reply", true))?;
+                // The request is stored, so the error must not say that it had no effect.
+                let reply = next.map_err(|error| error.for_step("waiting for the reply", true))?;
                 consumer.ack_up_to(reply.offset);
                 if reply.header(CORRELATION_ID) == Some(&id) {
                     return Ok(reply);

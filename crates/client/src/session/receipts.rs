@@ -64,7 +64,7 @@ impl Session {
     /// Fails the receipt future of a send that failed.
     pub(super) fn untrack(&mut self, key: usize, sequence: u64, error: &SendError) {
         if let Some(token) = self.producers.all[key].tracking.waiting.remove(&sequence) {
-            let result = Err(ReceiptError::NotAccepted(error.clone()));
+            let result = Err(ReceiptError::Send(error.clone()));
             self.outputs.push_back(Output::DeliveryReceipt { token, result });
         }
     }

@@ -58,7 +58,7 @@ async fn invalid_batch_sends_nothing_and_rejected_batch_names_its_messages() {
     assert_eq!(producer.send_batch(&bob, Vec::<Message>::new()).await.unwrap().await, Ok(Vec::new()));
     let error = within(producer.send_batch("absent", ["a", "b"]).await.unwrap()).await.unwrap_err();
     assert_eq!(error.outcomes, vec![Err(SendRejection::NoSuchClient.into()); 2]);
-    assert!(error.to_string().starts_with("2 of 2 messages got no publish ack; the first, at index 0: rejected"));
+    assert!(error.to_string().contains("rejected 2, not sent 0; first error, at index 0: rejected"));
     assert!(cluster.payloads("bob").is_empty());
 }
 
@@ -73,4 +73,19 @@ async fn closing_the_client_during_a_batch_reports_the_rest_as_not_sent() {
     let error = within(acks.unwrap()).await.unwrap_err();
     assert_eq!(error.failures().collect::<Vec<_>>(), [(2, &SendError::NotSent(AbortReason::Closed))]);
     assert_eq!(cluster.payloads("bob"), ["a", "b"]);
+}
+
+#[test]
+fn batch_error_counts_each_outcome_apart() {
+    let (unknown, not_sent) = (SendError::Unknown(AbortReason::Closed), SendError::NotSent(AbortReason::Closed));
+    let outcomes = vec![Err(SendRejection::InboxFull.into()), Err(unknown.clone()), Err(unknown), Err(not_sent)];
+    let text = crate::BatchError { outcomes }.to_string();
+    assert!(text.starts_with("batch of 4: accepted 0, unknown 2, rejected 1, not sent 1;"), "{text}");
+}
+
+#[test]
+fn rejection_after_a_step_with_an_effect_is_unknown() {
+    let rejected = Error::Rejected(crate::ErrorCode::NoSuchQueue);
+    assert_eq!(rejected.clone().for_step("redriving", false), rejected);
+    assert!(matches!(rejected.for_step("redriving", true), Error::Unknown { cause: Some(_), .. }));
 }

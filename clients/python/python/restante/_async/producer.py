@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import threading
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, NamedTuple, TypeVar, Unpack
 
-from .. import _native
+from .. import _native, _polling
 from .._arguments import Recipients, recipients
-from .._background import Connection, log
+from .._background import Connection
 from .._decode import decode
-from .._errors import RestanteError
+from .._errors import RestanteError, count_outcomes
 from .._message import Delivery, Message, MessageOptions, Payload, encode
 from .._types import DeliveryOutcome, Duration, PublishAck
 from .base import Resource
@@ -29,6 +29,15 @@ def _publish_ack(fields: Any) -> PublishAck:
     return PublishAck(*fields)
 
 
+def _count_failure(pending: Pending[Any]) -> Counter[str]:
+    """Counts the outcomes of a send that has already failed, without marking its failure as seen."""
+    try:
+        _polling.wait(pending._outcome.wait())
+    except RestanteError as error:
+        return count_outcomes(error)
+    return Counter()
+
+
 class TrackedSend(NamedTuple):
     """A send that asked for a delivery receipt."""
 
@@ -42,7 +51,7 @@ class Producer(Resource):
     """Sends messages in order and without duplicates, through failovers. Several threads or tasks may share it.
 
     A send only queues its message, so that thousands can be on their way at once. `flush` and the end of a `with` block
-    wait for all of them, and raise the first failure that no one has seen.
+    wait for all of them, and raise if there are failures that no one has seen.
 
         async with client.producer() as producer:
             for number in range(100_000):
@@ -61,7 +70,9 @@ class Producer(Resource):
         self._inner = native
         self.sender = sender
         self._in_flight: deque[Pending[Any]] = deque()
-        self._failed: deque[Pending[Any]] = deque()
+        # Each list has its own limit, so that rejections cannot displace an unknown outcome.
+        self._unknown: list[Pending[Any]] = []
+        self._not_stored: list[Pending[Any]] = []
         self._until_prune = _PRUNE_EVERY
         self._pruning = threading.RLock()
 
@@ -123,16 +134,17 @@ class Producer(Resource):
             while in_flight and (succeeded := in_flight[0]._outcome.succeeded()) is not None:
                 pending = in_flight.popleft()
                 if not succeeded and not pending._reported:
-                    self._failed.append(pending)
-            # The oldest failure stays, because `flush` raises it.
-            while len(self._failed) > _FAILURES_MAX:
-                self._failed.pop()
+                    failed = self._unknown if _count_failure(pending)["unknown"] else self._not_stored
+                    if len(failed) < _FAILURES_MAX:
+                        failed.append(pending)
 
     async def flush(self) -> None:
         """Waits for the outcomes of all sends so far. It has no timeout, unless the client has a `send_timeout`.
 
         Raises:
-            RestanteError: The first failure since the last flush that no pending result has raised.
+            RestanteError: One of the failures since the last flush that no pending result has raised: the first with
+                an unknown outcome, or else the first. Its text counts them all. It does not undo the other sends, whose
+                pending results say which were stored.
         """
         with self._pruning:
             sends = self._in_flight.copy()
@@ -142,12 +154,18 @@ class Producer(Resource):
                     await wait(pending._outcome.wait())
         with self._pruning:
             self._prune()
-            failed = [pending for pending in self._failed if not pending._reported]
-            self._failed.clear()
-        if len(failed) > 1:
-            log.warning("at least %d sends of %s failed; raising the first error", len(failed), self.sender)
-        if failed:
+            failed = [pending for pending in self._unknown + self._not_stored if not pending._reported]
+            bound = "at least " if _FAILURES_MAX in (len(self._unknown), len(self._not_stored)) else ""
+            self._unknown, self._not_stored = [], []
+        if not failed:
+            return
+        counts = sum(map(_count_failure, failed), Counter[str]())
+        summary = ", ".join(f"{kind} {bound}{counts[kind]}" for kind in ("unknown", "rejected", "not sent"))
+        try:
             await failed[0].result()
+        except RestanteError as error:
+            error.args = (f"{error} (failures in this flush: {summary}; messages that did not fail were stored)",)
+            raise
 
     async def close(self) -> None:
         """Calls `flush`, and closes the producer even if that raises. Idempotent.

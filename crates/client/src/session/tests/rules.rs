@@ -494,7 +494,7 @@ fn receipt_future_of_unaccepted_send_reports_the_send_error() {
         Output::DeliveryReceipt { token, result } => Some((token, result.err())),
         _ => None,
     });
-    let not_accepted = |error| Some(ReceiptError::NotAccepted(error));
+    let not_accepted = |error| Some(ReceiptError::Send(error));
     let expected = [
         (unknown, not_accepted(SendError::Unknown(AbortReason::Closed))),
         (unsent, not_accepted(SendError::NotSent(AbortReason::Closed))),

@@ -91,7 +91,8 @@ export async function change(method, url, body, { idempotent = false, ...options
     } catch (error) {
       const isSafe = idempotent || error.outcome === "nothing_done";
       if (error.outcome === "unknown") earlier = error;
-      if (!error.isTransient) throw error;
+      // A rejected retry says nothing about an earlier attempt.
+      if (!error.isTransient) throw earlier ? Object.assign(error, { outcome: "unknown" }) : error;
       if (!isSafe || Date.now() > deadline) throw earlier ?? error;
     }
     await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));

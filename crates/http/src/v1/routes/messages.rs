@@ -370,7 +370,9 @@ fn publish_ack(sent: Result<Sent, RequestError>, to: &Recipients) -> Result<Publ
     }
 }
 
-/// Sends several messages from one sender, in order. Each is accepted or rejected on its own.
+/// Sends several messages from one sender, in order. Each has an outcome of its own.
+///
+/// A message whose `problem` has the `outcome` `unknown` may have been stored, although `accepted` does not count it.
 ///
 /// An `Idempotency-Key` gives each message a key of its own, made of that key and its position. So a retry sends only
 /// the messages that were not accepted before. See `POST /v1/messages`.
