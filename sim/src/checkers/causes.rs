@@ -22,9 +22,8 @@ use super::links::{Link, at_tag, commands_of, highest_received, is_command_of, s
 use super::log::Logged;
 use super::sends::sender_of;
 use crate::guarantee::{Guarantee, Subject, Violation};
-use crate::history::{Action, CallId, DeliveryId, Reply, Settle, Source};
+use crate::history::{Action, CallId, DROPPED, DeliveryId, Reply, Settle, Source};
 use crate::plan::Protocol;
-use crate::transport::DROPPED;
 
 pub(super) fn check(audit: &Audit<'_>) -> Vec<Violation> {
     let mut used = BTreeSet::new();
@@ -108,7 +107,23 @@ impl<'b, 'a> Suspect<'b, 'a> {
     fn check_claim(self, producer: Id, sequence: u64, receipt: u64) -> Checked {
         let before = self.audit.state(self.logged.state - 1).producers.get(&producer);
         let is_true = before.is_none_or(|it| sequence <= it.last.0 && receipt <= it.last_receipt);
-        self.require(is_true, Guarantee::Honest, "a producer confirms more publish acks or receipts than were issued")
+        // A server confirms each pooled send whose result it has applied, even a failure. The later ones then fail too.
+        let has_failed = |logged: &Logged<'_>| {
+            logged
+                .step
+                .events
+                .iter()
+                .any(|event| matches!(event, Event::Sent { producer: id, result: Err(_), .. } if *id == producer))
+        };
+        let follows_failure = || {
+            before.is_some_and(|it| it.is_internal())
+                && self.audit.log.between(0, self.logged.state - 1).iter().any(has_failed)
+        };
+        self.require(
+            is_true || follows_failure(),
+            Guarantee::Honest,
+            "a producer confirms more publish acks or receipts than were issued",
+        )
     }
 
     fn check_operation(self, operation: &Operation, used: &mut BTreeSet<CallId>) -> Checked {

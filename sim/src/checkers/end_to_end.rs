@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use restante_proto::command::MESSAGE_KEY;
+use restante_proto::session;
 
 use super::audit::{Audit, Checked, Record, ensure};
 use super::sends::outgoing;
@@ -11,6 +12,15 @@ use crate::history::{Action, Delivery, Label, Received, Reply, Sender, Source};
 
 fn is_first_delivery(seen: &Delivery) -> bool {
     seen.metadata.pattern()["redelivered"] == false
+}
+
+/// An MQTT session moves the QoS 2 messages of its queues into its inbox, in the order of their leases.
+fn is_fed_by_queue(audit: &Audit<'_>, source: &Source) -> bool {
+    let Source::Inbox { client, .. } = source else { return matches!(source, Source::Queue { .. }) };
+    audit.calls().any(|it| {
+        matches!(it.action, Action::Subscribe(session::Source::Queue(_) | session::Source::Group { .. }, options) if options.qos == 2)
+            && it.connect.session.as_ref().is_some_and(|session| session.client.as_ref().is_none_or(|it| it == client))
+    })
 }
 
 /// No consumer gets a message twice without a mark, and that of an inbox or a topic gets a producer's in order.
@@ -24,7 +34,7 @@ pub(super) fn check_order(audit: &Audit<'_>) -> Checked {
         );
     }
     // A redrive can bring a second copy of a publish into a queue.
-    for consumer in audit.judged().filter(|it| !matches!(it.source(), Some(Source::Queue { .. }))) {
+    for consumer in audit.judged().filter(|it| it.source().is_some_and(|source| !is_fed_by_queue(audit, source))) {
         let (mut labels, mut latest) = (BTreeSet::new(), BTreeMap::new());
         for (at, received) in consumer.received().take_while(|(_, it)| !matches!(it, Received::Moved(_))) {
             let Received::Message(_, seen) = received else { continue };

@@ -161,7 +161,14 @@ impl Read<'_, '_> {
         all.items.sort_by_key(|item| seen.iter().position(|it| it["name"] == item.name.as_str()).unwrap_or(usize::MAX));
         all.items.truncate(page.items.len());
         page.items = all.items;
-        self.answer.matches(&normalize(Answer::Overview(page)))
+        // A server reads the ages after it has added up the items, and applies entries in between.
+        self.audit.states(self.record.window()).any(|summed| {
+            let Ok(Answer::Overview(sums)) = summed.answer(actor, &Query::Overview(query.clone())) else {
+                return false;
+            };
+            (page.total, page.depth) = (sums.total, sums.depth);
+            self.answer.matches(&normalize(Answer::Overview(page.clone())))
+        })
     }
 
     /// The client library joins the pages of a listing, which reflect different states. Each row must be that of some

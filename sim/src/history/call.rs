@@ -268,6 +268,9 @@ pub enum Source {
     Presence,
 }
 
+/// The error with which the client library nacks a job that the application drops.
+pub const DROPPED: &str = "dropped without an ack";
+
 /// What a consumer does with a delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Settle {

@@ -20,7 +20,7 @@ use restante_proto::query::Answer;
 use restante_runtime::BoxFuture;
 
 pub use self::http::options as http_options;
-pub(crate) use self::library::{DROPPED, client_settings};
+pub(crate) use self::library::client_settings;
 pub(crate) use self::native::{Frames, command_frame, request_frame};
 use crate::history::{
     Action, CallId, Connect, Delivery, Failure, Known, Outcome, Received, Reply, Sender, Settle, Source,

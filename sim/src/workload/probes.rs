@@ -139,7 +139,8 @@ impl Server<'_> {
 
     async fn native(self, mut bytes: BytesMut) -> io::Result<Frames> {
         let login = admin_login(self.plan, Protocol::Native, DEFAULT_NAMESPACE);
-        let mut frames = Frames::open(self.host, &address(self.name), &login).await?.map_err(io::Error::other)?;
+        let mut frames =
+            Frames::open(self.host, self.plan, &address(self.name), &login).await?.map_err(io::Error::other)?;
         frames.writer.send(&mut bytes).await?;
         Ok(frames)
     }

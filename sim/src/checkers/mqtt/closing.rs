@@ -5,7 +5,8 @@ use std::time::Duration;
 use mqtt_proto::v5::DisconnectReasonCode as Code;
 use restante_model::{Cause, Ending, Event};
 use restante_proto::command::Command;
-use restante_proto::session::SessionChange;
+use restante_proto::session::{SessionChange, Source};
+use restante_proto::sharing::Address;
 
 use super::handshake::expiry_ms;
 use super::socket::disconnect;
@@ -36,13 +37,20 @@ impl Pair<'_> {
             {
                 if let Event::ConsumerEnded { consumer, cause: Ending::QueueDeleted, .. } = event
                     && stay.consumers.iter().any(|own| own.id == *consumer)
-                    && stay.own(step).is_none()
+                    && (stay.own(step).is_none() || event.place().is_some_and(|it| self.has_named(&it.address)))
                 {
                     reasons.push((Code::AdministrativeAction, entry.at));
                 }
             }
         }
         reasons
+    }
+
+    /// Whether the client has subscribed to a queue by its name. Leaving a group can delete such a queue too.
+    fn has_named(&self, queue: &Address) -> bool {
+        self.stay.commands.iter().any(|logged| {
+            matches!(logged.change(), Some(SessionChange::Subscribe { source: Source::Queue(it), .. }) if queue.name() == Some(it))
+        })
     }
 
     /// The reason codes with which the server may close the connection after `applied` log entries, at the time `at`.

@@ -20,14 +20,11 @@ use restante_proto::{Name, Offset};
 use restante_runtime::BoxFuture;
 
 use super::translate::{self, failure};
-use crate::history::{Closing, DeliveryId, Failure, Known, Message, Outcome, Received, Reply, Settle, Source};
+use crate::history::{Closing, DROPPED, DeliveryId, Failure, Known, Message, Outcome, Received, Reply, Settle, Source};
 use crate::plan::Feature;
 use crate::rng::SeededRng;
 use crate::scenario::ClientContext;
 use crate::transport::{can_settle, closed};
-
-/// The error with which a job is retried if it is dropped.
-pub(crate) const DROPPED: &str = "dropped without an ack";
 
 type Settling = BoxFuture<'static, Outcome>;
 

@@ -22,7 +22,6 @@ use restante_proto::queue::QueueSetting;
 use restante_runtime::{self as runtime, BoxFuture};
 
 use self::consumer::Consumer;
-pub(crate) use self::consumer::DROPPED;
 pub(crate) use self::start::client_settings;
 use self::translate::failure;
 use super::turns::{self, Turn, Turns};

@@ -37,7 +37,8 @@ pub(super) struct Socket {
 impl Socket {
     /// Connects to `address` for the connection `id`, and queues `connect`.
     pub async fn open(mut ctx: ClientContext, id: CallId, address: &str, connect: &v5::Connect) -> io::Result<Self> {
-        let mut connection = ctx.host.network.connect(address).await?;
+        let mut connection =
+            restante_runtime::timeout(ctx.plan.connect_time(), ctx.host.network.connect(address)).await??;
         let frames = ctx.rng.random_bool(0.25).then(BytesMut::new);
         if frames.is_some() {
             upgrade(&mut connection, address, connect.protocol).await?;

@@ -44,7 +44,7 @@ impl Native {
         let turn = self.next_server.fetch_add(1, Relaxed);
         match runtime::timeout(
             round_trip,
-            Frames::open(&self.ctx.host, &addresses[turn % addresses.len()], &self.login),
+            Frames::open(&self.ctx.host, &self.ctx.plan, &addresses[turn % addresses.len()], &self.login),
         )
         .await
         {

@@ -14,6 +14,7 @@ use restante_runtime::{self as runtime, Host};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::history::Connect;
+use crate::plan::Plan;
 
 const PING_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -38,8 +39,8 @@ pub(crate) struct Frames {
 
 impl Frames {
     /// Logs in at a server that has a leader. The inner error is the server's rejection.
-    pub async fn open(host: &Host, address: &str, login: &Connect) -> io::Result<Result<Self, ErrorCode>> {
-        let connection = host.network.connect(address).await?;
+    pub async fn open(host: &Host, plan: &Plan, address: &str, login: &Connect) -> io::Result<Result<Self, ErrorCode>> {
+        let connection = runtime::timeout(plan.connect_time(), host.network.connect(address)).await??;
         let mut reader = FrameReader::new(connection.reader, limits::PEER_FRAME_BYTES_MAX);
         let (mut writer, mut bytes) = (FrameWriter(connection.writer), BytesMut::from(&CLIENT_MAGIC[..]));
         let (Connect { credentials, namespace, .. }, agent) = (login.clone(), "sim-native".to_owned());

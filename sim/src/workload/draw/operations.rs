@@ -9,6 +9,7 @@ use restante_proto::sharing::{Address, InboxSettings, Overflow, WhenFull};
 use restante_proto::{Epoch, Id, Name, limits};
 
 use super::Draw;
+use crate::history::DROPPED;
 use crate::plan::Feature::{
     self, AccessChanges, Delays, Deletion, Expiry, IdempotencyKeys, Namespaces, Ordering, Queries, Queues, Quotas,
     Retries, StaleHandles, Topics, Users,
@@ -186,7 +187,7 @@ impl Draw<'_> {
     pub(super) fn nack(&mut self) -> Nack {
         // The long text is truncated within a character.
         let long = format!("x{}", "é".repeat(limits::ERROR_BYTES_MAX / 2));
-        let text = self.usually(&["failed", "no \"disk\" & no luck", "dropped without an ack"], &[&long]).to_owned();
+        let text = self.usually(&["failed", "no \"disk\" & no luck", DROPPED], &[&long]).to_owned();
         variant!(self, Nack {
             2 => Release,
             5 => Retry { delay_ms: self.maybe(0.4, Self::millis), error: self.maybe(0.8, |_| text) },
