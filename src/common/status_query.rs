@@ -104,6 +104,7 @@ pub mod fixtures {
     pub fn status(server: &str, role: &str, leader: Option<&str>, reaches: &[&str]) -> Status {
         let row = |other: &str| ServerInfo {
             clock_skew_ms: None,
+            impairments: Default::default(),
             server: ServerAddress { name: name(other), address: address(other) },
             replica_id: Some(u64::from(other.as_bytes()[0] - b'a' + 1)),
             voter: true,

@@ -21,8 +21,8 @@
 //! | `api` | [`Broker`], [`Caller`], [`Session`], [`Pipeline`] and the gate |
 //! | `auth` | verifies credentials; the audit log |
 //! | `lifecycle` | assembles and runs the parts; restarts them after a quarantine |
-//! | `election` | heartbeats, failure detection and campaigns |
-//! | `maintenance` | checkpoints, scrubbing, health checks and cleanup |
+//! | `health` | exchanges statuses with the other servers, and runs the controller |
+//! | `maintenance` | checkpoints, scrubbing and cleanup |
 //! | `monitoring` | health, status, the view of the cluster and the Prometheus page |
 //! | `cluster` | bootstrap, joining, membership and administration |
 //! | `replication` | forwarding, proposing and applying batches; linearizable reads |
@@ -30,6 +30,7 @@
 //! | `registry` | this server's sessions and their pending commands |
 //! | [`backup`] | exporting, checking and restoring backups |
 //! | `replica` | the Raft instance, its storage and the cluster clock |
+//! | `controller` | decides who leads and who serves clients; has no I/O |
 //! | `recovery` | loads the WAL and checkpoint at startup |
 //! | `pool` | fair shares of the memory and slots that connections have in common |
 //! | `task`, `error` | background tasks, and why a server stops |
@@ -45,9 +46,10 @@ mod auth;
 pub mod backup;
 mod cluster;
 mod config;
+mod controller;
 mod delivery;
-mod election;
 mod error;
+mod health;
 mod lifecycle;
 mod maintenance;
 mod message;

@@ -126,8 +126,10 @@ async fn handle(
     if let Ok(id) = HeaderValue::from_str(&id) {
         response.headers_mut().insert(request_id::HEADER, id);
     }
+    // A load balancer chooses another server only for a new connection.
+    let must_move = status.is_server_error() && broker.serving().is_err();
     // An unauthenticated connection is closed soon, which would interrupt a later request.
-    if (over_limit || broker.is_unauthenticated()) && status != StatusCode::SWITCHING_PROTOCOLS {
+    if (over_limit || must_move || broker.is_unauthenticated()) && status != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     Ok(response)

@@ -114,6 +114,9 @@ pub(crate) async fn accept(
     let will = connect.last_will.clone().map(will_of).transpose()?;
     loop {
         match open(broker, &connect, presented.clone(), &client, will.as_ref()).await {
+            Err(Refused::Temporarily(reason)) if broker.is_outranked() => {
+                return Err(Refused::Silently(reason.to_string()));
+            }
             Err(Refused::Temporarily(reason)) => tracing::debug!(%client, %reason, "holding an MQTT CONNECT"),
             result => return result,
         }

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+pub use super::impairment::{Impairment, Impairments};
 use super::status::{DiskStatus, MemoryStatus, Status};
 use super::time::Timestamp;
 use super::types::{ClusterId, InboxQuota, Name, ReplicaId};
@@ -150,7 +151,7 @@ pub struct ClusterTotals {
 pub enum ServerState {
     /// It serves clients and accepts sends.
     Serving,
-    /// It serves consumers, but rejects sends.
+    /// It rejects sends for lack of disk space. It serves consumers unless another server accepts sends.
     DiskFull,
     /// An operator has drained it, so it redirects clients.
     Drained,
@@ -205,6 +206,8 @@ pub struct ServerView {
     pub voter: bool,
     /// Whether an operator has drained it.
     pub drained: bool,
+    /// What lowers its rank: by its own report, or else by that of the leader.
+    pub impairments: Impairments,
     /// Number of log entries that it is behind the leader; `None` if that is unknown, as for an unreachable server.
     pub lag: Option<u64>,
     /// How far its wall clock is ahead of the cluster's UTC, in milliseconds; negative if it is behind.

@@ -55,8 +55,8 @@ pub const SNAPSHOT_KEEPALIVE: u8 = 36;
 /// Frame kind of an empty [`APPEND`] that only advances the commit index. Answered only on rejection, since a success
 /// would repeat the previous append's reply.
 pub const COMMITTED: u8 = 37;
-/// Frame kind of a request on a [`Purpose::Forward`] connection, and of its reply. The payload is empty or padding. The
-/// leader echoes it once it has queued all earlier batches.
+/// Frame kind of a request on a [`Purpose::Forward`] connection, and of its reply. It has no payload. The leader
+/// answers it once it has queued all earlier batches.
 pub const PING: u8 = 48;
 /// Frame kind of a follower's request for a read index. It has no payload.
 pub const READ_INDEX: u8 = 49;
@@ -71,6 +71,10 @@ pub const HISTORY_REPLY: u8 = 61;
 pub const REPORT: u8 = 51;
 /// Frame kind of the reply to [`REPORT`]: a [`super::cluster::Report`].
 pub const REPORT_REPLY: u8 = 52;
+/// Frame kind of a [`StatusFrame`](crate::health::StatusFrame), which is answered with the receiver's own.
+pub const STATUS: u8 = 53;
+/// Frame kind of a full-size frame on a [`Purpose::Status`] connection, and of its reply: a replica id and padding.
+pub const PROBE: u8 = 54;
 
 /// The reply to a [`LeaderRequest`].
 pub type LeaderReply = Result<(), ErrorCode>;
@@ -90,6 +94,8 @@ pub enum Purpose {
     LeaderRequest,
     /// Requests for a read index, which the leader answers in order.
     ReadIndex,
+    /// The exchange of statuses, or a single probe.
+    Status,
 }
 
 /// An administrative request or check that only the leader can handle.
@@ -120,11 +126,6 @@ pub enum LeaderRequest {
         /// The server with the damaged data.
         server: Name,
     },
-    /// Passes on the address that another server has announced to the sender.
-    TryAddress {
-        /// The server and its new address.
-        server: ServerAddress,
-    },
 }
 
 /// The handshake of a peer connection.
@@ -142,7 +143,7 @@ pub struct Hello {
     pub name: Name,
     /// The sender's replica id; `None` only for [`Purpose::Bootstrap`].
     pub from: Option<ReplicaId>,
-    /// The replica id that the sender expects to reach; `None` only for [`Purpose::Bootstrap`].
+    /// The replica id that the sender expects to reach; `None` for [`Purpose::Bootstrap`] and [`Purpose::Status`].
     pub to: Option<ReplicaId>,
 }
 

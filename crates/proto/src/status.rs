@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::impairment::Impairments;
 use super::types::{ClusterId, InboxQuota, Name, ServerAddress, Time};
 use super::version::FeatureLevel;
 
@@ -67,13 +68,6 @@ pub struct Status {
     pub inbox_quota: Option<InboxQuota>,
     /// The server's memory; `None` before it has loaded its state.
     pub memory: Option<MemoryStatus>,
-}
-
-impl Status {
-    /// Whether [`ServerInfo::reachable`] is meaningful for `server`. A follower is in contact only with its leader.
-    pub fn knows_reachability_of(&self, server: &Name) -> bool {
-        self.leader.as_ref().is_none_or(|leader| *leader == self.server || leader == server || *server == self.server)
-    }
 }
 
 /// What a server keeps in memory, in bytes.
@@ -158,11 +152,13 @@ pub struct ServerInfo {
     pub reachable: bool,
     /// Number of entries it is behind. Only the leader reports this, and only if it knows.
     pub lag: Option<u64>,
-    /// Why it is unreachable, if known.
+    /// Why it is unreachable, or what the link to it loses.
     pub problem: Option<String>,
     /// Whether it is drained, and so serves no clients and does not lead.
     pub drained: bool,
     /// How far its wall clock is ahead of the cluster's UTC, in milliseconds; negative if it is behind. Only the leader
     /// reports this, and only for voters.
     pub clock_skew_ms: Option<i64>,
+    /// What lowers its rank, as far as the responding server knows.
+    pub impairments: Impairments,
 }

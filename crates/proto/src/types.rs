@@ -626,8 +626,8 @@ pub enum ErrorCode {
         reachable: u64,
     },
     /// The server cannot take over leadership now.
-    #[error("that server cannot lead now: it is not a voter yet, is unreachable or is lagging")]
-    CannotLead,
+    #[error("that server cannot lead now: {0}")]
+    CannotLead(crate::impairment::Impairment),
     /// The disk was replaced by a newer one, or its server was removed.
     #[error("this disk was replaced or its server was removed: it no longer belongs to a cluster member")]
     DiskRetired,

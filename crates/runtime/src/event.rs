@@ -117,8 +117,6 @@ pub enum MembershipStep {
     FinishJoint,
     /// Removes learners that will never be promoted.
     RemoveLearners,
-    /// Transfers leadership away from a removed leader.
-    TransferLeadership,
 }
 
 /// A Raft vote. All fields are zero if the replica has never voted.

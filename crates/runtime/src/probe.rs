@@ -47,7 +47,7 @@ probes! {
     LeaderRefusedConnection,
     /// A follower suspected the leader because it sends heartbeats but does not answer.
     LeaderUnreachable,
-    /// The leader asked to be replaced because it cannot commit.
+    /// A server found that the leader cannot commit or replicate.
     LeaderStalled,
     /// This server stopped being leader.
     LeaderSteppedDown,
@@ -103,6 +103,10 @@ probes! {
     DiskFullDelayedEntry,
     /// A leader with a full disk transferred leadership.
     DiskFullLeadershipTransfer,
+    /// A server with a full disk redirected its clients to servers with space.
+    DiskFullRedirectedClients,
+    /// A leader that was removed from the cluster transferred leadership.
+    RemovedLeaderTransferred,
     /// Damaged data was quarantined.
     DataQuarantined,
     /// A data directory was found damaged at startup and quarantined.
@@ -169,13 +173,13 @@ probes! {
     ConsumerDeregistered,
     /// A server detached a consumer that has no connection to it.
     StaleConsumerDetached,
-    /// A server stopped serving clients because it cannot reach the leader.
+    /// A server stopped serving clients because its state may be stale or damaged.
     LeaderContactLost,
     /// A server resumed serving clients.
     ServiceResumed,
     /// A server stopped serving clients because it is drained.
     ServerDrained,
-    /// A drained leader serves clients because no other server can.
+    /// A drained server serves clients because no other server can.
     DrainedLeaderServes,
     /// The clients of an unreachable server were reassigned.
     ClientsReassignedFromDownServer,

@@ -4,6 +4,7 @@ use bytes::{Bytes, BytesMut};
 use restante_broker::raft::{CheckpointMeta, Membership, Vote, summarize};
 use restante_proto::batch::{decode_entry, encode_entry, take_batch};
 use restante_proto::frame;
+use restante_proto::health::StatusFrame;
 use restante_proto::limits;
 use restante_proto::peer::{self, Bootstrap, BootstrapReply, Hello, HelloReply, LeaderReply, LeaderRequest};
 
@@ -21,6 +22,7 @@ pub fn peer(data: &[u8]) {
             peer::BOOTSTRAP_REPLY => assert_round_trip::<BootstrapReply>(&frame.payload),
             peer::LEADER_REQUEST => assert_round_trip::<LeaderRequest>(&frame.payload),
             peer::LEADER_REPLY => assert_round_trip::<LeaderReply>(&frame.payload),
+            peer::STATUS => assert_round_trip::<StatusFrame>(&frame.payload),
             peer::FORWARD => batch(frame.payload),
             peer::VOTE | peer::PRE_VOTE | peer::VOTE_REPLY => assert_round_trip::<Vote>(&frame.payload),
             peer::APPEND => assert_round_trip::<Membership>(&frame.payload),

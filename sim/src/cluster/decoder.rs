@@ -389,6 +389,8 @@ impl FrameInterpreter {
             peer::TRANSFER_REPLY => FrameSummary::new(Traffic::Vote, "Transfer answered"),
             peer::REPORT => FrameSummary::new(Traffic::Other, "Report requested"),
             peer::REPORT_REPLY => FrameSummary::new(Traffic::Other, "Report"),
+            peer::STATUS => FrameSummary::new(Traffic::Heartbeat, "Status"),
+            peer::PROBE => FrameSummary::new(Traffic::Heartbeat, "Probe"),
             peer::PING => FrameSummary::new(Traffic::Heartbeat, "Ping"),
             peer::READ_INDEX => FrameSummary::new(Traffic::Other, "Read index requested"),
             peer::READ_INDEX_REPLY => FrameSummary::new(Traffic::Other, "Read index confirmed"),

@@ -99,7 +99,7 @@ async fn execute_with_retry(ctx: &OperatorContext, action: &AdminAction) -> Resu
                 | Error::Rejected(
                     ErrorCode::WouldLoseQuorum { .. }
                     | ErrorCode::LastServer
-                    | ErrorCode::CannotLead
+                    | ErrorCode::CannotLead(_)
                     | ErrorCode::NoSuchServer
                     | ErrorCode::NoOtherServer { .. }
                     | ErrorCode::DrainedCannotLead

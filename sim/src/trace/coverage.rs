@@ -77,7 +77,8 @@ pub const PROBES: &[Probe] = &[
     inferred("VoterRemoved", "membership", "RemoveVoter").rare(),
     inferred("JointMembershipFinished", "membership", "FinishJoint").rare(),
     inferred("LearnersRemoved", "membership", "RemoveLearners").rare(),
-    inferred("RemovedLeaderTransferred", "membership", "TransferLeadership").rare(),
+    explicit(Explicit::RemovedLeaderTransferred).rare(),
+    explicit(Explicit::DiskFullRedirectedClients).rare(),
     explicit(Explicit::JointMembership),
     // The log, the checkpoint and snapshots.
     explicit(Explicit::LogTruncated),

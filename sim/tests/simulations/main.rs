@@ -11,6 +11,7 @@ mod coverage;
 mod damage;
 mod determinism;
 mod environment;
+mod failover;
 mod known_incidents;
 mod membership;
 mod mqtt_checker;

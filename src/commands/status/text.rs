@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use restante_client::cluster::{ClusterView, Health, ServerDetails, ServerState, ServerView};
+use restante_client::cluster::{ClusterView, Health, Impairment, ServerDetails, ServerState, ServerView};
 
 use crate::common::output::{counted, grouped, human_duration, human_size, printable, timestamp};
 use crate::common::table::{Align, render_columns};
@@ -82,6 +82,12 @@ const WIDE_COLUMNS: [Column; 6] = [
 
 const DIGEST_COLUMN: Column = ("STATE DIGEST", Align::Left, |server| Some(format!("{:016x}", own(server)?.digest?)));
 
+const IMPAIRMENTS_COLUMN: Column = ("RANKED LOWER BECAUSE", Align::Left, |server| {
+    // The STATE column already shows a drain.
+    let reasons = server.impairments.iter().rev().filter(|it| **it != Impairment::Drained).map(ToString::to_string);
+    own(server).and(reasons.reduce(|all, reason| format!("{all}; {reason}")))
+});
+
 fn own(server: &ServerView) -> Option<&ServerDetails> {
     server.details.as_ref()
 }
@@ -89,7 +95,8 @@ fn own(server: &ServerView) -> Option<&ServerDetails> {
 fn table(view: &ClusterView, is_wide: bool) -> String {
     let mut columns = COLUMNS.to_vec();
     columns.extend(WIDE_COLUMNS.into_iter().filter(|_| is_wide));
-    columns.extend(view.servers.iter().any(|server| DIGEST_COLUMN.2(server).is_some()).then_some(DIGEST_COLUMN));
+    let is_used = |(.., cell): &Column| view.servers.iter().any(|server| cell(server).is_some());
+    columns.extend([DIGEST_COLUMN, IMPAIRMENTS_COLUMN].into_iter().filter(is_used));
     let row = |server| columns.iter().map(|(.., cell)| cell(server).unwrap_or_else(|| "-".to_owned())).collect();
     let titles: Vec<_> = columns.iter().map(|(title, align, _)| (*title, *align)).collect();
     render_columns(&titles, &view.servers.iter().map(row).collect::<Vec<_>>())

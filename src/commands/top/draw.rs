@@ -300,6 +300,7 @@ mod tests {
             drained: false,
             lag: Some(n),
             clock_skew_ms: None,
+            impairments: Default::default(),
             last_seen: None,
             supported_feature_level: None,
             details: None,

@@ -273,7 +273,7 @@ impl Session {
     /// Admits the checked messages of one command. Only sends are rejected on a full disk, because consuming and
     /// acking free space.
     pub(crate) async fn admit_sends(&self, messages: &[OutgoingMessage]) -> Result<(), RequestError> {
-        let is_rejected = self.node.replica.is_disk_full()
+        let is_rejected = self.node.replica.rejects_sends()
             && !messages.iter().all(|message| self.is_admitted_on_full_disk(&unnumbered(message)));
         if is_rejected {
             runtime::probe(Probe::DiskFullRejectedHttpSend);
@@ -518,7 +518,7 @@ impl Session {
     fn batch_commands(&self, id: SessionId, commands: &[EncodedCommand<'_>]) -> Result<usize, SubmitError> {
         let (replica, metrics, author) = (&self.node.replica, self.metrics(), self.author());
         // Decided before the registry is locked. Empty unless the disk is full.
-        let on_full_disk = if replica.is_disk_full() { commands } else { &[] };
+        let on_full_disk = if replica.rejects_sends() { commands } else { &[] };
         let is_admitted: Vec<_> =
             on_full_disk.iter().map(|(command, _)| self.is_admitted_on_full_disk(command)).collect();
         let mut registry = self.node.registry.lock();

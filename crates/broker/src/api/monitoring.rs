@@ -17,6 +17,11 @@ use crate::monitoring::prometheus::render_page;
 use crate::request_error::RequestError;
 
 impl Broker {
+    /// Whether clients are better off at another server, and so should not wait for this one to resume.
+    pub fn is_outranked(&self) -> bool {
+        self.0.process.node().is_some_and(|node| node.replica.verdict().is_outranked)
+    }
+
     /// Renders the metrics of all namespaces if `token` is the
     /// [metrics token](crate::AuthSettings::metrics_token_hash), and otherwise returns `None`.
     pub async fn render_metrics_for(&self, token: &Secret) -> Option<String> {

@@ -1,22 +1,17 @@
-//! Announces this server's address when it restarts at a new one.
-//!
-//! The change goes through the log, but a leader that dials the old address cannot replicate to this server. So the
-//! server first probes all peers that it knows, and they tell the leader where to find it.
+//! Keeps this server's address in the replicated server list up to date, and publishes that list to clients.
 //!
 //! This module also detects a data directory that was cloned or rolled back.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use restante_proto::command::Command;
-use restante_proto::peer::{Bootstrap, LeaderRequest};
+use restante_proto::peer::Bootstrap;
 use restante_proto::{ErrorCode, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 
 use crate::cluster::bootstrap::call_peer;
-use crate::cluster::leader::ask_leader;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 
@@ -70,30 +65,18 @@ impl AddressAnnouncer {
         if address_matches == Some(false) && !std::mem::replace(&mut self.logged, true) {
             tracing::info!(%address, "this server's address has changed; announcing it to the cluster");
         }
-        if has_no_leader() {
-            // The leader may have moved. Its entries still arrive and carry the new address.
-            let listed: Vec<_> = replica.servers().into_iter().map(|row| row.server).collect();
-            replica.reachability.addresses.set_listed(&listed);
-        } else if replica.raft.is_leader()
-            && replica.member(replica.me.replica_id).is_some_and(|me| me.address != address)
-        {
-            // Servers normally learn the leader's new address from the log. Send it directly to those that may not
-            // apply entries: a server that is still bootstrapping, or one with a damaged checkpoint.
-            let is_damaged = |id| replica.reachability.storage_health(id).is_damaged;
-            let mut uninformed = replica.servers();
-            uninformed.retain(|row| !row.reachable || row.replica_id.is_some_and(is_damaged));
-            runtime::spawn(announce(replica.clone(), uninformed.into_iter().map(|row| row.server).collect()));
+        if replica.member(replica.me.replica_id).is_none_or(|me| me.address != address) {
+            runtime::spawn(announce(replica.clone()));
         }
-        match (address_matches, has_no_leader()) {
-            // An initial member may have moved before receiving its first entry, so it is not listed yet.
-            (Some(false) | None, true) => drop(runtime::spawn(announce(replica.clone(), other_servers(replica)))),
-            (Some(false), false) => {
-                let join = Command::Join { server, address, disk: replica.disk.id };
-                registry.propose_unless_pending(&mut self.last_batch, &join);
-            }
+        if has_no_leader() {
+            return;
+        }
+        if address_matches == Some(false) {
+            let join = Command::Join { server, address, disk: replica.disk.id };
+            registry.propose_unless_pending(&mut self.last_batch, &join);
+        } else {
             // A snapshot may have changed the list.
-            (Some(true) | None, false) => publish_server_list(replica, registry),
-            (Some(true), true) => {}
+            publish_server_list(replica, registry);
         }
     }
 }
@@ -105,34 +88,16 @@ fn is_cloned_disk(replica: &Replica, registry: &SessionRegistry) -> bool {
     registry.batcher.foreign_batch_seen || state.is_ahead_of(registry.batcher.origin, registry.batcher.next_sequence())
 }
 
-/// Sends a bootstrap probe, which carries this server's address, to each of `others`. The replies are ignored.
-async fn announce(replica: Arc<Replica>, others: Vec<ServerAddress>) {
+/// Sends a bootstrap probe, which carries this server's address, to each server that answers no status. Such a server
+/// may have an empty disk, and know only the address that this one had when it became a member.
+async fn announce(replica: Arc<Replica>) {
+    let others = replica.servers().into_iter().filter(|row| !row.reachable && row.server.name != replica.me.name);
     let probe = Bootstrap::Probe { disk: replica.disk.id, servers: replica.settings.servers() };
     let send = |other: ServerAddress| {
         let (replica, probe) = (&replica, &probe);
         async move { call_peer(&replica.host, &replica.me.name, &other, probe, ANNOUNCE_INTERVAL).await }
     };
-    futures::future::join_all(others.into_iter().map(send)).await;
-}
-
-/// Records the address in a peer's probe, and passes it on to the leader if the cluster lists another. The peer cannot
-/// reach a leader that has moved or joined in its absence.
-pub(crate) fn accept_announcement(replica: &Arc<Replica>, server: ServerAddress) {
-    replica.reachability.addresses.set_announced(&server);
-    let has_moved =
-        replica.store.state_machine.lock().server(&server.name).is_some_and(|listed| listed.address != server.address);
-    if has_moved {
-        let replica = replica.clone();
-        // A failure needs no retry, because the peer repeats its probe until it has a leader.
-        runtime::spawn(async move { ask_leader(&replica, LeaderRequest::TryAddress { server }).await });
-    }
-}
-
-/// All other known servers, both configured and listed. The configured ones may all have been replaced.
-pub(crate) fn other_servers(replica: &Replica) -> Vec<ServerAddress> {
-    let known = replica.servers().into_iter().map(|row| row.server);
-    let all: BTreeSet<ServerAddress> = replica.settings.servers().into_iter().chain(known).collect();
-    all.into_iter().filter(|other| other.name != replica.me.name).collect()
+    futures::future::join_all(others.map(|row| send(row.server))).await;
 }
 
 /// Publishes the current server list to clients and to the peer address book.
@@ -142,6 +107,6 @@ pub(crate) fn publish_server_list(replica: &Replica, registry: &SessionRegistry)
     let some_run = rows.iter().any(|row| row.replica_id.is_some());
     let servers = rows.into_iter().filter(|row| row.replica_id.is_some() || !some_run).map(|row| row.server);
     let servers: Vec<_> = servers.collect();
-    replica.reachability.addresses.set_listed(&servers);
+    servers.iter().for_each(|server| replica.addresses.set_listed(server));
     registry.set_servers(servers);
 }

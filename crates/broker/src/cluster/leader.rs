@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
+use restante_proto::client::ServerInfo;
+use restante_proto::health::Impairment;
 use restante_proto::peer::{LeaderRequest, Purpose};
 use restante_proto::{ErrorCode, Name, ReplicaId, peer};
 use restante_runtime as runtime;
 
 use crate::cluster::reassignment::is_down;
+use crate::controller::{STATUS_INTERVAL, Verdict};
 use crate::replica::Replica;
 
 /// Timeout for a request to the leader.
@@ -25,8 +28,7 @@ pub(crate) async fn ask_leader(replica: &Replica, request: LeaderRequest) -> Res
     let member = replica.member(leader).ok_or(ErrorCode::NoLeader)?;
     let hello = replica.me.hello(leader, Purpose::LeaderRequest);
     let call = async {
-        let mut link =
-            replica.reachability.addresses.dial(&*replica.host.network, &member, &hello, LEADER_TIMEOUT).await.ok()?;
+        let mut link = replica.addresses.dial(&*replica.host.network, &member, &hello).await.ok()?;
         link.request::<_, peer::LeaderReply>(peer::LEADER_REQUEST, &request, peer::LEADER_REPLY).await.ok()
     };
     runtime::timeout(LEADER_TIMEOUT, call).await.ok().flatten().unwrap_or(Err(ErrorCode::NoLeader))
@@ -38,16 +40,19 @@ pub(crate) async fn answer_as_leader(replica: &Replica, request: &LeaderRequest)
         return Err(ErrorCode::NoLeader);
     }
     match request {
-        LeaderRequest::CanRemove { server } => check_removal(replica, server),
+        LeaderRequest::CanRemove { server } => settled(replica, || check_removal(replica, server)).await,
         LeaderRequest::TransferLeadership { server } => transfer_leadership(replica, server).await,
         LeaderRequest::IsDown { server } => is_down(replica, server).await,
-        LeaderRequest::CanDrain { server } => check_drain(replica, server),
+        LeaderRequest::CanDrain { server } => settled(replica, || check_drain(replica, server)).await,
         LeaderRequest::CanQuarantine { server } => check_quarantine(replica, server).await,
-        LeaderRequest::TryAddress { server } => {
-            replica.reachability.addresses.set_announced(server);
-            Ok(())
-        }
     }
+}
+
+/// Repeats a check that fails for a moment, because the statuses may not show a very recent change yet.
+async fn settled<T>(replica: &Replica, check: impl Fn() -> Result<T, ErrorCode>) -> Result<T, ErrorCode> {
+    let is_final = || matches!(check(), Ok(_) | Err(ErrorCode::NoSuchServer | ErrorCode::DrainedCannotLead));
+    let verdict = replica.await_verdict(STATUS_INTERVAL * 3, |_| is_final()).await;
+    if verdict.leader == Some(replica.me.replica_id) { check() } else { Err(ErrorCode::NoLeader) }
 }
 
 /// Checks that a quorum remains reachable without `server`.
@@ -65,15 +70,9 @@ fn check_removal(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
     // Count every voter, including lost disks that are not yet replaced.
     for id in membership.voter_ids().filter(|id| membership.get_node(id).is_some_and(|m| m.name != *server)) {
         voters += 1;
-        reachable += u64::from(id == replica.me.replica_id || replica.is_reached(id));
+        reachable += u64::from(id == replica.me.replica_id || replica.verdict().reaches(id));
     }
-    let led_since = *replica.led_since.lock();
-    match reachable > voters / 2 {
-        true => Ok(()),
-        // A new leader has not yet heard from all servers.
-        false if led_since.is_none_or(|since| replica.is_recent(since)) => Err(ErrorCode::NoLeader),
-        false => Err(ErrorCode::WouldLoseQuorum { voters, reachable }),
-    }
+    if reachable > voters / 2 { Ok(()) } else { Err(ErrorCode::WouldLoseQuorum { voters, reachable }) }
 }
 
 /// Checks that a majority is caught up and available without `server`. A replica that still needs a snapshot cannot help
@@ -93,8 +92,7 @@ async fn is_available(replica: &Replica, id: ReplicaId) -> bool {
         return true;
     }
     let Some(member) = replica.member(id) else { return false };
-    let (hello, known) = (replica.me.hello(id, Purpose::Raft), &replica.reachability);
-    known.addresses.dial(&*replica.host.network, &member, &hello, known.connect_timeout).await.is_ok()
+    replica.addresses.dial(&*replica.host.network, &member, &replica.me.hello(id, Purpose::Raft)).await.is_ok()
 }
 
 /// Checks that another server could immediately lead and serve in place of `server`.
@@ -108,7 +106,8 @@ fn check_drain(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
         let others = state.servers().filter(|(name, _)| *name != server);
         others.fold((0, 0), |(all, drained), (_, other)| (all + 1, drained + u64::from(other.drained)))
     };
-    let ready = replica.ready_voters_except(server) as u64;
+    let is_ready = |row: &&ServerInfo| !row.drained && !row.impairments.contains(&Impairment::Damaged);
+    let ready = replica.caught_up_voters_except(server).iter().filter(is_ready).count() as u64;
     if ready > 0 { Ok(()) } else { Err(ErrorCode::NoOtherServer { others, drained, ready }) }
 }
 
@@ -116,25 +115,18 @@ async fn transfer_leadership(replica: &Replica, server: &Name) -> Result<(), Err
     if *server == replica.me.name {
         return Ok(());
     }
-    let rows = replica.servers();
-    let row = rows.iter().find(|row| row.server.name == *server).ok_or(ErrorCode::NoSuchServer)?;
+    replica.request_leader(settled(replica, || check_successor(replica, server)).await?);
+    let has_left = |verdict: &Verdict| verdict.leader != Some(replica.me.replica_id);
+    if has_left(&*replica.await_verdict(TRANSFER_TIMEOUT, has_left).await) { Ok(()) } else { Err(ErrorCode::NoLeader) }
+}
+
+/// Returns the replica of `server` if it is fit to lead.
+fn check_successor(replica: &Replica, server: &Name) -> Result<ReplicaId, ErrorCode> {
+    let row = replica.servers().into_iter().find(|row| row.server.name == *server).ok_or(ErrorCode::NoSuchServer)?;
     if row.drained {
         return Err(ErrorCode::DrainedCannotLead);
     }
-    let target = row.replica_id.filter(|_| row.voter && row.reachable).ok_or(ErrorCode::CannotLead)?;
-    if !replica.is_caught_up(row) {
-        return Err(ErrorCode::CannotLead);
-    }
-    replica.report_transfer(target, "an operator requested it");
-    let transfer = async {
-        while replica.raft.is_leader() {
-            if replica.raft.trigger().transfer_leader(target).await.is_err() {
-                return;
-            }
-            // Retry, because the target may have fallen behind. Cap the interval so that a long heartbeat cannot hide
-            // success until after the timeout.
-            runtime::sleep(replica.settings.heartbeat.min(TRANSFER_TIMEOUT / 4)).await;
-        }
-    };
-    runtime::timeout(TRANSFER_TIMEOUT, transfer).await.map_err(|_| ErrorCode::CannotLead)
+    let id = row.replica_id.ok_or(ErrorCode::CannotLead(Impairment::Learner))?;
+    let obstacle = replica.verdict().obstacle_to_leading(id);
+    obstacle.map_or(Ok(id), |obstacle| Err(ErrorCode::CannotLead(obstacle)))
 }

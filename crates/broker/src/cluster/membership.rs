@@ -18,22 +18,15 @@ use restante_state::ServerEntry;
 
 use crate::raft::Member;
 use crate::replica::Replica;
-use crate::replica::servers::CAUGHT_UP_LAG;
 
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs the reconciliation loop until the task is aborted.
 pub(crate) async fn reconcile(replica: Arc<Replica>) {
-    // The last log index of the previous iteration.
-    let mut before = None;
     let mut failed = None;
     loop {
         runtime::sleep(RECONCILE_INTERVAL).await;
-        let last = replica.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
-        let known = before.replace(last).unwrap_or(last);
-        let Some(step) = current_view(&replica, known).and_then(|view| view.next_step()) else { continue };
-        // The step may take long, which would make that index stale.
-        before = None;
+        let Some(step) = current_view(&replica).and_then(|view| view.next_step()) else { continue };
         runtime::observe(|| Event::MembershipChange(step.kind()));
         let raft = &replica.raft;
         let done = match &step {
@@ -55,10 +48,6 @@ pub(crate) async fn reconcile(replica: Arc<Replica>) {
             }
             Step::RemoveLearners { learners } => {
                 raft.change_membership(ChangeMembers::RemoveNodes(learners.clone()), false).await.map(drop)
-            }
-            Step::TransferLeadership => {
-                replica.transfer_leadership(&format!("{} was removed", replica.me.name)).await;
-                Ok(())
             }
         };
         if let Err(error) = &done
@@ -82,8 +71,6 @@ enum Step {
     FinishJoint,
     /// Remove learners that were replaced or removed before their promotion.
     RemoveLearners { learners: BTreeSet<ReplicaId> },
-    /// The leader itself was removed. Its successor will remove its vote.
-    TransferLeadership,
 }
 
 impl Step {
@@ -94,7 +81,6 @@ impl Step {
             Self::Remove { .. } => MembershipStep::RemoveVoter,
             Self::FinishJoint => MembershipStep::FinishJoint,
             Self::RemoveLearners { .. } => MembershipStep::RemoveLearners,
-            Self::TransferLeadership => MembershipStep::TransferLeadership,
         }
     }
 }
@@ -113,9 +99,10 @@ struct MembershipView {
     listed: BTreeMap<Name, ServerEntry>,
 }
 
-/// Builds the view, measuring lag against index `last`. Returns `None` unless this server is an established leader.
-fn current_view(replica: &Replica, last: u64) -> Option<MembershipView> {
-    if !replica.raft.is_leader() {
+/// Builds the view. Returns `None` unless this server is an established leader.
+fn current_view(replica: &Replica) -> Option<MembershipView> {
+    let verdict = replica.verdict();
+    if !replica.raft.is_leader() || verdict.leader != Some(replica.me.replica_id) {
         return None;
     }
     let listed =
@@ -128,11 +115,7 @@ fn current_view(replica: &Replica, last: u64) -> Option<MembershipView> {
         return None;
     }
     let membership = metrics.membership_config.membership();
-    let progress = metrics.replication.as_ref();
-    let caught_up = progress.into_iter().flatten().filter(|(id, matched)| {
-        let lag = matched.as_ref().map(|matched| last.saturating_sub(matched.index));
-        lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG) && replica.is_reached(**id)
-    });
+    let caught_up = verdict.peers.iter().filter(|(_, peer)| peer.is_caught_up());
     Some(MembershipView {
         me: replica.me.replica_id,
         joint: membership.get_joint_config().len() > 1,
@@ -182,20 +165,18 @@ impl MembershipView {
     }
 
     fn step_for_removed_server(&self) -> Option<Step> {
-        let unwanted = self.voters.iter().filter(|id| !self.is_wanted(**id));
+        // A removed leader hands over, and its successor removes its vote.
+        let mut unwanted = self.voters.iter().filter(|id| !self.is_wanted(**id) && **id != self.me);
         // A voter with a pending replacement stays until that is promoted, because it may hold entries that others
         // lost.
         let has_successor = |id: &ReplicaId| {
             let server = self.members.get(id).and_then(|name| self.listed.get(name));
             server.and_then(|server| server.replica_id).is_some_and(|newer| !self.voters.contains(&newer))
         };
-        let replica_id = *unwanted.filter(|id| !has_successor(id)).min_by_key(|id| **id == self.me)?;
+        let replica_id = *unwanted.find(|id| !has_successor(id))?;
         let voters: BTreeSet<ReplicaId> = self.voters.iter().copied().filter(|id| *id != replica_id).collect();
         if !self.has_quorum(&voters) {
             return None;
-        }
-        if replica_id == self.me {
-            return Some(Step::TransferLeadership);
         }
         let server = self.members.get(&replica_id)?.clone();
         Some(Step::Remove { voters, server, replica_id })

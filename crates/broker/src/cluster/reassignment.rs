@@ -1,15 +1,13 @@
 //! Reassigns the clients of servers that are down, removed or drained.
 //!
-//! The leader considers a server down after [`DOWN_AFTER`] without contact. It then proposes a command that spreads
-//! that server's clients over the serving servers. The command expires quickly and is safe to repeat, so a new leader
-//! continues with the remaining clients.
+//! The leader proposes a command that spreads such a server's clients over the serving servers. The command expires
+//! quickly and is safe to repeat, so a new leader continues with the remaining clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft_rt::watch::WatchReceiver as _;
 use restante_proto::cluster::Severity;
 use restante_proto::command::Command;
 use restante_proto::{ErrorCode, Name};
@@ -19,9 +17,6 @@ use restante_runtime::Probe;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 
-/// Minimum time without contact before a server is down. One that does not refuse connections also gets the contact
-/// timeout.
-const DOWN_AFTER: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a proposed reassignment stays valid, in milliseconds of elapsed time.
 const PROPOSAL_TTL_MS: u64 = 2000;
@@ -67,28 +62,12 @@ pub(crate) async fn reassign_clients(replica: Arc<Replica>, registry: Arc<Sessio
     }
 }
 
-/// The servers that are up. Returns `None` unless this server has led long enough to tell and still reaches a majority.
+/// The servers that are not down. Returns `None` unless this server is a working leader.
 fn servers_up(replica: &Replica) -> Option<BTreeSet<Name>> {
-    let led_since = (*replica.led_since.lock())?;
-    let metrics = replica.raft.metrics();
-    let metrics = metrics.borrow_watched();
-    let membership = metrics.membership_config.membership();
-    let mut up = BTreeMap::new();
-    for (&id, member) in membership.nodes() {
-        let timeout = if replica.reachability.refuses(id) {
-            DOWN_AFTER
-        } else {
-            DOWN_AFTER.max(replica.settings.contact_timeout())
-        };
-        let is_recent = |at| runtime::now().saturating_duration_since(at) <= timeout;
-        if id == replica.me.replica_id || replica.reachability.status(id).0.is_some_and(is_recent) {
-            up.insert(id, member.name.clone());
-        } else if is_recent(led_since) {
-            return None;
-        }
-    }
-    let voters_up = membership.voter_ids().filter(|id| up.contains_key(id)).count();
-    (voters_up > membership.voter_ids().count() / 2).then(|| up.into_values().collect())
+    let (verdict, stored) = (replica.verdict(), replica.membership());
+    let up = stored.membership().nodes().filter(|(id, _)| !verdict.peers.get(id).is_some_and(|peer| peer.is_down));
+    let is_working = verdict.leader == Some(replica.me.replica_id) && verdict.suspicion().is_none();
+    is_working.then(|| up.map(|(_, member)| member.name.clone()).collect())
 }
 
 /// Answers, as the leader, whether `server` is down. It also tries to connect, which detects a dead process
@@ -104,7 +83,7 @@ pub(crate) async fn is_down(replica: &Replica, server: &Name) -> Result<(), Erro
         // No process is listening.
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
         // Inconclusive: the server may be hung, a packet may be lost, or the leader may be out of file descriptors.
-        // Fall back to Raft contact, so that one lost packet cannot get a healthy replica replaced.
+        // Fall back to the controller, so that one lost packet cannot get a healthy replica replaced.
         _ => match servers_up(replica) {
             Some(up) if up.contains(server) => Err(ErrorCode::ServerIsUp),
             Some(_) => Ok(()),

@@ -18,11 +18,8 @@ use crate::config::security::PeerPort;
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// Lower bound on the timeout for a request to a peer.
 const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// Lower bound on the time without contact after which a peer counts as unreachable.
-const CONTACT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-/// Lower bound on the time that a leader may go without progress. It must exceed the timeout of a single append, so that
-/// one broken connection is replaced before the leader is.
-const PROGRESS_TIMEOUT_MIN: Duration = Duration::from_secs(3);
+/// Lower bound on the age at which the reading of a clock is too old to use.
+const CLOCK_SAMPLE_LIFETIME_MIN: Duration = Duration::from_secs(1);
 /// The smallest volume on which a server runs, in bytes.
 const VOLUME_BYTES_MIN: u64 = 48 << 20;
 /// The smallest default reserve, in bytes. When sends stop, half of it must still take a checkpoint and the entries in
@@ -351,14 +348,9 @@ impl Settings {
         is_loopback(bound) && !is_intended
     }
 
-    /// A peer counts as unreachable after this long without contact. It is long enough to ride out a normal election.
-    pub(crate) fn contact_timeout(&self) -> Duration {
-        CONTACT_TIMEOUT_MIN.max(self.election_timeout.1 * 2)
-    }
-
-    /// A leader is replaced after this long without committing waiting entries, or without answering a majority.
-    pub(crate) fn progress_timeout(&self) -> Duration {
-        PROGRESS_TIMEOUT_MIN.max(self.contact_timeout())
+    /// How long the reading of a peer's clock is used. It is long enough to ride out a normal election.
+    pub(crate) fn clock_sample_lifetime(&self) -> Duration {
+        CLOCK_SAMPLE_LIFETIME_MIN.max(self.election_timeout.1 * 2)
     }
 
     /// Timeout for a request to a peer that takes about three round trips, such as a bootstrap probe or a forwarded batch.

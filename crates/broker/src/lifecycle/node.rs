@@ -16,15 +16,14 @@ use restante_storage::{DataDirectory, Identity};
 use tokio::sync::mpsc;
 
 use crate::cluster::announcer::publish_server_list;
-use crate::cluster::join::watch_for_retirement;
 use crate::cluster::membership::reconcile;
 use crate::cluster::reassignment::reassign_clients;
 use crate::config::settings::Settings;
 use crate::delivery::dispatcher::Dispatcher;
 use crate::delivery::fetch::run_fetches;
 use crate::delivery::pull::Fetch;
-use crate::election::run_elections;
 use crate::error::{ExitReason, ServerError, StartError};
+use crate::health::run_controller;
 use crate::maintenance::admin_token::install_admin_tokens;
 use crate::maintenance::checkpoints::run_compaction;
 use crate::maintenance::reply_inboxes::reap_reply_inboxes;
@@ -36,13 +35,14 @@ use crate::monitoring::status::StatusProbe;
 use crate::pool::FairPool;
 use crate::raft;
 use crate::raft::{
-    LocalClock, LocalServer, LogStore, NetworkFactory, Raft, Reachability, StateMachineHandle, StateStore, TypeConfig,
+    AddressBook, LocalClock, LocalServer, LogStore, NetworkFactory, Raft, StateMachineHandle, StateStore, TypeConfig,
 };
 use crate::recovery::RecoveredState;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 use crate::replica::clock::ClusterClock;
 use crate::replica::disk::LocalDisk;
+use crate::replica::leadership::Control;
 use crate::replication::apply::EffectRouter;
 use crate::replication::forwarder::run_forwarder;
 use crate::replication::proposer::{Proposer, run_proposer};
@@ -109,15 +109,17 @@ impl Node {
         let state = Arc::new(state);
         let me =
             LocalServer { cluster: identity.cluster, name: identity.name.clone(), replica_id: identity.replica_id };
-        let reachability = Arc::new(Reachability::new(settings.servers(), settings.connect_timeout()));
         let storage_failure = state.failure.clone();
-        let network = NetworkFactory::new(
-            me.clone(),
-            host.clone(),
-            reachability.clone(),
-            storage_failure.clone(),
-            settings.snapshot_chunk_bytes,
-        );
+        let network = NetworkFactory {
+            local: me.clone(),
+            host: host.clone(),
+            addresses: Arc::new(AddressBook::new(settings.servers(), settings.connect_timeout())),
+            signals: Arc::default(),
+            overdue_purge_index: Arc::default(),
+            failure: storage_failure.clone(),
+            chunk_bytes: settings.snapshot_chunk_bytes,
+        };
+        let NetworkFactory { addresses, signals, overdue_purge_index, .. } = network.clone();
         let config = raft::config(settings.election_timeout)
             .map_err(|e| StartError::Other(io::Error::new(io::ErrorKind::InvalidInput, e).into()))?;
         let mut store = LogStore::new(log.clone(), storage_failure.clone())?;
@@ -144,11 +146,12 @@ impl Node {
             wal: log,
             disk: LocalDisk::new(disk.clone(), directory),
             clock: ClusterClock::new(clock),
-            leader_contact: Arc::default(),
-            reachability,
+            addresses,
+            signals,
+            control: Control::new(),
+            snapshots: Arc::default(),
+            overdue_purge_index,
             metrics: metrics.clone(),
-            led_since: Mutex::default(),
-            failed_leaders: Mutex::default(),
             leaving: AtomicBool::new(false),
         });
         publish_server_list(&replica, &registry);
@@ -181,8 +184,7 @@ impl Node {
     fn spawn_tasks(&self, exit: &Arc<ExitSignal>) -> Vec<AbortOnDrop<()>> {
         let (replica, registry) = (|| self.replica.clone(), || self.registry.clone());
         let mut tasks = vec![
-            exit.spawn_critical(watch_for_retirement(replica(), registry())),
-            exit.spawn_critical(run_elections(replica())),
+            exit.spawn_critical(run_controller(replica(), registry(), exit.clone())),
             exit.spawn_critical(run_forwarder(replica(), registry(), self.proposer.clone())),
             exit.spawn_critical(run_proposer(replica(), registry(), self.proposer.clone())),
             exit.spawn_critical(run_read_index(replica(), self.read_index.clone())),
@@ -239,10 +241,8 @@ impl Node {
                     reason,
                 )));
             }
-            if let Some(rejection) = replica
-                .reachability
-                .retired()
-                .or_else(|| replica.retirement_of(replica.me.replica_id, &replica.me.name))
+            let reported = replica.signals.retired.lock().clone();
+            if let Some(rejection) = reported.or_else(|| replica.retirement_of(replica.me.replica_id, &replica.me.name))
             {
                 self.shut_down().await;
                 return ExitReason::Failed(ServerError::Retired(rejection));

@@ -13,12 +13,13 @@ use restante_storage::is_full;
 
 use crate::cluster::join::answer_as_member;
 use crate::cluster::leader::answer_as_leader;
+use crate::health::exchange::serve_status;
 use crate::lifecycle::process::Process;
 use crate::lifecycle::survey::full_report;
 use crate::metrics::event_log::elapsed_since;
 use crate::monitoring::history::answer_history_request;
 use crate::raft::link::{FrameReader, FrameWriter, Link, decode_payload};
-use crate::raft::{AdmissionChecks, StorageHealth, serve_raft, serve_snapshot};
+use crate::raft::{AdmissionChecks, serve_raft, serve_snapshot};
 use crate::replica::Replica;
 use crate::replication::proposer::serve_forward;
 use crate::replication::read_index::serve_read_index;
@@ -70,24 +71,20 @@ pub(crate) async fn serve_peer(process: &Process, mut reader: FrameReader, write
     link.writer.put(peer::HELLO_REPLY, &HelloReply::Welcome { versions: proto::PEER_VERSIONS }).await?;
     match hello.purpose {
         Purpose::Raft => {
+            let replica = &*node.replica;
             let checks = AdmissionChecks {
-                append_bytes: node.replica.settings.append_bytes,
-                has_space: {
-                    let replica = node.replica.clone();
-                    move |bytes: usize, committed: bool| replica.accept_entries(bytes as u64, committed)
+                append_bytes: replica.settings.append_bytes,
+                has_space: |bytes, is_final| replica.accept_entries(bytes as u64, is_final),
+                suspects_leader: |term| {
+                    let verdict = replica.verdict();
+                    verdict.term() == term && verdict.suspicion().is_some()
                 },
-                storage_health: {
-                    let (wal, store) = (node.replica.wal.clone(), node.replica.store.clone());
-                    move || StorageHealth { is_full: wal.disk_full(), is_damaged: store.damage().is_some() }
-                },
-                is_member: {
-                    let replica = node.replica.clone();
-                    move || replica.check_hello(&hello).is_none()
-                },
+                is_member: || replica.check_hello(&hello).is_none(),
             };
-            let clock = node.replica.clock.local.clone();
-            serve_raft(node.replica.raft.clone(), link, node.replica.leader_contact.clone(), clock, checks).await
+            let (gate, clock) = (replica.snapshots.clone(), replica.clock.local.clone());
+            serve_raft(replica.raft.clone(), link, &replica.signals, gate, clock, checks).await
         }
+        Purpose::Status => serve_status(&node.replica, &hello, link).await,
         Purpose::Snapshot => receive_snapshot(&node.replica, &hello.name, link).await,
         Purpose::Forward => serve_forward(&node.replica, &node.proposer, link).await,
         Purpose::ReadIndex => serve_read_index(&node.replica, link).await,
@@ -119,7 +116,7 @@ async fn receive_snapshot(replica: &Replica, from: &Name, link: Link) -> io::Res
         format!("{name} began to receive a snapshot from {from}: the entries that it lacks have left the log");
     events.record_unless_repeated(Severity::Info, ("snapshot_started", FINISHED), Some(name), message);
     let received =
-        serve_snapshot(replica.raft.clone(), replica.store.clone(), link, replica.leader_contact.clone()).await;
+        serve_snapshot(replica.raft.clone(), replica.store.clone(), link, &replica.signals, &replica.snapshots).await;
     match &received {
         Ok(()) => {
             let message = format!("{name} received the snapshot from {from} in {}", elapsed_since(started_at));

@@ -94,7 +94,7 @@ impl LogTruncation {
         };
         // Followers that are behind an overdue purge get a snapshot instead of entries.
         let overdue = if self.watch.is_overdue(self.requested, purged, runtime::now()) { self.requested } else { 0 };
-        replica.reachability.overdue_purge_index.store(overdue, Ordering::Relaxed);
+        replica.overdue_purge_index.store(overdue, Ordering::Relaxed);
         // The entries are all that other servers can still get from a server with a damaged checkpoint.
         if replica.store.damage().is_some() {
             return;
@@ -130,10 +130,8 @@ fn purge_point(replica: &Replica, purged: u64) -> Option<u64> {
 fn is_log_needed_by_follower(replica: &Replica, index: u64) -> bool {
     let state_bytes = replica.store.state_machine.lock().stored_bytes();
     let max_bytes = state_bytes.max(replica.settings.checkpoint_interval_bytes.saturating_mul(LOG_GROWTH_FACTOR));
-    // A new leader may never have heard from its predecessor, which is likely to return.
-    let led_since = *replica.led_since.lock();
     let is_live = |id: ReplicaId| {
-        let heard_of = replica.reachability.last_contact(id).max(led_since);
+        let heard_of = replica.signals.heard_at(id);
         heard_of.is_some_and(|at| runtime::now().saturating_duration_since(at) < CATCH_UP_TIMEOUT)
     };
     let metrics = replica.raft.metrics();

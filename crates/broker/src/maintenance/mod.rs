@@ -2,11 +2,8 @@
 
 pub(crate) mod admin_token;
 pub(crate) mod checkpoints;
-pub(crate) mod contact;
-pub(crate) mod events;
 mod ignored_flags;
 pub(crate) mod reply_inboxes;
 pub(crate) mod scrub;
 pub(crate) mod stale_consumers;
-pub(crate) mod step_down;
 pub(crate) mod ticker;

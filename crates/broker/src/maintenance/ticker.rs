@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use openraft_rt::watch::WatchReceiver as _;
 use restante_proto::command::Command;
+use restante_proto::health::Impairment;
 use restante_proto::{Stamp, Time, limits};
 use restante_runtime as runtime;
 use restante_runtime::Event;
@@ -12,11 +13,8 @@ use restante_runtime::Event;
 use crate::cluster::announcer::{AddressAnnouncer, publish_server_list};
 use crate::cluster::features::FeatureLevelDriver;
 use crate::maintenance::checkpoints::{CheckpointSchedule, LogTruncation, excess_unflushed_bytes};
-use crate::maintenance::contact::ContactMonitor;
-use crate::maintenance::events::EventRecorder;
 use crate::maintenance::ignored_flags::IgnoredFlags;
 use crate::maintenance::stale_consumers::StaleConsumerReaper;
-use crate::maintenance::step_down::{Drain, FullDisk, StalledDisk};
 use crate::pool::FairPool;
 use crate::raft::LogId;
 use crate::registry::SessionRegistry;
@@ -31,10 +29,6 @@ const UTC_CORRECTION_MIN_MS: u64 = 500;
 /// Runs the maintenance loop until the task is aborted.
 pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<SessionRegistry>, backups: FairPool) {
     let interval = (replica.settings.heartbeat / 2).max(Duration::from_millis(5));
-    let mut events = EventRecorder::default();
-    let mut stalled_disk = StalledDisk::default();
-    let mut drain = Drain::default();
-    let mut leader_contact = ContactMonitor::default();
     let mut stale_consumers = StaleConsumerReaper::new();
     let mut members = MembershipWatcher::default();
     let mut announcer = AddressAnnouncer::new();
@@ -43,31 +37,22 @@ pub(crate) async fn run_maintenance(replica: Arc<Replica>, registry: Arc<Session
     let mut checkpoints = CheckpointSchedule::new();
     let mut truncation = LogTruncation::default();
     let mut timers = TimerDriver::default();
-    let mut full = FullDisk::default();
     loop {
         runtime::sleep(interval).await;
-        events.tick(&replica, &registry);
         report_sizes(&replica, &registry, &backups);
-        let leads = replica.raft.is_leader();
-        stalled_disk.tick(&replica, interval);
-        let is_draining = drain.tick(&replica).await;
-        leader_contact.tick(&replica, &registry, is_draining);
         stale_consumers.tick(&replica, &registry);
         members.tick(&replica, &registry);
         announcer.tick(&replica, &registry);
         feature_level.tick(&replica, &registry);
         ignored_flags.tick(&replica);
-        if stalled_disk.step_down_if_stalled(&replica, leads).await {
+        if replica.verdict().has(Impairment::DiskStalled) {
             // The remaining checks would block on the stalled disk.
             continue;
         }
         checkpoints.tick(&replica);
         truncation.tick(&replica).await;
         release_entries(&replica);
-        if leads {
-            timers.tick(&replica, &registry);
-            full.tick(&replica).await;
-        }
+        timers.tick(&replica, &registry);
     }
 }
 

@@ -1,82 +1,72 @@
-//! Judges this server: whether it serves clients, why not, and which of its problems need an operator.
+//! Puts the controller's verdict into words: whether this server serves clients, why not, and what needs an operator.
 
 use restante_proto::client::{DiskStatus, ServerInfo};
 use restante_proto::cluster::{Problem, ServerState, Severity};
+use restante_proto::health::Impairment;
 use restante_proto::{ErrorCode, Name};
 
+use crate::controller::Verdict;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 use crate::replica::clock::SKEW_WARNING_MS;
 
-const LEADERS_KEEP_FAILING: &str = "one leader after another cannot commit or be reached";
-
-/// Whether clients should be routed to this server. It stays true on a full disk, because only consumers can remove the
-/// backlog that fills it.
+/// Whether clients should be routed to this server. It stays true if every disk is full, because only consumers can
+/// remove the backlog that fills them.
 ///
 /// # Errors
-/// A sentence that explains why not.
+/// A clause that explains why not.
 pub(crate) fn serving(replica: &Replica, registry: &SessionRegistry) -> Result<(), String> {
-    let unavailable = registry.lock().unavailable.clone();
-    match unavailable {
-        Some(reason) => Err(why_not_serving(replica, &reason)),
-        // These do not redirect clients, because reads still work and other servers may be no better off.
-        None if !replica.leader_contact.has_caught_up() => Err("it is catching up with the leader".to_owned()),
-        None if !replica.can_append(0) => Err("the disk is full, and has no space even for acks".to_owned()),
-        None if replica.leaders_keep_failing() => Err(LEADERS_KEEP_FAILING.to_owned()),
-        None => Ok(()),
-    }
+    let verdict = replica.verdict();
+    obstacle(&verdict, registry).map_or(Ok(()), |obstacle| Err(explain(replica, &verdict, obstacle)))
 }
 
 /// Whether this server is [`serving`] and accepts sends.
 ///
 /// # Errors
-/// A sentence that explains why not.
+/// A clause that explains why not.
 pub(crate) fn readiness(replica: &Replica, registry: &SessionRegistry) -> Result<(), String> {
     serving(replica, registry)?;
-    if replica.is_disk_full() { Err("the disk is full, so sends are rejected".to_owned()) } else { Ok(()) }
+    match (replica.is_disk_full(), replica.rejects_sends()) {
+        (true, _) => Err("the disk is full, so sends are rejected".to_owned()),
+        (false, true) => Err("too few of the other servers have disk space, so sends are rejected".to_owned()),
+        (false, false) => Ok(()),
+    }
 }
 
-/// Explains why this server redirects clients with the error code `reason`, which stands for several causes.
-pub(crate) fn why_not_serving(replica: &Replica, reason: &ErrorCode) -> String {
-    let cause = match reason {
-        ErrorCode::Stopping => "it is shutting down",
-        ErrorCode::Drained if replica.store.damage().is_some() => "its data is damaged",
-        ErrorCode::Drained => "it is drained",
-        _ if replica.disk.stalled() => "its disk is stalled",
-        _ if replica.disk.has_rejected_append() => "its disk has no space for the leader's entries",
-        _ => match (replica.raft.is_leader(), replica.leader_problem()) {
-            (true, Some(_)) => "it is the leader, but cannot commit",
-            (true, None) => "it is the leader, but has no contact with a quorum",
-            (false, Some(problem)) => return format!("the leader {problem}"),
-            (false, None) if is_behind(replica) => "it is catching up with the leader",
-            (false, None) => "it has no contact with a leader",
-        },
-    };
-    cause.to_owned()
+fn obstacle(verdict: &Verdict, registry: &SessionRegistry) -> Option<Impairment> {
+    let is_stopping = registry.lock().unavailable == Some(ErrorCode::Stopping);
+    // A server that is out of space keeps its clients if no other is better off, because reads still work.
+    let out_of_space = Some(Impairment::OutOfSpace).filter(|it| verdict.has(*it));
+    is_stopping.then_some(Impairment::Stopping).or(verdict.redirect).or(out_of_space)
 }
 
-/// Whether this server hears a leader but has not kept up with it.
-fn is_behind(replica: &Replica) -> bool {
-    let contact = &replica.leader_contact;
-    (contact.is_late() || !contact.has_caught_up()) && contact.last().is_some_and(|at| replica.is_recent(at))
+/// Describes `impairment` of this server by its cause, if the verdict has one.
+pub(crate) fn explain(replica: &Replica, verdict: &Verdict, impairment: Impairment) -> String {
+    let leads = verdict.leader == Some(replica.me.replica_id);
+    match (impairment, verdict.suspicion().filter(|suspicion| suspicion.is_leader_alive())) {
+        (Impairment::Behind, _) if verdict.has(Impairment::OutOfSpace) => {
+            "its disk has no space for the leader's entries".to_owned()
+        }
+        (Impairment::NoLeader, _) if leads && verdict.has(Impairment::NoQuorum) => {
+            "it is the leader, but has no contact with a quorum".to_owned()
+        }
+        (Impairment::NoLeader | Impairment::Behind, _) if leads => "it is the leader, but cannot commit".to_owned(),
+        (Impairment::NoLeader, Some(suspicion)) => format!("the leader {suspicion}"),
+        _ => impairment.to_string(),
+    }
 }
 
 /// What this server is doing.
 pub(crate) fn state(replica: &Replica, registry: &SessionRegistry) -> ServerState {
-    let unavailable = registry.lock().unavailable.clone();
-    let disk = &replica.disk;
-    match unavailable {
-        Some(ErrorCode::Stopping) => ServerState::NotServing,
-        Some(_) if disk.stalled() || disk.has_rejected_append() || replica.store.damage().is_some() => {
-            ServerState::NotServing
+    let verdict = replica.verdict();
+    match obstacle(&verdict, registry) {
+        None if !replica.rejects_sends() => ServerState::Serving,
+        None | Some(Impairment::DiskFull | Impairment::OutOfSpace) => ServerState::DiskFull,
+        Some(Impairment::Drained) => ServerState::Drained,
+        Some(Impairment::Behind) if !verdict.has(Impairment::OutOfSpace) && !verdict.has(Impairment::Damaged) => {
+            ServerState::CatchingUp
         }
-        _ if is_behind(replica) => ServerState::CatchingUp,
-        Some(ErrorCode::Drained) => ServerState::Drained,
         Some(_) => ServerState::NotServing,
-        None if replica.leaders_keep_failing() => ServerState::NotServing,
-        None if readiness(replica, registry).is_ok() => ServerState::Serving,
-        None if replica.is_disk_full() || !replica.can_append(0) => ServerState::DiskFull,
-        None => ServerState::CatchingUp,
     }
 }
 
@@ -92,21 +82,19 @@ pub(crate) fn problem(
 }
 
 /// The problems that only this server can see. `disk` is the result of a probe, if one was made.
-pub(crate) fn local_problems(
-    replica: &Replica,
-    registry: &SessionRegistry,
-    servers: &[ServerInfo],
-    disk: Option<&DiskStatus>,
-) -> Vec<Problem> {
-    let (name, path) = (&replica.me.name, replica.disk.files.describe());
+pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Option<&DiskStatus>) -> Vec<Problem> {
+    let (name, path, verdict) = (&replica.me.name, replica.disk.files.describe(), replica.verdict());
     let mut problems = Vec::new();
     let mut add = |severity, code, message: String, action: &str| {
         problems.push(problem(severity, code, Some(name), message, action));
     };
-    if replica.disk.stalled() {
+    if verdict.has(Impairment::DiskStalled) {
         let message = format!("the disk of {name} is stalled: writes to {path} do not complete");
         let action = "Check the device and the kernel log. The server resumes by itself when the disk responds.";
         add(Severity::Critical, "disk_stalled", message, action);
+    } else if verdict.redirect == Some(Impairment::DiskSlow) {
+        let message = format!("{name} is not serving clients: {}", Impairment::DiskSlow);
+        add(Severity::Warning, "not_serving", message, "Check the device, and what else uses it.");
     } else if replica.is_disk_full() {
         let message = format!("the disk of {name} is full: it rejects sends until {path} has more free space");
         let action = "Consume or purge the largest backlogs, or enlarge the volume. Sends resume by themselves.";
@@ -122,21 +110,21 @@ pub(crate) fn local_problems(
         let action = "Check the device for faults, then move the quarantined data out of the data directory.";
         add(Severity::Warning, "quarantined_data", message, action);
     }
-    let is_explained = replica.disk.stalled() || replica.disk.has_rejected_append() || is_behind(replica);
-    let has_no_leader = registry.lock().unavailable == Some(ErrorCode::NoLeader);
-    if has_no_leader && !is_explained {
-        let message = format!("{name} is not serving clients: {}", why_not_serving(replica, &ErrorCode::NoLeader));
+    if let Some(reason @ (Impairment::NoLeader | Impairment::PoorLinkToLeader)) = verdict.redirect {
+        let message = format!("{name} is not serving clients: {}", explain(replica, &verdict, reason));
         let action =
             "If this lasts longer than a few seconds, check the network between the servers, in both directions.";
         add(Severity::Warning, "not_serving", message, action);
     }
-    if has_no_leader && let Some(link) = replica.slow_link() {
+    if verdict.redirect == Some(Impairment::NoLeader)
+        && let Some(link) = replica.slow_link()
+    {
         let action = "Restart every server with that --election-timeout.";
         add(Severity::Warning, "slow_link", format!("a link of {name} is too slow for elections: {link}"), action);
     }
-    if replica.leaders_keep_failing() {
-        let action = "Check the firewalls and the MTU between the servers.";
-        problems.push(problem(Severity::Critical, "leaders_failing", None, LEADERS_KEEP_FAILING, action));
+    if verdict.has(Impairment::PoorLinks) {
+        let message = format!("{name} is unfit to lead: {}", Impairment::PoorLinks);
+        add(Severity::Warning, "poor_links", message, "Check the firewalls and the MTU between the servers.");
     }
     problems.extend(servers.iter().filter_map(clock_skew));
     problems

@@ -118,8 +118,7 @@ async fn exchange_with(
     mut latencies_from: u64,
 ) -> io::Result<()> {
     let hello = replica.me.hello(id, Purpose::LeaderRequest);
-    // Raft's connections find the address that works.
-    let address = replica.reachability.addresses.next_address(member);
+    let address = replica.addresses.address_of(member);
     for _ in 0..=KEPT_INTERVALS / REPLY_INTERVALS_MAX as u64 {
         let request = request_for(replica, window.clone(), latencies_from);
         let request = request.ok_or_else(|| io::Error::other("this server has applied no entry yet"))?;

@@ -179,9 +179,9 @@ fn put_membership(page: &mut MetricsPage, status: &Status, is_serving: bool) {
         let help = "Voters that the leader is in contact with, including itself.";
         page.gauge("voters_reachable", help, None, voters().filter(|row| row.reachable).count() as u64);
     }
-    let contacted = status.servers.iter().filter(|row| status.knows_reachability_of(&row.server.name));
-    let reachable = contacted.map(|row| (vec![("server", row.server.name.to_string())], u64::from(row.reachable)));
-    let help = "1 if this server had recent contact with the labelled server. A follower reports only on its leader.";
+    let reachable =
+        status.servers.iter().map(|row| (vec![("server", row.server.name.to_string())], u64::from(row.reachable)));
+    let help = "1 if this server had recent contact with the labelled server.";
     page.gauges("server_reachable", help, None, reachable);
 }
 

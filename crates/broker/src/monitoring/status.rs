@@ -9,6 +9,7 @@ use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use restante_proto::client::{DiskCondition, DiskStatus, MemoryStatus, ServerInfo, Status, StatusDetail};
 use restante_proto::cluster::{ClusterTotals, PeerRecord, Problem, Report, ServerState, Severity};
+use restante_proto::health::Impairment;
 use restante_proto::{ErrorCode, ReplicaId, Time};
 use restante_runtime as runtime;
 use restante_runtime::Disk;
@@ -128,12 +129,13 @@ async fn digest(replica: &Replica, probe: &StatusProbe) -> Option<(u64, u64)> {
 
 /// Probes the disk, unless it is stalled.
 async fn probe_disk(replica: &Replica, probe: &StatusProbe) -> Option<DiskStatus> {
-    let condition = match (replica.disk.damage(), replica.disk.stalled(), replica.is_disk_full()) {
-        (Some(reason), ..) => DiskCondition::Damaged(reason),
-        (None, true, _) => DiskCondition::Stalled,
-        (None, false, true) => DiskCondition::Full,
-        (None, false, false) => DiskCondition::Healthy,
-    };
+    let condition =
+        match (replica.disk.damage(), replica.verdict().has(Impairment::DiskStalled), replica.is_disk_full()) {
+            (Some(reason), ..) => DiskCondition::Damaged(reason),
+            (None, true, _) => DiskCondition::Stalled,
+            (None, false, true) => DiskCondition::Full,
+            (None, false, false) => DiskCondition::Healthy,
+        };
     let (disk, checkpoint) = (replica.disk.files.clone(), replica.store.checkpoint.clone());
     probe.probe(disk, condition, move || checkpoint.usage().unwrap_or_default()).await
 }
@@ -204,13 +206,9 @@ fn cached_report(replica: &Replica, registry: &SessionRegistry, disk: Option<Dis
         RaftRole::Learner => "learner",
         RaftRole::Shutdown => "stopping",
     };
-    let local_problems = local_problems(replica, registry, &servers, disk.as_ref());
+    let local_problems = local_problems(replica, &servers, disk.as_ref());
     let mut problems: Vec<String> = local_problems.iter().map(|p| format!("{}. {}", p.message, p.action)).collect();
-    // A follower talks only to the leader, so its knowledge of other servers may be stale.
-    if metrics.state == RaftRole::Leader || leader.is_none() {
-        problems
-            .extend(servers.iter().filter_map(|row| Some(format!("{}: {}", row.server.name, row.problem.as_ref()?))));
-    }
+    problems.extend(servers.iter().filter_map(|row| Some(format!("{}: {}", row.server.name, row.problem.as_ref()?))));
     let peers = servers.iter().filter_map(|row| peer_record(replica, row)).collect();
     let time = replica.estimated_time();
     let (totals, applied_index, feature_level, inbox_quota, memory) = {
@@ -262,7 +260,7 @@ fn cached_report(replica: &Replica, registry: &SessionRegistry, disk: Option<Dis
 
 fn peer_record(replica: &Replica, row: &ServerInfo) -> Option<PeerRecord> {
     let id = row.replica_id?;
-    let silent_for = replica.reachability.last_heard(id).map(|at| runtime::now().saturating_duration_since(at));
+    let silent_for = replica.signals.heard_at(id).map(|at| runtime::now().saturating_duration_since(at));
     Some(PeerRecord {
         name: row.server.name.clone(),
         silent_ms: silent_for.map(|duration| duration.as_millis() as u64),

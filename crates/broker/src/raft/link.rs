@@ -48,9 +48,20 @@ impl FrameReader {
     /// # Errors
     /// [`io::ErrorKind::UnexpectedEof`] if the connection ends inside a frame, or any other I/O error.
     pub async fn next(&mut self) -> io::Result<Option<Frame>> {
+        self.next_reporting(|_| {}).await
+    }
+
+    /// Like [`Self::next`], but calls `on_partial` with the bytes that it has of a frame before it waits for the rest.
+    ///
+    /// # Errors
+    /// As for [`Self::next`].
+    pub async fn next_reporting(&mut self, on_partial: impl Fn(usize)) -> io::Result<Option<Frame>> {
         loop {
             if let Some(frame) = self.buffered()? {
                 return Ok(Some(frame));
+            }
+            if !self.buffer.is_empty() {
+                on_partial(self.buffer.len());
             }
             if !self.read_more(usize::MAX).await? {
                 return Ok(None);

@@ -34,20 +34,9 @@ struct AppendHead {
     previous: Option<LogId>,
     committed: Option<LogId>,
     entries: Vec<EntryHead>,
-    /// The leader cannot commit, and asks its followers to elect another.
-    is_stalled: bool,
 }
 
-/// What limits a follower's use as the next leader.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StorageHealth {
-    /// Its WAL has no space for more entries.
-    pub is_full: bool,
-    /// Its checkpoint is damaged, so it may be unable to send snapshots.
-    pub is_damaged: bool,
-}
-
-/// A follower's response to an append. Its frame also carries a [`super::ClockReading`] and a [`StorageHealth`].
+/// A follower's response to an append. Its frame also carries a [`super::ClockReading`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum AppendReply {
     /// The log is durable up to this entry.
@@ -141,20 +130,10 @@ pub(super) fn log_id_of(entry: &WalEntry) -> Result<LogId, BadMessage> {
 
 /// Writes the head of an append frame to `buffer` and returns the entry bodies, which must be sent after it in order.
 /// `kind` is `peer::APPEND` or `peer::COMMITTED`.
-pub(super) fn put_append(
-    buffer: &mut BytesMut,
-    kind: u8,
-    request: &AppendEntriesRequest<TypeConfig>,
-    is_stalled: bool,
-) -> Vec<Bytes> {
+pub(super) fn put_append(buffer: &mut BytesMut, kind: u8, request: &AppendEntriesRequest<TypeConfig>) -> Vec<Bytes> {
     let (entries, bodies): (Vec<_>, Vec<_>) = request.entries.iter().map(head_of).unzip();
-    let head = AppendHead {
-        vote: request.vote,
-        previous: request.prev_log_id,
-        committed: request.leader_commit,
-        entries,
-        is_stalled,
-    };
+    let head =
+        AppendHead { vote: request.vote, previous: request.prev_log_id, committed: request.leader_commit, entries };
     frame::put_head(buffer, kind, &head, bodies.iter().map(Bytes::len).sum());
     bodies
 }
@@ -168,8 +147,8 @@ fn body_of(frame_bytes: usize, body: Bytes) -> Bytes {
     if body.len() < SHARED_BYTES_MIN.max(frame_bytes / 4) { Bytes::copy_from_slice(&body) } else { body }
 }
 
-/// Decodes an append request, and whether its sender is stalled. Large bodies share the buffer of `payload`.
-pub(super) fn take_append(payload: &Bytes) -> Result<(AppendEntriesRequest<TypeConfig>, bool), BadMessage> {
+/// Decodes an append request. Large bodies share the buffer of `payload`.
+pub(super) fn take_append(payload: &Bytes) -> Result<AppendEntriesRequest<TypeConfig>, BadMessage> {
     let (head, rest) = frame::take::<AppendHead>(payload)?;
     let mut rest = payload.slice(payload.len() - rest.len()..);
     let mut entries = Vec::with_capacity(head.entries.len());
@@ -181,9 +160,7 @@ pub(super) fn take_append(payload: &Bytes) -> Result<(AppendEntriesRequest<TypeC
         let body = body_of(payload.len(), rest.split_to(bytes));
         entries.push(entry_of(entry, body));
     }
-    let request =
-        AppendEntriesRequest { vote: head.vote, prev_log_id: head.previous, entries, leader_commit: head.committed };
-    Ok((request, head.is_stalled))
+    Ok(AppendEntriesRequest { vote: head.vote, prev_log_id: head.previous, entries, leader_commit: head.committed })
 }
 
 #[cfg(test)]
@@ -203,10 +180,10 @@ mod tests {
         let request: AppendEntriesRequest<TypeConfig> =
             AppendEntriesRequest { vote: Vote::new(1, 1), prev_log_id: None, entries, leader_commit: None };
         let mut buffer = BytesMut::new();
-        let bodies = put_append(&mut buffer, peer::APPEND, &request, false);
+        let bodies = put_append(&mut buffer, peer::APPEND, &request);
         bodies.iter().for_each(|body| buffer.extend_from_slice(body));
         let payload = buffer.freeze().slice(frame::HEADER_BYTES..);
-        let taken: Vec<Entry> = take_append(&payload).unwrap().0.entries;
+        let taken: Vec<Entry> = take_append(&payload).unwrap().entries;
         assert_eq!(taken, request.entries);
         let shares = taken.iter().map(|entry| match &entry.payload {
             EntryPayload::Normal(EntryBody(body)) => payload.as_ptr_range().contains(&body.as_ptr()),

@@ -6,7 +6,6 @@ mod addresses;
 mod async_runtime;
 mod checkpoint;
 mod clock;
-mod contact;
 mod failure;
 #[cfg(test)]
 pub(crate) mod fixtures;
@@ -17,6 +16,7 @@ mod messages;
 mod network;
 mod records;
 mod serve;
+mod signals;
 mod state_machine;
 mod summary;
 mod types;
@@ -24,14 +24,14 @@ mod types;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use addresses::AddressBook;
 pub use clock::{ClockReading, LocalClock};
-pub use contact::{Departure, LeaderContact, LeaderEvidence, Suspicion, end_lease};
 pub use failure::{FailureCause, StorageFailure};
 pub use identity::LocalServer;
 pub use log_store::LogStore;
-pub use messages::StorageHealth;
-pub use network::{NetworkFactory, Reachability};
-pub use serve::{AdmissionChecks, serve_raft, serve_snapshot};
+pub use network::NetworkFactory;
+pub use serve::{AdmissionChecks, SnapshotGate, end_lease, serve_raft, serve_snapshot};
+pub use signals::{LeaderSignals, PeerSignals, Signals};
 pub use state_machine::{ApplyListener, CheckpointMeta, SnapshotData, StateMachineHandle, StateStore, load};
 pub use summary::{EntryContent, EntrySummary, MessageSummary, summarize};
 pub use types::*;
@@ -43,7 +43,7 @@ pub use types::*;
 pub fn config(election_timeout: (Duration, Duration)) -> Result<Arc<openraft::Config>, String> {
     let config = openraft::Config {
         cluster_name: "restante".to_owned(),
-        // The `election` module triggers heartbeats and elections, so openraft uses this interval only as the timeout
+        // The controller triggers heartbeats and elections, so openraft uses this interval only as the timeout
         // of a heartbeat.
         enable_tick: false,
         heartbeat_interval: election_timeout.0.as_millis() as u64 / 2,

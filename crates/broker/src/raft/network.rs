@@ -5,10 +5,10 @@
 
 mod snapshot;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -23,15 +23,16 @@ use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use parking_lot::Mutex;
 
 use super::addresses::AddressBook;
-use super::clock::{ClockReading, ClockSample};
+use super::clock::ClockReading;
 use super::failure::StorageFailure;
 use super::identity::LocalServer;
 use super::link::{Link, LinkError, transfer_time};
-use super::messages::{self, AppendReply, StorageHealth};
+use super::messages::{self, AppendReply};
+use super::signals::Signals;
 use super::types::{Member, TypeConfig};
+use restante_proto::ReplicaId;
 use restante_proto::frame::Frame;
-use restante_proto::peer::{self, PeerRejection, Purpose};
-use restante_proto::{ReplicaId, ServerAddress};
+use restante_proto::peer::{self, Purpose};
 use restante_runtime as runtime;
 use restante_runtime::{BoxFuture, Host, Instant};
 
@@ -42,215 +43,23 @@ const COMMIT_DEFER_THRESHOLD: usize = 2;
 /// heartbeat, would reset connections under load.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Connectivity to each peer, shared by the Raft network and `status`.
-#[derive(Debug, Default)]
-pub struct Reachability {
-    /// The peers' candidate addresses.
-    pub addresses: AddressBook,
-    /// The timeout for connecting to a peer, including the handshake.
-    pub connect_timeout: Duration,
-    /// The index up to which slow followers have blocked log purging for too long, or 0.
-    pub overdue_purge_index: AtomicU64,
-    /// Whether this server leads but cannot commit. Every append tells the follower.
-    leader_stalled: AtomicBool,
-    servers: Mutex<BTreeMap<ReplicaId, Contact>>,
-    clocks: Mutex<BTreeMap<ReplicaId, ClockSample>>,
-    retired: Mutex<Option<PeerRejection>>,
-}
-
-#[derive(Debug, Clone, Default)]
-struct Contact {
-    reached: Option<Instant>,
-    /// When the peer last reported snapshot progress. It answers nothing else until the snapshot is installed.
-    snapshot_progress: Option<Instant>,
-    /// When the peer was last heard as this server's leader.
-    heard: Option<Instant>,
-    problem: Option<(Instant, String)>,
-    /// The last connection attempt was refused, and the peer has not responded since.
-    refuses: bool,
-    sending: Sending,
-    /// The Raft term of the last snapshot transfer to this peer if that transfer failed, otherwise `None`.
-    failed_snapshot_term: Option<u64>,
-    /// What the peer reported in its last reply to an append.
-    storage: StorageHealth,
-    /// The term for which the peer granted this server's last pre-vote, and when.
-    pre_vote: Option<(u64, Instant)>,
-}
-
-/// The state of the transfer of entries to a peer.
-#[derive(Debug, Clone, Copy, Default)]
-enum Sending {
-    #[default]
-    Idle,
-    /// Entries are in flight, and may take until this instant on a slow link.
-    Until(Instant),
-    /// Entries were lost with their connection, and none have been acked since. Their size no longer explains a delay.
-    Failed,
-}
-
-impl Reachability {
-    /// Creates an empty record with the configured peer addresses.
-    pub fn new(servers: Vec<ServerAddress>, connect_timeout: Duration) -> Self {
-        Self { addresses: AddressBook::new(servers), connect_timeout, ..Self::default() }
-    }
-
-    fn record_success(&self, server: ReplicaId) {
-        let mut servers = self.servers.lock();
-        let contact = servers.entry(server).or_default();
-        *contact = Contact {
-            reached: Some(runtime::now()),
-            snapshot_progress: None,
-            problem: None,
-            refuses: false,
-            ..*contact
-        };
-    }
-
-    fn record_pre_vote(&self, server: ReplicaId, granted_term: Option<u64>) {
-        self.servers.lock().entry(server).or_default().pre_vote = granted_term.map(|term| (term, runtime::now()));
-    }
-
-    /// Returns whether `server` granted this server's last pre-vote, for `term` and at most `max_age` ago.
-    pub fn has_granted_pre_vote(&self, server: ReplicaId, term: u64, max_age: Duration) -> bool {
-        let granted = self.servers.lock().get(&server).and_then(|contact| contact.pre_vote);
-        granted.is_some_and(|(granted, at)| granted == term && runtime::now() <= at + max_age)
-    }
-
-    fn record_storage_health(&self, server: ReplicaId, health: StorageHealth) {
-        self.servers.lock().entry(server).or_default().storage = health;
-    }
-
-    /// Returns what `server` last reported about its storage.
-    pub fn storage_health(&self, server: ReplicaId) -> StorageHealth {
-        self.servers.lock().get(&server).map(|contact| contact.storage).unwrap_or_default()
-    }
-
-    fn update_sending(&self, server: ReplicaId, update: impl FnOnce(Sending) -> Sending) {
-        let mut servers = self.servers.lock();
-        let sending = &mut servers.entry(server).or_default().sending;
-        *sending = update(*sending);
-    }
-
-    /// Records that a snapshot transfer to `server` has ended. `failed_term` is the leader's Raft term if the transfer
-    /// failed, and `None` if it succeeded or was cancelled.
-    fn record_snapshot_end(&self, server: ReplicaId, failed_term: Option<u64>) {
-        let mut servers = self.servers.lock();
-        let contact = servers.entry(server).or_default();
-        (contact.sending, contact.failed_snapshot_term) = (Sending::Idle, failed_term);
-    }
-
-    fn has_snapshot_failed(&self, server: ReplicaId, term: u64) -> bool {
-        self.servers.lock().get(&server).is_some_and(|contact| contact.failed_snapshot_term == Some(term))
-    }
-
-    /// Returns whether entries or a snapshot are on their way to `server`, and not yet overdue.
-    pub fn is_sending_to(&self, server: ReplicaId) -> bool {
-        let now = runtime::now();
-        self.servers
-            .lock()
-            .get(&server)
-            .is_some_and(|contact| matches!(contact.sending, Sending::Until(at) if now < at))
-    }
-
-    /// Returns whether `server` has refused a connection since it last responded.
-    pub fn refuses(&self, server: ReplicaId) -> bool {
-        self.servers.lock().get(&server).is_some_and(|contact| contact.refuses)
-    }
-
-    /// Sets whether this server leads but cannot commit, and returns the previous value.
-    pub fn set_leader_stalled(&self, is_stalled: bool) -> bool {
-        self.leader_stalled.swap(is_stalled, Ordering::Relaxed)
-    }
-
-    /// Returns whether this server leads but cannot commit.
-    pub fn is_leader_stalled(&self) -> bool {
-        self.leader_stalled.load(Ordering::Relaxed)
-    }
-
-    /// Records the clock reading in the reply to a request that was sent at `sent`.
-    fn record_clock(&self, server: ReplicaId, reading: ClockReading, sent: Instant) {
-        self.clocks.lock().insert(server, ClockSample { reading, sent, received: runtime::now() });
-    }
-
-    /// Returns the latest reading of `server`'s clocks.
-    pub fn clock_sample(&self, server: ReplicaId) -> Option<ClockSample> {
-        self.clocks.lock().get(&server).copied()
-    }
-
-    fn record_snapshot_progress(&self, server: ReplicaId) {
-        self.servers.lock().entry(server).or_default().snapshot_progress = Some(runtime::now());
-    }
-
-    fn record_failure(&self, server: ReplicaId, problem: &LinkError) {
-        {
-            let mut servers = self.servers.lock();
-            let contact = servers.entry(server).or_default();
-            contact.problem = Some((runtime::now(), problem.to_string()));
-            contact.refuses |= problem.is_connection_refused();
-        }
-        if let LinkError::Rejected { reason: rejection, .. } = problem
-            && matches!(rejection, PeerRejection::Retired { .. } | PeerRejection::Removed { .. })
-        {
-            self.retire(rejection.clone());
-        }
-    }
-
-    /// Records that a peer reported this replica as replaced or removed.
-    pub fn retire(&self, rejection: PeerRejection) {
-        self.retired.lock().get_or_insert(rejection);
-    }
-
-    /// Returns when `server` last responded, and the time and text of the latest failure since then.
-    pub fn status(&self, server: ReplicaId) -> (Option<Instant>, Option<(Instant, String)>) {
-        self.servers.lock().get(&server).map_or((None, None), |c| (c.reached, c.problem.clone()))
-    }
-
-    /// Returns when `server` last responded or reported snapshot progress.
-    pub fn last_contact(&self, server: ReplicaId) -> Option<Instant> {
-        self.servers.lock().get(&server).and_then(|contact| contact.reached.max(contact.snapshot_progress))
-    }
-
-    /// Records that a message from the leader `server` arrived at `at`.
-    pub fn record_heard(&self, server: ReplicaId, at: Instant) {
-        self.servers.lock().entry(server).or_default().heard = Some(at);
-    }
-
-    /// Returns when `server` last gave any sign of life, as a leader or a follower.
-    pub fn last_heard(&self, server: ReplicaId) -> Option<Instant> {
-        self.last_contact(server).max(self.servers.lock().get(&server).and_then(|contact| contact.heard))
-    }
-
-    /// Returns the rejection, if a peer reported this replica as replaced or removed.
-    pub fn retired(&self) -> Option<PeerRejection> {
-        self.retired.lock().clone()
-    }
-}
-
 /// Creates a [`PeerNetwork`] for each peer.
+#[derive(Clone)]
 pub struct NetworkFactory {
     /// This server's identity.
     pub local: LocalServer,
     /// This server's network access.
     pub host: Host,
-    /// Records the outcome of each request.
-    pub reachability: Arc<Reachability>,
+    /// The peers' addresses.
+    pub addresses: Arc<AddressBook>,
+    /// Records pre-votes and clock readings.
+    pub signals: Arc<Signals>,
+    /// The index up to which slow followers have blocked log purging for too long, or 0.
+    pub overdue_purge_index: Arc<AtomicU64>,
     /// Records errors while reading a snapshot.
     pub failure: StorageFailure,
     /// Target size of a snapshot chunk.
     pub chunk_bytes: usize,
-}
-
-impl NetworkFactory {
-    /// Creates a factory for the server `local`.
-    pub fn new(
-        local: LocalServer,
-        host: Host,
-        reachability: Arc<Reachability>,
-        failure: StorageFailure,
-        chunk_bytes: usize,
-    ) -> Self {
-        Self { local, host, reachability, failure, chunk_bytes }
-    }
 }
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
@@ -258,11 +67,7 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 
     async fn new_client(&mut self, target: ReplicaId, node: &Member) -> PeerNetwork {
         PeerNetwork {
-            local: self.local.clone(),
-            host: self.host.clone(),
-            reachability: self.reachability.clone(),
-            failure: self.failure.clone(),
-            chunk_bytes: self.chunk_bytes,
+            shared: self.clone(),
             target,
             member: node.clone(),
             link: None,
@@ -275,17 +80,13 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 
 /// A connection to one peer. openraft uses separate ones for replication, heartbeats and snapshots.
 pub struct PeerNetwork {
-    local: LocalServer,
-    host: Host,
-    reachability: Arc<Reachability>,
-    failure: StorageFailure,
-    chunk_bytes: usize,
+    shared: NetworkFactory,
     target: ReplicaId,
     member: Member,
     link: Option<Link>,
     /// Responses still due on `link` for cancelled requests.
     abandoned: Option<AbandonedRequests>,
-    /// The [`Reachability::overdue_purge_index`] for which the connection was last dropped. The error lets openraft
+    /// The [`NetworkFactory::overdue_purge_index`] for which the connection was last dropped. The error lets openraft
     /// purge the log and send a snapshot.
     last_dropped_for: u64,
     /// A connection attempt in progress. It outlives a cancelled heartbeat, whose timeout may be too short to connect
@@ -309,18 +110,15 @@ impl PeerNetwork {
             (Some(link), Some(abandoned)) if may_still_respond(&link, abandoned.since) => return Ok(link),
             _ => self.abandoned = None,
         }
-        let (local, host, member, target) = (&self.local, &self.host, &self.member, self.target);
+        let (NetworkFactory { local, host, addresses, .. }, member, target) = (&self.shared, &self.member, self.target);
         let connecting = self.connecting.get_mut();
         let opened = connecting.get_or_insert_with(|| {
             let (hello, network, member) = (local.hello(target, purpose), host.network.clone(), member.clone());
-            let known = self.reachability.clone();
-            Box::pin(async move { known.addresses.dial(&*network, &member, &hello, known.connect_timeout).await })
+            let addresses = addresses.clone();
+            Box::pin(async move { addresses.dial(&*network, &member, &hello).await })
         });
         let opened = opened.await;
         *connecting = None;
-        if let Err(error) = &opened {
-            self.reachability.record_failure(self.target, error);
-        }
         opened
     }
 
@@ -339,7 +137,6 @@ impl PeerNetwork {
         let mut link = self.take_link(Purpose::Raft).await.map_err(|e| unreachable_peer(&e))?;
         match runtime::timeout(timeout, link.request(kind, request, response_kind)).await {
             Ok(Ok(response)) => {
-                self.reachability.record_success(self.target);
                 self.link = Some(link);
                 Ok(response)
             }
@@ -385,7 +182,8 @@ impl NetVote<TypeConfig> for PeerNetwork {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let response: VoteResponse<TypeConfig> =
             self.request(peer::PRE_VOTE, &rpc, peer::VOTE_REPLY, option.hard_ttl()).await?;
-        self.reachability.record_pre_vote(self.target, response.vote_granted.then_some(rpc.vote.leader_id.term));
+        let grant = response.vote_granted.then(|| (rpc.vote.leader_id.term, runtime::now()));
+        self.shared.signals.update_peer(self.target, |peer| peer.pre_vote = grant);
         Ok(response)
     }
 }
@@ -429,7 +227,6 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
                 in_flight: VecDeque::new(),
                 is_writing: false,
                 has_sent_entries: false,
-                is_sending_entries: false,
                 deferred_commit: None,
                 has_ended: false,
                 out: BytesMut::new(),
@@ -479,8 +276,6 @@ struct AppendStream<'s, S> {
     is_writing: bool,
     /// Whether this stream has sent entries. If so, their reply establishes whether the follower's log matches.
     has_sent_entries: bool,
-    /// Entries have been sent, at least in part, and not all of them are acked.
-    is_sending_entries: bool,
     /// A commit-only update that waits for fewer appends in flight. Sending entries supersedes it.
     deferred_commit: Option<AppendEntriesRequest<TypeConfig>>,
     /// The peer closed its side of the connection.
@@ -551,18 +346,10 @@ where
     async fn send(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), RPCError<TypeConfig>> {
         let is_awaited = !self.is_commit_only(request);
         let kind = if is_awaited { peer::APPEND } else { peer::COMMITTED };
-        let reachability = &self.network.reachability;
-        let bodies = messages::put_append(&mut self.out, kind, request, reachability.is_leader_stalled());
+        let bodies = messages::put_append(&mut self.out, kind, request);
         let bytes = self.out.len() + bodies.iter().map(Bytes::len).sum::<usize>();
         // The reply queues after earlier appends, so allow for their transfer time too.
         let allowance = transfer_time(self.in_flight.iter().map(|pending| pending.bytes).sum::<u64>() + bytes as u64);
-        if !request.entries.is_empty() {
-            self.is_sending_entries = true;
-            reachability.update_sending(self.network.target, |sending| match sending {
-                Sending::Failed => Sending::Failed,
-                Sending::Idle | Sending::Until(_) => Sending::Until(runtime::now() + allowance),
-            });
-        }
         let Some(link) = &mut self.link else { return Err(network(&io::Error::from(io::ErrorKind::NotConnected))) };
         self.is_writing = true;
         let since = runtime::now();
@@ -586,7 +373,7 @@ where
             return false;
         };
         if let Ok((_, clock)) = super::link::decode_payload::<(AppendReply, ClockReading)>(&frame.payload) {
-            self.network.reachability.record_clock(self.network.target, clock, abandoned.since);
+            self.network.shared.signals.record_clock(self.network.target, clock, abandoned.since);
         }
         abandoned.responses -= 1;
         if abandoned.responses == 0 {
@@ -605,19 +392,13 @@ where
                 super::link::decode_payload(&frame.payload).unwrap_or_else(|_| "an unexpected frame".to_owned());
             return Err(network(&io::Error::new(io::ErrorKind::ConnectionAborted, text)));
         }
-        let (reply, clock, health): (AppendReply, ClockReading, StorageHealth) =
+        let (reply, clock): (AppendReply, ClockReading) =
             super::link::decode_payload(&frame.payload).map_err(|e| network(&e))?;
         // A rejection may answer a commit-only update, whose sending time is not recorded.
         if let (Some(request), AppendReply::Appended(_)) = (self.in_flight.pop_front(), &reply) {
-            self.network.reachability.record_clock(self.network.target, clock, request.since);
+            self.network.shared.signals.record_clock(self.network.target, clock, request.since);
         }
-        self.network.reachability.record_success(self.network.target);
-        self.network.reachability.record_storage_health(self.network.target, health);
-        if self.is_sending_entries && self.in_flight.is_empty() {
-            self.is_sending_entries = false;
-            self.network.reachability.update_sending(self.network.target, |_| Sending::Idle);
-        }
-        let overdue = self.network.reachability.overdue_purge_index.load(Ordering::Relaxed);
+        let overdue = self.network.shared.overdue_purge_index.load(Ordering::Relaxed);
         Ok(match reply {
             AppendReply::Appended(Some(id))
                 if self.has_sent_entries && id.index < overdue && self.network.last_dropped_for != overdue =>
@@ -636,9 +417,6 @@ where
 /// timeout, so reconnecting each time would starve all heartbeats.
 impl<S> Drop for AppendStream<'_, S> {
     fn drop(&mut self) {
-        if self.is_sending_entries {
-            self.network.reachability.update_sending(self.network.target, |_| Sending::Failed);
-        }
         let Some(link) = self.link.take().filter(|_| !self.is_writing) else { return };
         let since =
             self.abandoned.map(|abandoned| abandoned.since).or(self.in_flight.front().map(|pending| pending.since));

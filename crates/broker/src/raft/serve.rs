@@ -4,27 +4,29 @@ use std::collections::VecDeque;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use futures::StreamExt;
-use openraft::errors::RaftError;
+use futures::{FutureExt, StreamExt};
+use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft_rt::watch::WatchReceiver as _;
+use tokio::sync::RwLock;
 
 use super::clock::LocalClock;
-use super::contact::{LeaderContact, end_lease};
 use super::link::{FrameReader, Link, decode_payload};
-use super::messages::{self, AppendReply, SnapshotBegin, StorageHealth};
+use super::messages::{self, AppendReply, SnapshotBegin};
+use super::signals::Signals;
 use super::state_machine::{SnapshotData, StateStore};
 use super::types::{Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use restante_proto::frame::{self, Frame};
 use restante_proto::limits;
 use restante_proto::peer;
 use restante_runtime as runtime;
-use restante_runtime::{Event, Probe};
+use restante_runtime::{Event, Probe, WatchSender, watch};
 use restante_storage::{SealedSnapshot, is_full};
 
 /// Maximum number of appends queued for openraft per connection.
@@ -34,8 +36,6 @@ const PIPELINE_DEPTH: usize = 64;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A snapshot transfer is abandoned after this long without data.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-/// A snapshot counts as arriving for this long after each chunk. It covers a full chunk on the slowest supported link.
-const SNAPSHOT_PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 /// How often the receiver of a snapshot reports progress.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -43,13 +43,28 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 pub struct AdmissionChecks<R, F, M> {
     /// Reading pauses while this many bytes of entries are waiting for the WAL.
     pub append_bytes: usize,
-    /// Returns whether the disk has space for this many bytes of entries, given whether some are already committed.
+    /// Returns whether the disk has space for this many bytes of entries, given whether they are rejected otherwise.
     /// Appends that do not fit are rejected here, because openraft treats a failed append as fatal.
     pub has_space: R,
-    /// Returns the health of the storage. Replies carry it, so that the leader can pick a fit successor.
-    pub storage_health: F,
+    /// Returns whether this server suspects the leader of a term, and so may grant a pre-vote against it.
+    pub suspects_leader: F,
     /// Returns whether the peer is still a member. If not, it is disconnected and learns why in its next handshake.
     pub is_member: M,
+}
+
+/// Orders the snapshots that a server receives among each other, and against its appends.
+#[derive(Debug)]
+pub struct SnapshotGate {
+    /// The term and serial number of the only transfer that may continue.
+    latest: WatchSender<(u64, u64)>,
+    /// Locked for writing while a snapshot is compared with the log and installed. Appends wait for it.
+    installing: RwLock<()>,
+}
+
+impl Default for SnapshotGate {
+    fn default() -> Self {
+        Self { latest: watch((0, 0)).0, installing: RwLock::default() }
+    }
 }
 
 /// Serves appends, heartbeats, votes and leadership transfers until the connection ends.
@@ -59,20 +74,21 @@ pub struct AdmissionChecks<R, F, M> {
 pub async fn serve_raft(
     raft: Raft,
     link: Link,
-    contact: Arc<LeaderContact>,
+    signals: &Signals,
+    gate: Arc<SnapshotGate>,
     clock: Arc<LocalClock>,
     checks: AdmissionChecks<
-        impl Fn(usize, bool) -> bool + Send + 'static,
-        impl Fn() -> StorageHealth + Send + 'static,
-        impl Fn() -> bool + Send + 'static,
+        impl Fn(usize, bool) -> bool + Send,
+        impl Fn(u64) -> bool + Send + Sync,
+        impl Fn() -> bool + Send,
     >,
 ) -> io::Result<()> {
     let Link { mut reader, mut writer, .. } = link;
     let (requests, waiting) = tokio::sync::mpsc::channel::<AppendEntriesRequest<TypeConfig>>(PIPELINE_DEPTH);
-    let waiting = futures::stream::unfold((waiting, contact.clone()), |(mut waiting, contact)| async {
+    let waiting = futures::stream::unfold((waiting, gate), |(mut waiting, gate)| async {
         let request = waiting.recv().await?;
-        drop(contact.installing.read().await);
-        Some((request, (waiting, contact)))
+        drop(gate.installing.read().await);
+        Some((request, (waiting, gate)))
     });
     let mut replies = Box::pin(raft.stream_append(waiting));
     let mut out = BytesMut::new();
@@ -87,12 +103,10 @@ pub async fn serve_raft(
     let mut unadmitted: Option<(AppendEntriesRequest<TypeConfig>, usize, bool)> = None;
     loop {
         if let Some((request, bytes, is_awaited)) = unadmitted.take() {
-            let before = request.prev_log_id.map_or(0, |id| id.index);
-            let committed = request.leader_commit.is_some_and(|id| id.index > before);
             // The WAL may or may not already count earlier in-flight requests, so the check is exact only when there
             // are none. Rejecting only then also leaves no reply unsent.
             let is_alone = in_flight_bytes == 0;
-            if request.entries.is_empty() || (checks.has_space)(in_flight_bytes + bytes, committed && is_alone) {
+            if request.entries.is_empty() || (checks.has_space)(in_flight_bytes + bytes, is_alone) {
                 awaited.push_back((bytes, is_awaited));
                 in_flight_bytes += bytes;
                 next = Some(request);
@@ -103,6 +117,7 @@ pub async fn serve_raft(
                 unadmitted = Some((request, bytes, is_awaited));
             }
         }
+        let can_read = next.is_none() && unadmitted.is_none() && in_flight_bytes < checks.append_bytes;
         tokio::select! {
             biased;
             reply = replies.next() => {
@@ -110,17 +125,12 @@ pub async fn serve_raft(
                 let (bytes, is_awaited) = awaited.pop_front().unwrap_or((0, true));
                 in_flight_bytes -= bytes;
                 let reply = match reply.map_err(io::Error::other)? {
-                    Ok(id) => {
-                        contact.record();
-                        if !is_awaited {
-                            continue;
-                        }
-                        AppendReply::Appended(id)
-                    }
+                    Ok(_) if !is_awaited => continue,
+                    Ok(id) => AppendReply::Appended(id),
                     Err(StreamAppendError::Conflict(id)) => AppendReply::Conflict(id),
                     Err(StreamAppendError::HigherVote(vote)) => AppendReply::HigherVote(vote),
                 };
-                frame::put(&mut out, peer::APPEND_REPLY, &(&reply, clock.read(), (checks.storage_health)()), &[]);
+                frame::put(&mut out, peer::APPEND_REPLY, &(&reply, clock.read()), &[]);
                 writer.send(&mut out).await?;
                 if !matches!(reply, AppendReply::Appended(_)) {
                     // A rejection ends the append stream and discards the requests pipelined after it.
@@ -132,16 +142,15 @@ pub async fn serve_raft(
                 permit.send(request);
             }
             () = runtime::sleep(IDLE_TIMEOUT) => return Ok(()),
-            frame = reader.next(), if next.is_none() && unadmitted.is_none() && in_flight_bytes < checks.append_bytes => {
+            frame = reader.next_reporting(|bytes| signals.record_partial_append(bytes)), if can_read => {
                 let Some(frame) = frame? else { return Ok(()) };
                 if !matches!(frame.kind, peer::APPEND | peer::COMMITTED) && !(checks.is_member)() {
                     return Ok(());
                 }
                 match frame.kind {
                     peer::APPEND | peer::COMMITTED => {
-                        let (request, is_stalled) = messages::take_append(&frame.payload).map_err(invalid)?;
-                        contact.record_heard(request.vote.leader_id.term, is_stalled);
-                        contact.record_committed(request.leader_commit.map_or(0, |id| id.index));
+                        let request = messages::take_append(&frame.payload).map_err(invalid)?;
+                        record_append(signals, &request);
                         unadmitted = Some((request, frame.payload.len(), frame.kind == peer::APPEND));
                     }
                     peer::VOTE => {
@@ -152,13 +161,14 @@ pub async fn serve_raft(
                     }
                     peer::PRE_VOTE => {
                         let request: VoteRequest<TypeConfig> = decode_payload(&frame.payload)?;
-                        let response = unless_disconnected(pre_vote(&raft, &contact, request), &mut reader).await?;
+                        let response = pre_vote(&raft, signals, &checks.suspects_leader, request);
+                        let response = unless_disconnected(response, &mut reader).await?;
                         let Some(response) = response else { return Ok(()) };
                         writer.put(peer::VOTE_REPLY, &response).await?;
                     }
                     peer::TRANSFER => {
                         let request: TransferLeaderRequest<TypeConfig> = decode_payload(&frame.payload)?;
-                        contact.record_transfer(request.from_leader().leader_id.term);
+                        signals.transferred_term.fetch_max(request.from_leader().leader_id.term, Ordering::Relaxed);
                         let response = raft.handle_transfer_leader(request).await.map_err(io::Error::other)?;
                         writer.put(peer::TRANSFER_REPLY, &response).await?;
                     }
@@ -169,26 +179,40 @@ pub async fn serve_raft(
     }
 }
 
-/// Answers a pre-vote according to the failure detector instead of openraft's lease, which only expires with time and,
+fn record_append(signals: &Signals, request: &AppendEntriesRequest<TypeConfig>) {
+    signals.update_leader(request.vote.leader_id.term, |leader| {
+        leader.heard_at = Some(runtime::now());
+        leader.committed = leader.committed.max(request.leader_commit.map_or(0, |id| id.index));
+        if !request.entries.is_empty() {
+            leader.partial_bytes = 0;
+        }
+    });
+}
+
+/// Ends this follower's lease for the leader that holds `vote`. While the lease lasts, openraft neither campaigns nor
+/// votes.
+///
+/// openraft's only switch for this is a leadership transfer, so the request names the leader as its own successor. It
+/// is safe because reads never rely on leases.
+///
+/// # Errors
+/// Fails if Raft has stopped.
+pub async fn end_lease(raft: &Raft, vote: Vote) -> Result<(), Fatal<TypeConfig>> {
+    raft.handle_transfer_leader(TransferLeaderRequest::new(vote, vote.leader_id.voted_for, None)).await.map(drop)
+}
+
+/// Answers a pre-vote according to the controller instead of openraft's lease, which only expires with time and,
 /// once ended, is not renewed for the rest of the term.
 async fn pre_vote(
     raft: &Raft,
-    contact: &LeaderContact,
+    signals: &Signals,
+    suspects_leader: impl Fn(u64) -> bool,
     request: VoteRequest<TypeConfig>,
 ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
     let (vote, leads) = raft.with_raft_state(|state| (*state.vote_ref(), state.server_state.is_leader())).await?;
-    let evidence = contact.evidence(vote.leader_id.term);
-    let follows = vote.committed && !leads && evidence.heard_at.is_some();
+    let follows = vote.committed && !leads && signals.leader(vote.leader_id.term).heard_at.is_some();
     let has_restarted = request.vote.leader_id.voted_for == vote.leader_id.voted_for;
-    // A candidate from an earlier term knows nothing about this leader.
-    if follows && request.vote.leader_id.term > vote.leader_id.term {
-        contact.record_challenge(vote.leader_id.term);
-    }
-    // Falling behind is no reason to campaign, because the leader may not be at fault. But such a server has no use for
-    // that leader either, so it must not block the others. A snapshot that is arriving is the exception: every new leader
-    // would start it again.
-    let is_catching_up = evidence.snapshot_chunk_at.is_some_and(|at| runtime::now() < at + SNAPSHOT_PROGRESS_INTERVAL);
-    let has_failed = evidence.suspicion.is_some() || has_restarted || (contact.is_late() && !is_catching_up);
+    let has_failed = has_restarted || suspects_leader(vote.leader_id.term);
     if follows && has_failed {
         end_lease(raft, vote).await?;
     }
@@ -219,7 +243,8 @@ pub async fn serve_snapshot(
     raft: Raft,
     store: Arc<StateStore>,
     mut link: Link,
-    contact: Arc<LeaderContact>,
+    signals: &Signals,
+    gate: &SnapshotGate,
 ) -> io::Result<()> {
     let begin: SnapshotBegin = runtime::timeout(CHUNK_TIMEOUT, link.read_response(peer::SNAPSHOT_BEGIN)).await??;
     let (vote, meta) = begin.verify().map_err(invalid)?;
@@ -228,7 +253,7 @@ pub async fn serve_snapshot(
     // Unsent keepalives. The leader reads nothing until it has sent every chunk, which can take hours, so a blocking
     // write would deadlock the transfer.
     let mut out = BytesMut::new();
-    let installing = receive_and_install(&raft, &store, &mut reader, &contact, vote, meta);
+    let installing = receive_and_install(&raft, &store, &mut reader, signals, gate, vote, meta);
     futures::pin_mut!(installing);
     let response = loop {
         tokio::select! {
@@ -247,22 +272,48 @@ pub async fn serve_snapshot(
     writer.send(&mut out).await
 }
 
+/// Tells the controller how far a snapshot from the leader of `term` has got, until it is dropped.
+struct SnapshotProgress<'a> {
+    signals: &'a Signals,
+    term: u64,
+}
+
+impl SnapshotProgress<'_> {
+    fn set_storing(&self, is_storing: bool) {
+        self.signals.update_leader(self.term, |leader| leader.is_storing_snapshot = is_storing);
+    }
+
+    fn set_received(&self, bytes: u64) {
+        self.signals.update_leader(self.term, |leader| leader.partial_bytes = bytes);
+    }
+}
+
+impl Drop for SnapshotProgress<'_> {
+    fn drop(&mut self) {
+        self.set_storing(false);
+        self.set_received(0);
+    }
+}
+
 async fn receive_and_install(
     raft: &Raft,
     store: &StateStore,
     reader: &mut FrameReader,
-    contact: &LeaderContact,
+    signals: &Signals,
+    gate: &SnapshotGate,
     vote: Vote,
     meta: SnapshotMeta,
 ) -> io::Result<Vote> {
-    let mut superseded = pin!(superseded(raft, contact, vote.leader_id.term));
+    let mut superseded = pin!(superseded(raft, gate, vote.leader_id.term));
+    let progress = SnapshotProgress { signals, term: vote.leader_id.term };
+    progress.set_storing(true);
     let ready = async {
         store.wait_for_space().await?;
         Ok(store.receiving.lock().await)
     };
     let _receiving = unless_superseded(ready, superseded.as_mut()).await?;
     runtime::observe(|| Event::SnapshotReceiving { index: meta.last_log_id.map_or(0, |id| id.index) });
-    let sealed = match receive_snapshot(store, reader, contact, vote.leader_id.term, &meta, superseded).await {
+    let sealed = match receive_snapshot(store, reader, &progress, &meta, superseded).await {
         Err(error) if is_full(&error) => {
             store.give_up_receiving().await;
             return Err(error);
@@ -275,7 +326,7 @@ async fn receive_and_install(
         Ok(sealed) => sealed,
     };
     let snapshot: Snapshot = Snapshot { meta, snapshot: SnapshotData::Received(sealed) };
-    let vote = install_unless_in_log(raft, contact, vote, snapshot).await?;
+    let vote = install_unless_in_log(raft, gate, vote, snapshot).await?;
     // Remove the files in case the snapshot was not installed.
     store.remove_received().await;
     Ok(vote)
@@ -286,14 +337,9 @@ async fn receive_and_install(
 /// A leader that missed the replies to its appends may send a snapshot that ends before this server's log does.
 /// Installing it would move openraft 0.10.0-alpha.37's record of the submitted entries backwards, which fails a debug
 /// assertion and otherwise leaves the later entries unapplied until another one arrives.
-async fn install_unless_in_log(
-    raft: &Raft,
-    contact: &LeaderContact,
-    vote: Vote,
-    snapshot: Snapshot,
-) -> io::Result<Vote> {
+async fn install_unless_in_log(raft: &Raft, gate: &SnapshotGate, vote: Vote, snapshot: Snapshot) -> io::Result<Vote> {
     // An append that was delayed on an earlier connection must not extend the log after the comparison.
-    let _installing = contact.installing.write().await;
+    let _installing = gate.installing.write().await;
     let last = snapshot.meta.last_log_id;
     let is_in_log = raft.with_raft_state(move |state| last.is_some_and(|id| state.log_ids.get(id.index) == last));
     if is_in_log.await.map_err(io::Error::other)? {
@@ -310,16 +356,16 @@ async fn install_unless_in_log(
 
 /// Registers a snapshot transfer from the leader of `term`. The future resolves when this server learns of a later term
 /// or a later transfer starts. A transfer whose sender is gone would otherwise block the next one until it timed out.
-fn superseded(raft: &Raft, contact: &LeaderContact, term: u64) -> impl Future<Output = ()> + use<> {
+fn superseded(raft: &Raft, gate: &SnapshotGate, term: u64) -> impl Future<Output = ()> + use<> {
     let mut transfer = None;
-    contact.latest_snapshot.send_if_modified(|latest| {
+    gate.latest.send_if_modified(|latest| {
         if term >= latest.0 {
             *latest = (term, latest.1 + 1);
             transfer = Some(*latest);
         }
         transfer.is_some()
     });
-    let (mut latest, mut metrics) = (contact.latest_snapshot.subscribe(), raft.server_metrics());
+    let (mut latest, mut metrics) = (gate.latest.subscribe(), raft.server_metrics());
     async move {
         while Some(*latest.borrow_and_update()) == transfer && metrics.borrow_watched().vote.leader_id.term <= term {
             let is_running = tokio::select! {
@@ -353,13 +399,12 @@ async fn unless_superseded<T>(
 async fn receive_snapshot(
     store: &StateStore,
     reader: &mut FrameReader,
-    contact: &LeaderContact,
-    term: u64,
+    progress: &SnapshotProgress<'_>,
     meta: &SnapshotMeta,
     mut superseded: Pin<&mut impl Future<Output = ()>>,
 ) -> io::Result<SealedSnapshot> {
     let mut writer = store.receive().await?;
-    let mut chunk = None;
+    let (mut chunk, mut received) = (None, 0);
     loop {
         // The previous chunk is written while the next one arrives. The write is never abandoned, because the caller
         // removes its files.
@@ -367,11 +412,14 @@ async fn receive_snapshot(
             let Some(chunk) = chunk else { return Ok(writer) };
             runtime::blocking(move || writer.chunk(&chunk).map(|()| writer)).await
         };
-        let read = unless_superseded(next_frame_with_progress(reader, CHUNK_TIMEOUT), superseded.as_mut());
-        let (written, frame) = futures::join!(write, read);
+        let on_partial = |bytes| progress.set_received(received + bytes as u64);
+        let read = unless_superseded(next_frame_with_progress(reader, on_partial), superseded.as_mut());
+        let (written, frame) = futures::join!(write.inspect(|_| progress.set_storing(false)), read);
+        progress.set_storing(true);
         writer = written.map_err(io::Error::from)?;
         let frame = frame?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        contact.record_snapshot_chunk(term);
+        received += frame.payload.len() as u64;
+        progress.set_received(received);
         match frame.kind {
             peer::SNAPSHOT_CHUNK => chunk = Some(frame.payload),
             peer::SNAPSHOT_END => break,
@@ -384,12 +432,12 @@ async fn receive_snapshot(
     store.seal(writer, meta).await
 }
 
-/// Reads the next frame, timing out only if no bytes arrive for `timeout`. A fixed deadline would fail on every retry
-/// for a large record over a slow link.
-async fn next_frame_with_progress(reader: &mut FrameReader, timeout: Duration) -> io::Result<Option<Frame>> {
+/// Reads the next frame, timing out only if no bytes arrive for [`CHUNK_TIMEOUT`]. A fixed deadline would fail on every
+/// retry for a large record over a slow link.
+async fn next_frame_with_progress(reader: &mut FrameReader, on_partial: impl Fn(usize)) -> io::Result<Option<Frame>> {
     let mut received = reader.buffered_len();
     loop {
-        match runtime::timeout(timeout, reader.next()).await {
+        match runtime::timeout(CHUNK_TIMEOUT, reader.next_reporting(&on_partial)).await {
             Ok(frame) => return frame,
             Err(_) if reader.buffered_len() > received => received = reader.buffered_len(),
             Err(elapsed) => return Err(elapsed.into()),
@@ -429,9 +477,9 @@ mod tests {
                 far.write_all(&[byte]).await.unwrap();
             }
         };
-        let (frame, ()) = futures::join!(next_frame_with_progress(&mut reader, CHUNK_TIMEOUT), sending);
+        let (frame, ()) = futures::join!(next_frame_with_progress(&mut reader, drop), sending);
         assert_eq!(frame.unwrap().unwrap().payload, &[1, 2, 3][..]);
-        let error = next_frame_with_progress(&mut reader, CHUNK_TIMEOUT).await.unwrap_err();
+        let error = next_frame_with_progress(&mut reader, drop).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut, "no more bytes arrive");
     }
 }

@@ -138,7 +138,7 @@ fn read(frame: &Frame) -> Result<Option<MessageSummary>, BadMessage> {
 }
 
 fn append(payload: &Bytes) -> Result<MessageSummary, BadMessage> {
-    let (request, _) = messages::take_append(payload)?;
+    let request = messages::take_append(payload)?;
     let entries = request.entries.into_iter().map(|entry: <Config as RaftTypeConfig>::Entry| EntrySummary {
         term: entry.log_id.leader_id.term,
         index: entry.log_id.index,
@@ -182,7 +182,7 @@ mod tests {
             entries: Vec::new(),
             leader_commit: None,
         };
-        messages::put_append(&mut bytes, peer::APPEND, &request, false);
+        messages::put_append(&mut bytes, peer::APPEND, &request);
         frame::put(
             &mut bytes,
             peer::HELLO_REPLY,

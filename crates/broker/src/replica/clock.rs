@@ -106,7 +106,7 @@ impl Replica {
         leading.take_if(|(led, _)| *led != term);
         let (_, clock) = leading.get_or_insert_with(|| (term, MajorityClock::new(applied.stamp)));
         let report_of = |id: ReplicaId| {
-            let sample = self.reachability.clock_sample(id)?;
+            let sample = self.signals.clock_sample(id)?;
             let (sent_ms, received_ms) = (local.uptime_ms(sample.sent), local.uptime_ms(sample.received));
             Some((id, Report { reading: sample.reading, sent_ms, received_ms }))
         };
@@ -115,7 +115,7 @@ impl Replica {
         if voters.contains(&self.me.replica_id) {
             reports.push((self.me.replica_id, Report::own(own)));
         }
-        clock.update(&own, &reports, voters.len(), self.settings.contact_timeout().as_millis() as u64);
+        clock.update(&own, &reports, voters.len(), self.settings.clock_sample_lifetime().as_millis() as u64);
         Some(read(clock))
     }
 }

@@ -9,26 +9,26 @@ pub(crate) mod servers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use openraft::errors::Fatal;
 use openraft_rt::watch::WatchReceiver as _;
-use parking_lot::Mutex;
 use restante_proto::cluster::Severity;
-use restante_proto::peer::{BootstrapMember, BootstrapRecord, Hello, PeerRejection};
+use restante_proto::health::Impairment;
+use restante_proto::peer::{BootstrapMember, BootstrapRecord, Hello, PeerRejection, Purpose};
 use restante_proto::{Name, ReplicaId};
 use restante_runtime as runtime;
-use restante_runtime::{Host, Instant};
+use restante_runtime::Host;
 use restante_storage::Wal;
 
 use crate::config::settings::Settings;
 use crate::error::{ExitReason, ServerError};
 use crate::metrics::Metrics;
-use crate::raft::{LeaderContact, LocalServer, Member, Raft, Reachability, StateStore, TypeConfig};
+use crate::raft::{AddressBook, LocalServer, Member, Raft, Signals, SnapshotGate, StateStore, TypeConfig};
 use crate::replica::clock::ClusterClock;
 use crate::replica::disk::LocalDisk;
-use crate::replica::leadership::FailedLeaders;
+use crate::replica::leadership::Control;
 
 /// Timeout for stopping Raft.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,12 +45,13 @@ pub(crate) struct Replica {
     pub wal: Wal,
     pub disk: LocalDisk,
     pub clock: ClusterClock,
-    pub leader_contact: Arc<LeaderContact>,
-    pub reachability: Arc<Reachability>,
+    pub addresses: Arc<AddressBook>,
+    pub signals: Arc<Signals>,
+    pub control: Control,
+    pub snapshots: Arc<SnapshotGate>,
+    /// See [`NetworkFactory::overdue_purge_index`](crate::raft::NetworkFactory::overdue_purge_index).
+    pub overdue_purge_index: Arc<AtomicU64>,
     pub metrics: Arc<Metrics>,
-    /// When this server became leader, if it leads.
-    pub led_since: Mutex<Option<Instant>>,
-    pub failed_leaders: Mutex<FailedLeaders>,
     /// Set before self-quarantine. Peer handshakes then get `NotReady`.
     pub leaving: AtomicBool,
 }
@@ -105,23 +106,31 @@ impl Replica {
         let _ = runtime::timeout(SHUTDOWN_TIMEOUT, stopping).await;
     }
 
-    /// Whether sends must be rejected: free space is below the reserve, or too little for a checkpoint that is due.
+    /// Whether Raft has not stopped.
+    pub fn is_running(&self) -> bool {
+        self.raft.metrics().borrow_watched().running_state.is_ok()
+    }
+
+    /// Whether this server, or every quorum, lacks the disk space for new messages.
+    pub fn rejects_sends(&self) -> bool {
+        self.is_disk_full() || self.verdict().is_quorum_full
+    }
+
+    /// Whether free space is below the reserve, or too little for a checkpoint that is due.
     pub fn is_disk_full(&self) -> bool {
         self.wal.disk_full() || self.store.is_waiting_for_space()
     }
 
     /// Whether `bytes` can be appended to the WAL now. False on a stalled disk, where writes would only pile up.
     pub fn can_append(&self, bytes: u64) -> bool {
-        !self.disk.stalled() && self.wal.has_space_for(bytes)
+        !self.verdict().has(Impairment::DiskStalled) && self.wal.has_space_for(bytes)
     }
 
-    /// Whether the leader's entries fit on disk. Rejecting committed entries means that this server is falling behind,
-    /// which is recorded. Rejecting uncommitted ones does not: if a majority is full, no server is ahead and all can
-    /// still serve reads.
-    pub fn accept_entries(&self, bytes: u64, committed: bool) -> bool {
+    /// Whether the leader's entries fit on disk. If they do not and that `is_final`, the server is out of space.
+    pub fn accept_entries(&self, bytes: u64, is_final: bool) -> bool {
         let can_append = self.can_append(bytes);
-        if can_append || committed {
-            self.disk.set_append_rejected_at((!can_append).then(runtime::now));
+        if can_append || is_final {
+            self.disk.rejected_bytes.store(if can_append { 0 } else { bytes }, Ordering::Relaxed);
         }
         can_append
     }
@@ -140,7 +149,7 @@ impl Replica {
         if hello.cluster != Some(self.me.cluster) {
             return Some(PeerRejection::WrongCluster { actual: self.me.cluster });
         }
-        if hello.to != Some(self.me.replica_id) {
+        if hello.to != Some(self.me.replica_id) && hello.purpose != Purpose::Status {
             let end = hello.from.and_then(|from| self.retirement_of(from, &hello.name));
             return end.or(Some(PeerRejection::WrongReplicaId { actual: self.me.replica_id }));
         }

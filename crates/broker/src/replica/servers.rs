@@ -1,21 +1,19 @@
 //! The cluster's servers as this replica sees them.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use openraft::ServerState;
 use openraft_rt::watch::WatchReceiver as _;
 use restante_proto::client::ServerInfo;
+use restante_proto::health::{Impairment, Impairments, Reach};
 use restante_proto::{ErrorCode, FeatureLevel, Name, ReplicaId, ServerAddress};
 use restante_runtime as runtime;
 use restante_runtime::Event;
 use restante_state::ServerEntry;
 
-use crate::raft::{Member, TypeConfig};
+use crate::raft::{Member, StoredMembership, TypeConfig};
 use crate::replica::Replica;
-
-/// A replica at most this many entries behind counts as caught up. Promotion measures against the log of one interval
-/// ago, because under load more entries than this can be in flight to a slow or distant replica.
-pub(crate) const CAUGHT_UP_LAG: u64 = 64;
 
 impl Replica {
     /// The cluster's servers as this one knows them, sorted by name.
@@ -33,16 +31,11 @@ impl Replica {
             let is = |server: &&(Name, ServerEntry)| server.0 == member.name && server.1.replica_id == Some(id);
             listed.iter().find(is).map_or(&member.address, |(_, server)| &server.address).clone()
         };
-        let skews = self.clock_skews();
+        let (skews, verdict) = (self.clock_skews(), self.verdict());
         let mut rows: Vec<ServerInfo> = Vec::new();
         for (&id, member) in membership.nodes() {
             let me = id == self.me.replica_id;
-            let (_, problem) = self.reachability.status(id);
-            // A follower knows only whether it hears the leader. The leader knows about all servers.
-            let heard = metrics.current_leader == Some(id)
-                && self.leader_contact.last().is_some_and(|at| self.is_recent(at))
-                && !self.leader_contact.evidence(metrics.current_term).refuses;
-            let reachable = me || heard || self.is_reached(id);
+            let (reachable, peer) = (me || verdict.reaches(id), verdict.peers.get(&id).cloned().unwrap_or_default());
             let matched = metrics.replication.as_ref().and_then(|r| r.get(&id)).cloned().flatten();
             let lag = metrics
                 .replication
@@ -56,8 +49,12 @@ impl Replica {
                 voter: voters.contains(&id),
                 reachable,
                 lag: if me && metrics.state == ServerState::Leader { Some(0) } else { lag },
-                // Report only recent errors: a follower rarely contacts its peers.
-                problem: problem.filter(|(at, _)| !reachable && self.is_recent(*at)).map(|(_, text)| text),
+                problem: match peer.reach {
+                    Reach::None => self.signals.peers.lock().get(&id).and_then(|peer| peer.problem.clone()),
+                    Reach::Small => Some("large packets or new connections are lost".to_owned()),
+                    Reach::Full => None,
+                },
+                impairments: if me { verdict.impairments().clone() } else { peer.impairments },
                 drained: is_drained(&member.name),
                 clock_skew_ms: skews.get(&id).copied().filter(|_| reachable),
             };
@@ -92,15 +89,9 @@ impl Replica {
         if required <= current { Ok(()) } else { Err(ErrorCode::FeatureLevel { required, current }) }
     }
 
-    /// Whether the replica responded recently and has not refused a connection since.
-    pub fn is_reached(&self, replica_id: ReplicaId) -> bool {
-        self.reachability.status(replica_id).0.is_some_and(|at| self.is_recent(at))
-            && !self.reachability.refuses(replica_id)
-    }
-
-    /// Whether `at` is within the contact timeout.
-    pub fn is_recent(&self, at: restante_runtime::Instant) -> bool {
-        runtime::now().saturating_duration_since(at) <= self.settings.contact_timeout()
+    /// The newest membership in this replica's log.
+    pub fn membership(&self) -> Arc<StoredMembership> {
+        self.raft.server_metrics().borrow_watched().membership_config.clone()
     }
 
     /// A member's name and address.
@@ -115,28 +106,12 @@ impl Replica {
         metrics.committed_membership_config.membership().voter_ids().any(|id| id == self.me.replica_id)
     }
 
-    /// Returns, as the leader, the voters other than `server` that are reachable and caught up.
+    /// Returns, as the leader, the voters other than `server` that are caught up.
     pub fn caught_up_voters_except(&self, server: &Name) -> Vec<ServerInfo> {
         let mut rows = self.servers();
         rows.retain(|row| row.server.name != *server && row.voter && row.reachable);
-        rows.retain(|row| self.is_caught_up(row));
+        rows.retain(|row| !row.impairments.contains(&Impairment::Behind));
         rows
-    }
-
-    /// Whether `server` is at most [`CAUGHT_UP_LAG`] entries behind this leader and can catch up from the log. A follower
-    /// that needs a snapshot does not count, because transferring the leadership to it would restart that snapshot.
-    pub fn is_caught_up(&self, server: &ServerInfo) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let in_log = metrics.last_log_index.unwrap_or(0).saturating_sub(metrics.purged.map_or(0, |id| id.index));
-        server.lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG.min(in_log))
-    }
-
-    /// Counts, as the leader, the voters other than `server` that could lead and serve immediately.
-    pub fn ready_voters_except(&self, server: &Name) -> usize {
-        let is_damaged = |id| self.reachability.storage_health(id).is_damaged;
-        let voters = self.caught_up_voters_except(server);
-        voters.iter().filter(|row| !row.drained && !row.replica_id.is_some_and(is_damaged)).count()
     }
 
     /// Reports changes of this replica's voter status.
@@ -160,6 +135,7 @@ pub(crate) fn unstarted_server(server: ServerAddress, drained: bool) -> ServerIn
         lag: None,
         problem: None,
         clock_skew_ms: None,
+        impairments: Impairments::new(),
         drained,
     }
 }

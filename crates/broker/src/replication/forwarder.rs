@@ -1,6 +1,6 @@
 //! Forwards batches to the leader in order, and resends them whenever they may have been lost.
 //!
-//! The forwarding connection also tells the failure detector whether the leader can be used. It stays open and is
+//! The forwarding connection also tells the controller whether the leader can be used. It stays open and is
 //! pinged while idle, so a leader that exits or stops answering is noticed before any client needs it.
 
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use restante_proto::{ReplicaId, frame, peer};
 use restante_runtime as runtime;
 use restante_runtime::{Instant, Probe};
 
+use crate::controller::STATUS_INTERVAL;
 use crate::raft::link::{Link, LinkError, transfer_time};
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
@@ -20,10 +21,6 @@ use crate::replication::proposer::Proposer;
 
 /// Delay before retrying after the leader was unreachable.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Time between an answer to a ping and the next ping.
-const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// Makes a ping larger than a jumbo frame, so that it needs a packet of the maximum size.
-static PING_PADDING: [u8; 9 << 10] = [0; _];
 
 /// Runs the forwarder until Raft stops.
 pub(crate) async fn run_forwarder(replica: Arc<Replica>, registry: Arc<SessionRegistry>, proposer: Arc<Proposer>) {
@@ -111,18 +108,18 @@ impl Forwarder<'_> {
     }
 
     async fn connect(&mut self) -> Result<Link, LinkError> {
-        let Replica { leader_contact, reachability, host, me, .. } = self.replica;
-        leader_contact.expect_answer(self.term, runtime::now());
+        let Replica { signals, addresses, host, me, .. } = self.replica;
         let Some(member) = self.replica.member(self.to) else {
             return Err(LinkError::Protocol(format!("the leader's replica id {} is not in the membership", self.to)));
         };
-        let (hello, address) = (me.hello(self.to, Purpose::Forward), reachability.addresses.next_address(&member));
-        let opened = reachability.addresses.dial(&*host.network, &member, &hello, reachability.connect_timeout).await;
+        self.expect_answer(runtime::now());
+        let (hello, address) = (me.hello(self.to, Purpose::Forward), addresses.address_of(&member));
+        let opened = addresses.dial(&*host.network, &member, &hello).await;
         match &opened {
             Ok(_) => self.address = Some(address),
             // Any other address may be one that the leader has moved away from.
             Err(error) if error.is_connection_refused() && self.address == Some(address) => {
-                leader_contact.record_refused_connection(self.term);
+                signals.update_leader(self.term, |leader| leader.refuses = true);
             }
             Err(_) => {}
         }
@@ -139,6 +136,11 @@ impl Forwarder<'_> {
             let checked_at = runtime::now();
             let batch = registry.next_batch(checked_at);
             let is_idle = batch.is_none();
+            // The answer to a ping is not read while a batch is written. A repeated batch earns no further time.
+            if let Some(batch) = batch.as_ref().filter(|_| has_answered) {
+                let delay = transfer_time(batch.frames.len() as u64);
+                replica.signals.update_leader(self.term, |it| it.answer_due = it.answer_due.map(|due| due + delay));
+            }
             if let Some(batch) = batch
                 && !self.send(batch, connection.as_mut()).await
             {
@@ -152,10 +154,10 @@ impl Forwarder<'_> {
             if let Some(connection) = &mut connection
                 && matches!(connection.ping, Ping::Due(at) if at <= now)
             {
-                replica.leader_contact.expect_answer(self.term, now + allowance);
+                self.expect_answer(now + allowance);
                 connection.ping = Ping::Sent(now + timeout);
                 let mut ping = BytesMut::new();
-                frame::put(&mut ping, peer::PING, &(), if self.should_pad_ping(now) { &PING_PADDING } else { &[] });
+                frame::put(&mut ping, peer::PING, &(), &[]);
                 if connection.link.writer.send_with_timeout(&mut ping, self.resend_timeout()).await.is_err() {
                     return Interruption::Failed;
                 }
@@ -187,15 +189,13 @@ impl Forwarder<'_> {
                 biased;
                 answer = answer => match (answer, &mut connection) {
                     (Ok(Some(frame)), Some(connection)) if frame.kind == peer::PING => {
-                        replica.leader_contact.record_answer(self.term);
-                        connection.ping = Ping::Due(runtime::now() + PING_INTERVAL);
+                        self.record_answer();
+                        connection.ping = Ping::Due(runtime::now() + STATUS_INTERVAL);
                         has_answered = true;
                     }
                     (Ok(Some(_rejection)), _) => {
-                        // A leader that is out of disk space is not at fault if this server is too.
-                        if replica.wal.disk_full() {
-                            replica.leader_contact.record_answer(self.term);
-                        }
+                        // The status of the leader says what is wrong with it.
+                        self.record_answer();
                         return Interruption::Failed;
                     }
                     _ if has_answered => return Interruption::Closed,
@@ -210,14 +210,15 @@ impl Forwarder<'_> {
         }
     }
 
-    /// Whether to test that large packets get to and from the leader: this server is behind, another one wants a new
-    /// leader, or it is drained and so has no batches that would tell. If every link loses large packets, padding all
-    /// pings would depose one leader after another, although small messages get through.
-    fn should_pad_ping(&self, now: Instant) -> bool {
-        let Replica { leader_contact, settings, .. } = self.replica;
-        let challenged_at = leader_contact.evidence(self.term).challenged_at;
-        let is_challenged = challenged_at.is_some_and(|at| now <= at + settings.progress_timeout());
-        leader_contact.is_late() || is_challenged || self.replica.is_drained_or_damaged()
+    /// Records that the leader owes an answer from `due` on, unless it already owes one.
+    fn expect_answer(&self, due: Instant) {
+        self.replica.signals.update_leader(self.term, |leader| leader.answer_due = leader.answer_due.or(Some(due)));
+    }
+
+    fn record_answer(&self) {
+        self.replica.signals.update_leader(self.term, |leader| {
+            (leader.answered_at, leader.answer_due, leader.refuses) = (Some(runtime::now()), None, false);
+        });
     }
 
     /// Returns whether the batch was handed over. If not, it stays in the batcher and is sent again.

@@ -15,6 +15,7 @@ use openraft_rt::Instant as _;
 use openraft_rt::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use restante_proto::batch::Batch;
+use restante_proto::health::Suspicion;
 use restante_proto::{Origin, Stamp, batch, frame, limits, peer};
 use restante_runtime as runtime;
 use restante_runtime::{Event, Probe, WatchReceiver, WatchSender, watch};
@@ -179,13 +180,9 @@ pub(crate) async fn run_proposer(replica: Arc<Replica>, registry: Arc<SessionReg
 
 /// Whether this leader has had no quorum contact for so long that Raft rejects writes.
 fn is_isolated(replica: &Replica) -> bool {
-    let led_since = *replica.led_since.lock();
-    let metrics = replica.raft.metrics();
-    let metrics = metrics.borrow_watched();
-    let answered = metrics.last_quorum_acked.map(|at| runtime::now() - at.elapsed()).or(led_since);
-    let timeout = replica.settings.contact_timeout();
-    answered.is_some_and(|at| runtime::now().saturating_duration_since(at) > timeout)
-        && metrics.membership_config.membership().voter_ids().count() > 1
+    let quorum_acked = replica.raft.metrics().borrow_watched().last_quorum_acked;
+    let has_lease = quorum_acked.is_some_and(|at| at.elapsed() <= replica.settings.election_timeout.1);
+    !has_lease && replica.verdict().suspicion() == Some(Suspicion::Stalled)
 }
 
 /// The stamp for an entry proposed now. A new leader has none until the first entry of its term is applied. Returns
@@ -265,7 +262,7 @@ pub(crate) async fn serve_forward(replica: &Replica, proposer: &Proposer, mut li
     // An entry larger than a peer frame could never be replicated, and would block the log.
     link.reader.set_max(limits::ENTRY_BYTES_MAX);
     let mut lost = proposer.lost();
-    // The unsent part of a ping's echo. The peer does not read while it writes a batch, so reading must continue.
+    // The unsent part of a ping's answer. The peer does not read while it writes a batch, so reading must continue.
     let mut out = BytesMut::new();
     loop {
         let rejection = tokio::select! {
@@ -278,7 +275,7 @@ pub(crate) async fn serve_forward(replica: &Replica, proposer: &Proposer, mut li
                 if frame.kind == peer::PING {
                     // A peer sends one ping at a time.
                     if out.is_empty() {
-                        frame::put(&mut out, peer::PING, &(), &frame.payload);
+                        frame::put(&mut out, peer::PING, &(), &[]);
                     }
                     continue;
                 }

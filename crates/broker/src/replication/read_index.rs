@@ -212,8 +212,8 @@ impl Leader {
             return Ok(Self::Local(Confirmations::new()));
         }
         let member = replica.member(leader).ok_or_else(|| io::Error::other("the leader is not in the membership"))?;
-        let (hello, peers) = (replica.me.hello(leader, Purpose::ReadIndex), &replica.reachability);
-        let link = peers.addresses.dial(&*replica.host.network, &member, &hello, peers.connect_timeout).await;
+        let hello = replica.me.hello(leader, Purpose::ReadIndex);
+        let link = replica.addresses.dial(&*replica.host.network, &member, &hello).await;
         link.map(Self::Remote).map_err(io::Error::other)
     }
 

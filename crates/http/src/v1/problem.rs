@@ -247,7 +247,7 @@ impl From<ErrorCode> for Problem {
             | ErrorCode::TooManyServers { .. }
             | ErrorCode::LastServer
             | ErrorCode::WouldLoseQuorum { .. }
-            | ErrorCode::CannotLead
+            | ErrorCode::CannotLead(_)
             | ErrorCode::DrainedCannotLead
             | ErrorCode::NoOtherServer { .. }
             | ErrorCode::Malformed(_) => StatusCode::CONFLICT,

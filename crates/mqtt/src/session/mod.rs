@@ -264,6 +264,10 @@ impl Session {
                 return Err(Failure::new(Code::SessionTakenOver, reason));
             }
             Reply::Rejected { request_id: Some(request_id), error_code } => self.on_rejected(request_id, error_code)?,
+            // Another server has space, so the client must not take this for a quota.
+            Reply::Redirect { reason: reason @ ErrorCode::DiskFull } => {
+                return Err(Failure::new(Code::ServerBusy, reason));
+            }
             Reply::Rejected { error_code, .. } | Reply::Redirect { reason: error_code } => {
                 return Err(error_code.into());
             }

@@ -10,6 +10,7 @@ use restante_proto::cluster::{
     ServerView, Severity,
 };
 use restante_proto::consumer::{Attached, Link};
+use restante_proto::health::Impairment;
 use restante_proto::operation::{MembershipChange, Outcome};
 use restante_proto::query::{Answer, Query};
 use restante_proto::queue::{DeadLetter, History, LeaseStatus, Tags};
@@ -159,6 +160,7 @@ mod replies {
             lag,
             problem: lag.is_none().then(|| "connection refused".to_owned()),
             drained: letter == "b",
+            impairments: lag.is_none().then_some(Impairment::Unreachable).into_iter().collect(),
             clock_skew_ms: lag.map(|lag| -(lag as i64)),
         };
         Status {
@@ -220,6 +222,7 @@ mod replies {
             drained: false,
             lag: Some(11),
             clock_skew_ms: Some(-12),
+            impairments: [Impairment::Drained, Impairment::DiskFull].into(),
             last_seen: Some(Timestamp(13)),
             supported_feature_level: Some(FeatureLevel(14)),
             details: Some(details),
@@ -562,7 +565,7 @@ mod error_codes {
             ErrorCode::TooManyServers { limit: 64 },
             ErrorCode::LastServer,
             ErrorCode::WouldLoseQuorum { voters: 4, reachable: 2 },
-            ErrorCode::CannotLead,
+            ErrorCode::CannotLead(Impairment::Behind),
             ErrorCode::DiskRetired,
             ErrorCode::AttachedElsewhere,
             ErrorCode::TooManyBackups { limit: 2 },

@@ -26,6 +26,39 @@ mod bootstrap {
     }
 }
 
+mod status {
+    use restante_proto::health::Impairment::{self, *};
+    use restante_proto::health::{Condition, LogPosition, PeerStatus, Reach, StatusFrame, Suspicion};
+
+    use super::*;
+    variants!(Impairment: Drained, Removed, Damaged, DiskFull, Deposed, PoorLinkToLeader, PoorLinks, OutOfSpace,
+        DiskSlow, NoQuorum, Behind, NoLeader, DiskStalled, Halted, Stopping, Learner, Unreachable);
+
+    #[test]
+    fn statuses() {
+        let mut golden = Golden::open("peer-status.hex");
+        let mild = [Drained, Removed, Damaged, DiskFull, Deposed, PoorLinkToLeader, PoorLinks, OutOfSpace];
+        let severe = [DiskSlow, NoQuorum, Behind, NoLeader, DiskStalled, Halted, Stopping, Learner, Unreachable];
+        for impairment in mild.into_iter().chain(severe) {
+            let condition = Condition {
+                term: 3,
+                impairments: [impairment].into(),
+                suspicion: Some(Suspicion::NotAnswering),
+                serves: false,
+                is_waiting: true,
+                reaches: [(2, Reach::Small), (3, Reach::Full)].into(),
+            };
+            let last_log = LogPosition { term: 2, index: 300 };
+            let status = PeerStatus { condition, last_log, committed: 299, applied: 298, progress: 5 };
+            let (server, referral) = (server("a", 8080), Some(server("c", 8082)));
+            let frame = StatusFrame { server, replica_id: 1, boot: 4, sequence: 9, status, referral };
+            golden.frame(variant(&impairment), peer::STATUS, &frame, b"");
+        }
+        golden.complete(VARIANTS);
+        golden.finish();
+    }
+}
+
 mod bootstrap_reply {
     use super::*;
     variants!(BootstrapReply: Empty, Quarantined, Member, Joined, Rejected, Retired, Restored);
@@ -55,12 +88,12 @@ mod bootstrap_reply {
 
 mod hello {
     use super::*;
-    variants!(Purpose: Raft, Snapshot, Forward, Bootstrap, LeaderRequest, ReadIndex);
+    variants!(Purpose: Raft, Snapshot, Forward, Bootstrap, LeaderRequest, ReadIndex, Status);
 
     #[test]
     fn hellos() {
         let mut golden = Golden::open("peer-hello.hex");
-        for purpose in [Purpose::Raft, Purpose::Snapshot, Purpose::Forward, Purpose::ReadIndex] {
+        for purpose in [Purpose::Raft, Purpose::Snapshot, Purpose::Forward, Purpose::ReadIndex, Purpose::Status] {
             let (cluster, from, to) = (Some(ClusterId(REQUEST_ID)), Some(3), Some(1 << 20));
             let hello = Hello { versions: VERSIONS, shard: 7, purpose, cluster, name: name("a"), from, to };
             golden.frame(variant(&purpose), peer::HELLO, &hello, b"");
@@ -123,7 +156,7 @@ mod hello_reply {
 mod leader_request {
     use super::*;
     use restante_proto::ErrorCode;
-    variants!(LeaderRequest: CanRemove, TransferLeadership, IsDown, CanDrain, CanQuarantine, TryAddress);
+    variants!(LeaderRequest: CanRemove, TransferLeadership, IsDown, CanDrain, CanQuarantine);
 
     #[test]
     fn leader_requests_and_replies() {
@@ -134,7 +167,6 @@ mod leader_request {
             LeaderRequest::IsDown { server: name("c") },
             LeaderRequest::CanDrain { server: name("c") },
             LeaderRequest::CanQuarantine { server: name("d") },
-            LeaderRequest::TryAddress { server: server("e", 8081) },
         ] {
             golden.frame(variant(&value), peer::LEADER_REQUEST, &value, b"");
         }
@@ -204,6 +236,8 @@ fn magics_versions_and_kinds() {
         ("committed", peer::COMMITTED),
         ("read-index", peer::READ_INDEX),
         ("read-index-reply", peer::READ_INDEX_REPLY),
+        ("status", peer::STATUS),
+        ("probe", peer::PROBE),
     ] {
         golden.check(&format!("kind.{label}"), &[kind]);
     }

@@ -21,6 +21,12 @@ fn view(voters: &[(u64, u8)], listed: &[(u8, Option<u64>)]) -> MembershipView {
 
 impl MembershipView {
     /// Simulates a successful step.
+    /// Hands over to a voter that was not removed, as the controller does, and returns that leader's first step.
+    fn step_of_successor(&mut self) -> Option<Step> {
+        self.me = *self.voters.iter().find(|id| self.is_wanted(**id))?;
+        self.next_step()
+    }
+
     fn apply(&mut self, step: Step) {
         match step {
             Step::AddLearner { replica_id, member } => drop(self.members.insert(replica_id, member.name)),
@@ -30,9 +36,6 @@ impl MembershipView {
             }
             Step::FinishJoint => self.joint = false,
             Step::RemoveLearners { learners } => self.members.retain(|id, _| !learners.contains(id)),
-            Step::TransferLeadership => {
-                self.me = *self.voters.iter().find(|id| **id != self.me).expect("another voter")
-            }
         }
     }
 }
@@ -50,9 +53,9 @@ fn caught_up_learner_replaces_the_old_replica() {
 }
 
 #[test]
-fn removed_leader_transfers_leadership_unless_it_is_the_last_voter() {
+fn removed_leader_promotes_a_successor_but_keeps_its_own_vote() {
     let now = view(&[(1, 0), (2, 1)], &[(1, Some(2))]);
-    assert_eq!(now.next_step(), Some(Step::TransferLeadership));
+    assert_eq!(now.next_step(), None);
     let mut now = view(&[(1, 0)], &[(1, Some(90))]);
     now.members.insert(90, name(1));
     assert_eq!(now.next_step(), None, "there is no other voter yet");
@@ -108,7 +111,7 @@ proptest! {
         now.caught_up = (0..20).collect();
         let wanted: BTreeSet<u64> = now.listed.values().filter_map(|server| server.replica_id).collect();
         let mut steps = 0;
-        while let Some(step) = now.next_step() {
+        while let Some(step) = now.next_step().or_else(|| now.step_of_successor()) {
             let before = now.voters.clone();
             now.apply(step.clone());
             prop_assert!(!now.voters.is_empty());

@@ -101,13 +101,9 @@ impl Survey {
         rows
     }
 
-    /// A server that is in contact with `name`. Only the leader's knowledge of its followers, and theirs of the leader,
-    /// is current.
+    /// A server that is in contact with `name`.
     fn witness(&self, name: &Name) -> Option<&Name> {
-        let is_witness = |status: &&Status| {
-            (status.role == "leader" || status.leader.as_ref() == Some(name))
-                && row_of(&status.servers, name).is_some_and(|row| row.reachable)
-        };
+        let is_witness = |status: &&Status| row_of(&status.servers, name).is_some_and(|row| row.reachable);
         self.statuses().find(is_witness).map(|status| &status.server)
     }
 
@@ -136,6 +132,7 @@ impl Survey {
             replica_id,
             voter: row.voter && is_same_replica,
             drained: row.drained,
+            impairments: report.and_then(|it| row_of(&it.status.servers, name)).unwrap_or(row).impairments.clone(),
             lag: row.lag.filter(|_| is_same_replica && row.reachable).or(own_lag),
             clock_skew_ms: row.clock_skew_ms,
             last_seen: silent_ms.map(|silent_ms| Timestamp(self.now.0.saturating_sub(silent_ms))),

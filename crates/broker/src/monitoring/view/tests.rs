@@ -21,6 +21,7 @@ fn report(server: char, leader: Option<char>, reaches: &str) -> Report {
         problem: None,
         drained: false,
         clock_skew_ms: None,
+        impairments: Default::default(),
     };
     let status = Status {
         server: name(server),
@@ -61,7 +62,7 @@ fn survey(reports: impl IntoIterator<Item = Report>) -> Survey {
 }
 
 fn healthy() -> [Report; 3] {
-    [report('a', Some('b'), "ab"), report('b', Some('b'), ALL), report('c', Some('b'), "bc")]
+    ['a', 'b', 'c'].map(|server| report(server, Some('b'), ALL))
 }
 
 fn verdict(view: &ClusterView) -> (Health, &str, Vec<&str>) {
@@ -70,7 +71,7 @@ fn verdict(view: &ClusterView) -> (Health, &str, Vec<&str>) {
 }
 
 #[test]
-fn followers_that_never_talk_to_each_other_are_healthy() {
+fn servers_that_reach_each_other_are_healthy() {
     assert_eq!(verdict(&survey(healthy()).assemble()), (Health::Healthy, "all 3 servers are up", vec![]));
 }
 
@@ -89,11 +90,15 @@ fn dead_server_has_no_lag_and_was_last_seen_by_the_server_that_heard_it_last() {
 
 #[test]
 fn server_that_only_the_leader_reaches_is_not_shown_as_down() {
-    let [a, b, _] = healthy();
-    let view = survey([a.clone(), b.clone()]).assemble();
+    let (a, b) = (report('a', Some('b'), "ab"), report('b', Some('b'), ALL));
+    let view = survey([a, b.clone()]).assemble();
     assert_eq!(verdict(&view), (Health::Degraded, "a cannot reach c", vec!["link_down"]));
     assert_eq!((view.servers[2].state, view.servers[2].lag), (ServerState::Up, Some(0)));
-    assert_eq!(survey([b, a]).assemble().health, Health::Healthy, "c was only slow to report");
+    assert_eq!(
+        survey([b, report('a', Some('b'), ALL)]).assemble().health,
+        Health::Healthy,
+        "c was only slow to report"
+    );
 }
 
 #[test]
@@ -115,7 +120,7 @@ fn leader_without_a_quorum_is_no_leader() {
 
 #[test]
 fn dead_leader_is_no_leader() {
-    let view = survey([report('a', Some('b'), "a"), report('c', Some('b'), "c")]).assemble();
+    let view = survey([report('a', Some('b'), "ac"), report('c', Some('b'), "ac")]).assemble();
     assert_eq!(verdict(&view), (Health::Unavailable, "there is no leader", vec!["no_leader", "server_unreachable"]));
 }
 

@@ -108,22 +108,17 @@ fn is_learner(server: &ServerView) -> bool {
 fn broken_links(survey: &Survey, view: &ClusterView) -> Vec<Problem> {
     let mut links: Vec<(&Name, &Name, Option<&String>)> = Vec::new();
     for (to, reason) in &survey.failures {
-        // If Raft's messages get through, the server was merely slow to report.
+        // If its statuses get through, the server was merely slow to report.
         if survey.witness(to).is_some_and(|witness| *witness != view.answered_by) {
             links.push((&view.answered_by, to, Some(reason)));
         }
     }
     for status in survey.statuses() {
-        // A follower contacts the others only while it has no leader.
-        let leads = view.leader.as_ref() == Some(&status.server);
-        for row in status.servers.iter().filter(|row| !row.reachable) {
-            let is_current = leads || (status.leader.is_none() && row.problem.is_some());
+        for row in status.servers.iter().filter(|row| !row.reachable || row.problem.is_some()) {
             let is_running = view.server(&row.server.name).is_some_and(|server| {
                 server.state.is_reachable() && server.replica_id.is_some() && server.replica_id == row.replica_id
             });
-            // A server that installs a snapshot answers nothing else.
-            let is_busy = survey.report_of(&row.server.name).is_some_and(|r| r.state == ServerState::CatchingUp);
-            if is_current && is_running && !is_busy {
+            if is_running && status.replica_id.is_some() {
                 links.push((&status.server, &row.server.name, row.problem.as_ref()));
             }
         }

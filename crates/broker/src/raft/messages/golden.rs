@@ -90,12 +90,12 @@ fn messages_between_servers() {
         let request: AppendEntriesRequest<Config> =
             AppendEntriesRequest { vote, prev_log_id: previous, entries, leader_commit: last };
         let mut buffer = BytesMut::new();
-        let bodies = put_append(&mut buffer, peer::APPEND, &request, false);
+        let bodies = put_append(&mut buffer, peer::APPEND, &request);
         bodies.iter().for_each(|body| buffer.extend_from_slice(body));
         let mut bytes = golden.check(name, &buffer);
         let frame = frame::split_bytes(&mut bytes).unwrap().unwrap();
         assert_eq!(frame.kind, peer::APPEND);
-        let (taken, _) = take_append(&frame.payload).unwrap();
+        let taken = take_append(&frame.payload).unwrap();
         assert_eq!(format!("{taken:?}"), format!("{request:?}"), "{name}");
     }
     for reply in [AppendReply::Appended(last), AppendReply::Conflict(log_id(2, 9)), AppendReply::HigherVote(vote)] {
@@ -143,7 +143,7 @@ proptest! {
             vote: Vote::new(1, 1), prev_log_id: None, entries: entries(), leader_commit: None,
         };
         let mut buffer = BytesMut::new();
-        let bodies = put_append(&mut buffer, peer::APPEND, &request, false);
+        let bodies = put_append(&mut buffer, peer::APPEND, &request);
         bodies.iter().for_each(|body| buffer.extend_from_slice(body));
         let payload = buffer.freeze().slice(frame::HEADER_BYTES..);
         let cut = cut.index(payload.len());

@@ -9,8 +9,9 @@ use openraft::OptionalSend;
 use openraft::errors::{ReplicationClosed, StreamingError};
 use openraft::network::{NetSnapshot, RPCOption};
 use openraft::raft::SnapshotResponse;
+use tokio::io::AsyncWriteExt as _;
 
-use super::{PeerNetwork, Sending, network, unreachable_peer};
+use super::{PeerNetwork, network, unreachable_peer};
 use crate::raft::failure::StorageFailure;
 use crate::raft::link::{Link, decode_payload, transfer_time};
 use crate::raft::messages::SnapshotBegin;
@@ -27,15 +28,6 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a keepalive while the peer installs the snapshot.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A sign that a transfer is advancing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Progress {
-    /// A chunk was written to the connection.
-    Sending,
-    /// The peer sent a keepalive.
-    Installing,
-}
-
 impl NetSnapshot<TypeConfig> for PeerNetwork {
     type SnapshotData = SnapshotData;
 
@@ -49,28 +41,11 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         (self.link, *self.connecting.get_mut()) = (None, None);
         let mut link = self.take_link(Purpose::Snapshot).await.map_err(|e| unreachable_peer(&e))?;
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
-        // A snapshot transfer pauses the timeout after which a leader that commits nothing is replaced. A retry in the
-        // same Raft term must not pause it, or a leader whose transfers always fail would never be replaced.
-        let term = vote.leader_id.term;
-        let is_retry = self.reachability.has_snapshot_failed(self.target, term);
-        let on_progress = |progress| {
-            if progress == Progress::Installing {
-                self.reachability.record_snapshot_progress(self.target);
-            }
-            if !is_retry {
-                let until = runtime::now() + KEEPALIVE_TIMEOUT;
-                self.reachability.update_sending(self.target, |_| Sending::Until(until));
-            }
-        };
-        let sending = send_snapshot(&mut link, vote, snapshot, self.failure.clone(), self.chunk_bytes, on_progress);
+        let sending = send_snapshot(&mut link, vote, snapshot, self.shared.failure.clone(), self.shared.chunk_bytes);
         futures::pin_mut!(sending, cancel);
-        let ended = futures::future::select(sending, cancel).await;
-        let has_failed = matches!(ended, futures::future::Either::Left((Err(_), _)));
-        self.reachability.record_snapshot_end(self.target, has_failed.then_some(term));
-        match ended {
+        match futures::future::select(sending, cancel).await {
             futures::future::Either::Left((sent, _)) => {
                 let vote = sent.map_err(|e| network(&e))?;
-                self.reachability.record_success(self.target);
                 tracing::info!("sent {} a snapshot up to entry {index}", self.member.name);
                 Ok(SnapshotResponse::new(vote))
             }
@@ -85,7 +60,6 @@ async fn send_snapshot(
     snapshot: Snapshot,
     failure: StorageFailure,
     chunk_bytes: usize,
-    on_progress: impl Fn(Progress),
 ) -> io::Result<Vote> {
     let SnapshotData::Reader(reader) = snapshot.snapshot else {
         return Err(io::Error::other(
@@ -109,15 +83,16 @@ async fn send_snapshot(
         let read_next = async { if end { Ok(None) } else { read(last_key).await.map(Some) } };
         let send = link.writer.send_with_bodies(&mut head, std::slice::from_ref(&bytes), timeout);
         (next, ()) = futures::try_join!(read_next, send)?;
-        on_progress(Progress::Sending);
     }
     link.writer.put(peer::SNAPSHOT_END, &()).await?;
+    // If the length of a frame was corrupted, the peer must not wait for more bytes.
+    link.writer.0.shutdown().await?;
     // Wait for the installation without an overall deadline, since giving up would restart the transfer. Keepalives
     // distinguish a slow installation from a lost reply, which would block all replication to this peer.
     loop {
         let frame = runtime::timeout(KEEPALIVE_TIMEOUT, link.reader.next()).await??;
         match frame.ok_or(io::ErrorKind::UnexpectedEof)? {
-            frame if frame.kind == peer::SNAPSHOT_KEEPALIVE => on_progress(Progress::Installing),
+            frame if frame.kind == peer::SNAPSHOT_KEEPALIVE => {}
             frame if frame.kind == peer::SNAPSHOT_REPLY => return decode_payload(&frame.payload),
             frame => {
                 return Err(io::Error::new(

@@ -45,6 +45,7 @@ function Server({ server }) {
   const known = (value, format) => value != null && format(value);
   const facts = [
     ["Role", known(role, label)],
+    ["Ranked lower because", server.state !== "unreachable" && server.reason],
     ["Last seen", known(server.last_seen, (at) => html`<${Time} at=${at} />`)],
     ["Voter", !server.voter && "No"],
     ["Drained", server.drained && server.state !== "drained" && "Yes"],

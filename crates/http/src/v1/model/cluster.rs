@@ -3,6 +3,7 @@
 use restante_proto::InboxQuota;
 use restante_proto::client::{DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo};
 use restante_proto::cluster::{self, ClusterView, ServerView};
+use restante_proto::health::Impairment;
 use serde::Serialize;
 
 /// The state of the whole cluster, which the responding server has gathered from the others.
@@ -94,6 +95,10 @@ pub struct ClusterServer {
     voter: bool,
     /// Whether an operator has drained it.
     drained: bool,
+    /// What lowers its rank for leading and serving. The worst is last.
+    impairments: Vec<Impairment>,
+    /// The worst impairment in words, such as `its disk is full`.
+    reason: Option<String>,
     /// Whether it serves clients and accepts sends.
     ready: Option<bool>,
     /// Its software version.
@@ -209,6 +214,8 @@ impl ClusterServer {
             reachable: server.state.is_reachable(),
             voter: server.voter,
             drained: server.drained,
+            impairments: server.impairments.iter().copied().collect(),
+            reason: server.impairments.last().map(Impairment::to_string),
             ready: own.map(|own| own.ready),
             version: own.map(|own| own.version.clone()),
             supported_feature_level: server.supported_feature_level.map(|level| level.0),

@@ -2,6 +2,7 @@
 
 use restante_broker::Broker;
 use restante_proto::client::{self, MemoryStatus};
+use restante_proto::health::Impairment;
 use restante_proto::{InboxQuota, query};
 use serde::Serialize;
 
@@ -96,15 +97,17 @@ pub struct Server {
     pub address: String,
     /// Whether it is a voter.
     pub voter: bool,
-    /// Whether the responding server was recently in contact with it. Null for one follower as seen by another.
-    pub reachable: Option<bool>,
+    /// Whether the responding server was recently in contact with it.
+    pub reachable: bool,
     /// How many log entries it is behind. Known only to the leader.
     pub lag: Option<u64>,
     /// Milliseconds by which its wall clock is ahead of the cluster's; negative if behind. Known only to the leader.
     pub clock_skew_ms: Option<i64>,
     /// Whether it is drained.
     pub drained: bool,
-    /// Why it is unreachable, if known.
+    /// What lowers its rank, as far as the responding server knows. The worst is last.
+    pub impairments: Vec<Impairment>,
+    /// Why it is unreachable, or what the link to it loses.
     pub problem: Option<String>,
     /// Bytes sent to it by the responding server.
     pub sent_bytes: u64,
@@ -146,10 +149,11 @@ impl Status {
                 name: row.server.name.to_string(),
                 address: row.server.address.clone(),
                 voter: row.voter,
-                reachable: status.knows_reachability_of(&row.server.name).then_some(row.reachable),
+                reachable: row.reachable,
                 lag: row.lag,
                 clock_skew_ms: row.clock_skew_ms,
                 drained: row.drained,
+                impairments: row.impairments.iter().copied().collect(),
                 problem: row.problem.clone(),
                 sent_bytes: link.map_or(0, |bytes| bytes.sent()),
                 received_bytes: link.map_or(0, |bytes| bytes.received()),

@@ -1,0 +1,120 @@
+//! Decides when a server without a usable leader asks for votes.
+//!
+//! Every election starts with a pre-vote (Ongaro's dissertation, §9.6). A server grants one only if it cannot use the
+//! leader either, so a leader is replaced only if a majority agrees.
+
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::rngs::StdRng;
+use restante_proto::ReplicaId;
+use restante_proto::health::{Impairments, Suspicion};
+
+use super::Step;
+use super::rank::Duty;
+use super::view::{RaftAction, Verdict};
+use crate::raft::Vote;
+
+/// Minimum time between the first attempts of two servers.
+const STAGGER_MIN: Duration = Duration::from_millis(30);
+/// Minimum time between two attempts of one server.
+const RETRY_MIN: Duration = Duration::from_millis(100);
+
+/// The schedule of a server's attempts to become leader. It lasts until the server leads or trusts a leader.
+#[derive(Debug)]
+pub(super) struct Campaign {
+    /// This server's vote at the previous step.
+    vote: Vote,
+    /// Time left until the next attempt.
+    pub wait: Duration,
+    /// Number of elections that this server has started.
+    elections: u32,
+}
+
+impl Campaign {
+    pub fn new(step: &Step<'_>, verdict: &Verdict, is_first_step: bool, rng: &mut StdRng) -> Self {
+        let (view, vote) = (step.view, step.view.raft.vote);
+        let mut campaign = Self { vote, wait: Duration::ZERO, elections: 0 };
+        // The followers of a restarted leader would only wait for it. In a new cluster, every server has its own vote.
+        let is_unopposed = match vote.leader_id.voted_for == view.me {
+            true => is_first_step && view.raft.applied > 0,
+            false => view.is_only_voter(),
+        };
+        if view.followed().is_some() {
+            campaign.wait = head_start_of_others(step, verdict);
+        } else if !is_unopposed {
+            campaign.await_election(step, rng);
+        }
+        // The time before this step is not part of the campaign.
+        campaign.wait += step.elapsed;
+        campaign
+    }
+
+    pub fn step(&mut self, step: &Step<'_>, verdict: &Verdict, rng: &mut StdRng) -> Option<RaftAction> {
+        let view = step.view;
+        if view.raft.vote != self.vote {
+            self.await_election(step, rng);
+            return None;
+        }
+        // An election waits for votes to be synced, so time spent on the local disk does not count against it.
+        let is_syncing_vote = !self.vote.committed && view.pending_write.is_some();
+        // An unfit server would do no better than a leader that is alive. The servers may also share one slow disk.
+        let is_fit = Duty::Lead.is_possible(verdict.impairments()) && step.write_time < step.timing.hold();
+        if is_syncing_vote || (verdict.suspicion().is_some_and(Suspicion::is_leader_alive) && !is_fit) {
+            self.wait = self.wait.max(RETRY_MIN);
+            return None;
+        }
+        if view.followed().is_some() && has_won_pre_vote(step) {
+            return Some(RaftAction::Elect);
+        }
+        self.wait = self.wait.saturating_sub(step.elapsed);
+        self.wait.is_zero().then(|| {
+            // A pre-vote disturbs no other server, so it is repeated without backoff.
+            self.wait = retry_delay(step, 0, rng);
+            if view.is_only_voter() { RaftAction::Elect } else { RaftAction::PreVote }
+        })
+    }
+
+    /// Gives the election in which this server has voted time to finish.
+    fn await_election(&mut self, step: &Step<'_>, rng: &mut StdRng) {
+        self.vote = step.view.raft.vote;
+        self.wait = if self.vote.leader_id.voted_for == step.view.me {
+            self.elections += 1;
+            retry_delay(step, self.elections - 1, rng)
+        } else {
+            rng.random_range(step.timing.election.0..=step.timing.election.1)
+        };
+    }
+}
+
+/// The delay before the first attempt. Followers notice a failure at the same moment, and would split the vote if they
+/// all campaigned then. A low rank only delays a server, because the better ones may lack entries.
+fn head_start_of_others(step: &Step<'_>, verdict: &Verdict) -> Duration {
+    let (view, timing) = (step.view, step.timing);
+    let rank = |impairments: &Impairments| Duty::Lead.rank(impairments, verdict.is_quorum_full);
+    let own = (rank(verdict.impairments()), view.me);
+    let rivals = verdict.peers.iter().filter(|(id, _)| Some(**id) != view.followed());
+    let ahead: Vec<_> = rivals.map(|(id, peer)| (rank(&peer.impairments), *id)).filter(|rival| *rival < own).collect();
+    let is_outranked = ahead.iter().any(|(rank, _)| *rank < own.0);
+    let stagger = (STAGGER_MIN + timing.request()) * ahead.len() as u32;
+    if is_outranked { stagger.max(timing.hold()) } else { stagger }
+}
+
+/// A random delay that doubles with each failed election, in case the voters' disks need longer.
+fn retry_delay(step: &Step<'_>, failed_elections: u32, rng: &mut StdRng) -> Duration {
+    let delay = (RETRY_MIN + step.timing.request()).saturating_mul(1 << failed_elections.min(16));
+    let delay = delay.min(step.timing.election.1);
+    rng.random_range(delay..=delay * 2)
+}
+
+/// Whether a quorum has granted this server's pre-vote, and openraft has had the time to act on that but has not.
+/// Version 0.10.0-alpha.37 discards its tally whenever an append arrives, so it never wins against a leader that sends.
+fn has_won_pre_vote(&Step { now, view, timing, .. }: &Step<'_>) -> bool {
+    let has_granted = |id: ReplicaId| {
+        let grant = view.peers.get(&id).and_then(|peer| peer.pre_vote);
+        grant.is_some_and(|(term, at)| {
+            term == view.term() + 1 && (at + STAGGER_MIN..=at + timing.election.0).contains(&now)
+        })
+    };
+    view.peers.keys().any(|id| has_granted(*id)) && view.is_quorum(|id| id == view.me || has_granted(id))
+}

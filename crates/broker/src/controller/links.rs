@@ -1,0 +1,82 @@
+//! Judges the link to each peer, and decides when to probe it with a full-size frame.
+
+use std::time::Duration;
+
+use restante_proto::ReplicaId;
+use restante_proto::health::{Impairment, PeerStatus, Reach};
+use restante_runtime::Instant;
+
+use super::time::{Stopwatch, Timing};
+use super::view::PeerVerdict;
+use crate::raft::PeerSignals;
+
+/// The time between two probes while no server is waiting for anything.
+const ROUTINE_PROBE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// What is known about a peer in one step.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Peer<'a> {
+    /// Its status, unless that is too old.
+    pub status: Option<&'a PeerStatus>,
+    /// What gets through on this server's connections to it.
+    pub reach: Reach,
+    /// What gets through whichever of the two connects.
+    pub mutual_reach: Reach,
+    is_down: bool,
+}
+
+impl Peer<'_> {
+    pub fn has(&self, impairment: Impairment) -> bool {
+        self.status.is_some_and(|status| status.condition.impairments.contains(&impairment))
+    }
+
+    pub fn verdict(&self) -> PeerVerdict {
+        let mut impairments = self.status.map(|status| status.condition.impairments.clone()).unwrap_or_default();
+        impairments.extend((self.reach == Reach::None).then_some(Impairment::Unreachable));
+        PeerVerdict { reach: self.reach, impairments, is_down: self.is_down }
+    }
+}
+
+/// The timers of one link.
+#[derive(Debug, Default)]
+pub(super) struct Link {
+    unheard: Stopwatch<Option<Instant>>,
+    unanswered: Stopwatch<Option<Instant>>,
+    /// While a probe is unanswered, the number of probes that were answered before it.
+    pending_probe: Option<u64>,
+    probing: Stopwatch<u64>,
+    /// The time since the last probe was sent, unless the link has been down since.
+    since_probe: Option<Duration>,
+}
+
+impl Link {
+    pub fn judge<'a>(&mut self, me: ReplicaId, peer: &'a PeerSignals, timing: &Timing, elapsed: Duration) -> Peer<'a> {
+        let is_heard = self.unheard.run(Some(peer.heard_at), elapsed) < timing.answer;
+        let unanswered = self.unanswered.run(Some(peer.answered_at), elapsed);
+        let answers = peer.answered_at.is_some() && unanswered < timing.answer && !peer.refuses;
+        self.pending_probe.take_if(|answered| *answered != peer.probes_answered || !answers);
+        self.since_probe = self.since_probe.filter(|_| answers).map(|time| time + elapsed);
+        let reach = match self.probing.run(self.pending_probe, elapsed) {
+            _ if !answers => Reach::None,
+            waited if waited >= timing.answer + timing.request() => Reach::Small,
+            _ => Reach::Full,
+        };
+        let status = peer.status.as_deref().filter(|_| is_heard);
+        let reverse = status.and_then(|status| status.condition.reaches.get(&me)).copied().unwrap_or_default();
+        let is_down = unanswered >= if peer.refuses { timing.answer } else { timing.answer + timing.outage() }
+            && !status.is_some_and(|status| status.condition.serves);
+        Peer { status, reach, mutual_reach: reach.min(reverse), is_down }
+    }
+
+    /// Returns whether to probe a link that is up. Probes are rare unless a server waits, because they are large.
+    pub fn is_probe_due(&mut self, peer: &PeerSignals, is_any_waiting: bool, timing: &Timing) -> bool {
+        let is_urgent = is_any_waiting || self.pending_probe.is_some();
+        let interval = if is_urgent { timing.hold() } else { ROUTINE_PROBE_INTERVAL };
+        let is_due = self.since_probe.is_none_or(|time| time >= interval);
+        if is_due {
+            (self.pending_probe, self.since_probe) = (Some(peer.probes_answered), Some(Duration::ZERO));
+            self.probing.run(self.pending_probe, Duration::ZERO);
+        }
+        is_due
+    }
+}

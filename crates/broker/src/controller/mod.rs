@@ -1,0 +1,251 @@
+//! Decides who leads and who serves clients.
+//!
+//! [`Controller::step`] is pure: it turns the time and a [`View`] into [`Actions`], and owns every timer for elections,
+//! handovers, redirects and readiness. Each server runs one, and the servers exchange the statuses that result.
+//!
+//! - One rank orders the servers by their impairments.
+//! - Leadership and clients leave a working server only for one that is caught up and has been strictly better for a
+//!   while, so equals never trade places.
+//! - Only acknowledged progress resets a timer.
+//! - Raft alone decides safety. The controller only chooses when to ask it for a heartbeat, an election or a transfer.
+
+mod campaign;
+mod links;
+mod office;
+mod progress;
+mod rank;
+mod service;
+#[cfg(test)]
+mod tests;
+mod time;
+mod view;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use restante_proto::ReplicaId;
+use restante_proto::health::Impairment::*;
+use restante_proto::health::{Condition, Impairments, PeerStatus, Reach, Suspicion};
+use restante_runtime::Instant;
+
+use self::campaign::Campaign;
+use self::links::{Link, Peer};
+use self::office::{Office, Penalty};
+use self::progress::{Commits, FollowerProgress, Judgement, LeaderProgress};
+use self::rank::Duty;
+use self::service::Service;
+pub(crate) use self::time::STATUS_INTERVAL;
+use self::time::{Stopwatch, Timing};
+pub(crate) use self::view::{Actions, PeerVerdict, RaftAction, RaftView, Verdict, View};
+use crate::config::settings::Settings;
+
+/// The timers of one server.
+#[derive(Debug)]
+pub(crate) struct Controller {
+    timing: Timing,
+    rng: StdRng,
+    last_step: Option<Instant>,
+    links: BTreeMap<ReplicaId, Link>,
+    write: Stopwatch<u64>,
+    term: Term,
+    /// Set while this server has no leader that it trusts.
+    campaign: Option<Campaign>,
+    penalty: Penalty,
+    service: Service,
+}
+
+/// The timers that start anew with each leader.
+#[derive(Debug, Default)]
+struct Term {
+    number: u64,
+    /// Set if this server leads.
+    office: Option<Office>,
+    as_leader: LeaderProgress,
+    as_follower: FollowerProgress,
+    commits: Commits,
+}
+
+/// What all parts of the controller know in one step.
+struct Step<'a> {
+    now: Instant,
+    /// The time for which this process has run since the previous step.
+    elapsed: Duration,
+    view: &'a View,
+    timing: Timing,
+    peers: BTreeMap<ReplicaId, Peer<'a>>,
+    /// How long the pending write to the WAL has taken so far.
+    write_time: Duration,
+}
+
+impl Step<'_> {
+    fn peer(&self, id: ReplicaId) -> Peer<'_> {
+        self.peers.get(&id).copied().unwrap_or_default()
+    }
+
+    fn leader_status(&self) -> Option<&PeerStatus> {
+        self.peer(self.view.followed()?).status.filter(|status| status.condition.term == self.view.term())
+    }
+
+    fn reaches_quorum(&self, reach: Reach) -> bool {
+        self.view.is_quorum(|id| id == self.view.me || self.peer(id).mutual_reach >= reach)
+    }
+
+    fn is_quorum_full(&self) -> bool {
+        let is_up = |id| id == self.view.me || self.peer(id).status.is_some();
+        let is_full =
+            |id| self.peer(id).has(DiskFull) || (id == self.view.me && self.view.impairments.contains(&DiskFull));
+        // The leader may have a server with space within its reach that this one cannot see.
+        let is_reached =
+            |id| is_up(id) || self.leader_status().is_some_and(|it| it.condition.reaches.contains_key(&id));
+        self.view.is_quorum(is_reached) && !self.view.is_quorum(|id| is_reached(id) && !is_full(id))
+    }
+}
+
+impl Controller {
+    pub fn new(settings: &Settings, rng: StdRng) -> Self {
+        let (last_step, links, write, term, campaign, penalty, service) = Default::default();
+        Self { timing: Timing::new(settings), rng, last_step, links, write, term, campaign, penalty, service }
+    }
+
+    /// Advances all timers to `now`. Call it again after [`Actions::wait`], or sooner if the view changes.
+    pub fn step(&mut self, now: Instant, view: &View) -> Actions {
+        let is_first_step = self.last_step.is_none();
+        let step = self.observe(now, view);
+        self.follow_term(&step);
+        let mut verdict = self.judge(&step);
+        let raft = if view.is_raft_blocked { None } else { self.drive_raft(&step, &verdict, is_first_step) };
+        verdict.handover = self.term.office.as_ref().and_then(|office| office.handover);
+        // A server that has just found a leader looks again soon, so that it serves without delay.
+        let is_resuming = verdict.leader.is_some() && verdict.suspicion().is_none() && verdict.redirect >= Some(Behind);
+        let tick = step.timing.tick() / if is_resuming { 4 } else { 1 };
+        let due = self.term.office.as_ref().map(|it| it.wait).or(self.campaign.as_ref().map(|it| it.wait));
+        Actions { probes: self.choose_probes(&step, &verdict), verdict, raft, wait: due.unwrap_or(tick).min(tick) }
+    }
+
+    fn observe<'a>(&mut self, now: Instant, view: &'a View) -> Step<'a> {
+        // A step counts for at most two ticks, so that a pause of this process is not blamed on its disk or its peers.
+        let elapsed =
+            now.saturating_duration_since(self.last_step.replace(now).unwrap_or(now)).min(self.timing.tick() * 2);
+        self.links.retain(|id, _| view.peers.contains_key(id));
+        let mut judge = |id, peer| self.links.entry(id).or_default().judge(view.me, peer, &self.timing, elapsed);
+        let peers: BTreeMap<_, _> = view.peers.iter().map(|(id, peer)| (*id, judge(*id, peer))).collect();
+        let reached = view.peers.iter().filter(|(id, _)| peers[id].reach > Reach::None);
+        self.timing.round_trip = reached.map(|(_, peer)| peer.round_trip()).max().unwrap_or_default();
+        Step { now, elapsed, view, timing: self.timing, peers, write_time: self.write.run(view.pending_write, elapsed) }
+    }
+
+    fn follow_term(&mut self, step: &Step<'_>) {
+        let (number, leads) = (step.view.term(), step.view.raft.leads);
+        self.penalty.left = self.penalty.left.saturating_sub(step.elapsed);
+        if (number, leads) != (self.term.number, self.term.office.is_some()) {
+            let next = Term { number, office: leads.then(Office::default), ..Term::default() };
+            if let Some(office) = std::mem::replace(&mut self.term, next).office {
+                self.penalty.on_leaving(&office, step);
+            }
+        }
+    }
+
+    fn judge(&mut self, step: &Step<'_>) -> Verdict {
+        let (view, raft) = (step.view, &step.view.raft);
+        let (leader, Judgement { suspicion, waited }) = match view.followed() {
+            _ if raft.leads => (Some(view.me), self.term.as_leader.judge(step)),
+            // After a restart, Raft still names the leader of the stored vote, which may be long gone.
+            Some(leader) => (view.leader.heard_at.map(|_| leader), self.term.as_follower.judge(step)),
+            None => (None, Judgement::default()),
+        };
+        let has_leader = leader.is_some() && suspicion.is_none();
+        // A leader knows the commit index only once it has committed an entry of its own term.
+        let is_commit_known = (has_leader || raft.leads) && raft.committed.term == view.term();
+        let reported = view.leader.committed.max(step.leader_status().map_or(0, |status| status.committed));
+        self.term.commits.record(is_commit_known.then_some(raft.committed.index.max(reported)), step);
+
+        let (impairments, is_quorum_full) = (self.impairments(step, has_leader), step.is_quorum_full());
+        let redirect = self.service.step(step, &impairments, is_quorum_full);
+        let condition = Condition {
+            term: view.term(),
+            serves: redirect.is_none() && Duty::Serve.is_possible(&impairments) && !impairments.contains(&Stopping),
+            impairments,
+            suspicion,
+            is_waiting: waited >= step.timing.doubt(),
+            reaches: step
+                .peers
+                .iter()
+                .map(|(id, peer)| (*id, peer.reach))
+                .filter(|(_, it)| *it > Reach::None)
+                .collect(),
+        };
+        let status = PeerStatus {
+            condition,
+            last_log: raft.last_log,
+            committed: raft.committed.index,
+            applied: raft.applied,
+            progress: self.term.as_follower.advances,
+        };
+        let peers = step.peers.keys().map(|id| (*id, self.judge_peer(step, *id))).collect();
+        Verdict {
+            status,
+            leader,
+            redirect,
+            is_outranked: self.service.must_yield,
+            is_quorum_full,
+            handover: None,
+            peers,
+        }
+    }
+
+    fn impairments(&self, step: &Step<'_>, has_leader: bool) -> Impairments {
+        let (view, raft) = (step.view, &step.view.raft);
+        let is_behind = has_leader && !self.term.commits.is_caught_up(raft.applied, None, step);
+        let has_quorum = step.reaches_quorum(Reach::Small);
+        let timed = [
+            (Deposed, !raft.leads && !self.penalty.left.is_zero()),
+            (PoorLinkToLeader, view.followed().is_some_and(|leader| step.peer(leader).reach == Reach::Small)),
+            (PoorLinks, has_quorum && !step.reaches_quorum(Reach::Full)),
+            (DiskSlow, step.write_time >= step.timing.progress()),
+            (NoQuorum, !has_quorum),
+            (Behind, is_behind),
+            // A follower must also have seen that its commands get to the leader.
+            (NoLeader, !has_leader || !(raft.leads || is_behind || view.leader.answered_at.is_some())),
+            (DiskStalled, step.write_time > step.timing.disk_stall),
+            (Learner, !raft.leads && !view.is_voter(view.me)),
+        ];
+        let timed = timed.into_iter().filter_map(|(impairment, applies)| applies.then_some(impairment));
+        view.impairments.iter().copied().chain(timed).collect()
+    }
+
+    fn judge_peer(&self, step: &Step<'_>, id: ReplicaId) -> PeerVerdict {
+        let (peer, raft) = (step.peer(id), &step.view.raft);
+        let mut verdict = peer.verdict();
+        verdict.impairments.extend((!step.view.is_voter(id)).then_some(Learner));
+        if let Some((office, status)) = self.term.office.as_ref().zip(peer.status) {
+            // In an idle cluster, the indexes do not show that appends are lost. A handover ends the heartbeats.
+            let gets_appends = status.condition.suspicion != Some(Suspicion::Silent) || office.handover.is_some();
+            let acked = raft.acked.get(&id).map_or(0, |position| position.index);
+            let is_caught_up = gets_appends && self.term.commits.is_caught_up(status.applied, Some(acked), step);
+            verdict.impairments.extend((!is_caught_up).then_some(Behind));
+        }
+        verdict
+    }
+
+    fn drive_raft(&mut self, step: &Step<'_>, verdict: &Verdict, is_first_step: bool) -> Option<RaftAction> {
+        let is_trusting = step.view.followed().is_some() && verdict.suspicion().is_none();
+        if is_trusting || step.view.raft.leads {
+            self.campaign = None;
+            return self.term.office.as_mut()?.step(step, verdict);
+        }
+        let campaign = self.campaign.get_or_insert_with(|| Campaign::new(step, verdict, is_first_step, &mut self.rng));
+        campaign.step(step, verdict, &mut self.rng).filter(|_| !verdict.has(DiskStalled))
+    }
+
+    fn choose_probes(&mut self, step: &Step<'_>, verdict: &Verdict) -> Vec<ReplicaId> {
+        let mut statuses = step.peers.values().filter_map(|peer| peer.status).chain([&verdict.status]);
+        let is_any_waiting = statuses.any(|status| status.condition.is_waiting);
+        let links = self.links.iter_mut().filter(|(id, _)| verdict.reaches(**id));
+        links
+            .filter_map(|(id, link)| {
+                link.is_probe_due(&step.view.peers[id], is_any_waiting, &step.timing).then_some(*id)
+            })
+            .collect()
+    }
+}

@@ -1,0 +1,48 @@
+//! Decides whether this server serves clients or redirects them.
+
+use std::time::Duration;
+
+use restante_proto::health::Impairment::{self, *};
+use restante_proto::health::{Impairments, Reach};
+
+use super::Step;
+use super::rank::Duty;
+use super::time::Stopwatch;
+
+/// The timers that keep clients from being moved by a short disturbance.
+#[derive(Debug, Default)]
+pub(super) struct Service {
+    has_clients: bool,
+    /// Whether clients have been better off elsewhere for long enough.
+    pub must_yield: bool,
+    failing: Stopwatch,
+    outranked: Stopwatch,
+    best: Stopwatch,
+}
+
+impl Service {
+    /// Returns why a server with these impairments redirects its clients, if it does.
+    pub fn step(&mut self, step: &Step<'_>, own: &Impairments, is_quorum_full: bool) -> Option<Impairment> {
+        let rank = |impairments: &Impairments| Duty::Serve.rank(impairments, is_quorum_full);
+        let works = Duty::Serve.is_possible(own);
+        // Clients may share this server's trouble in reaching another, so they leave a working one only for a sound link.
+        let peers =
+            step.peers.values().filter(|peer| !works || peer.reach == Reach::Full).filter_map(|peer| peer.status);
+        let best = peers.filter(|it| it.condition.serves).map(|it| rank(&it.condition.impairments)).min();
+        // A server that is cut off from the majority must assume that the majority serves.
+        let is_outranked = best.is_some_and(|best| best < rank(own)) || (!works && own.contains(&NoQuorum));
+        let hold = if own.contains(&Drained) { Duration::ZERO } else { step.timing.hold() };
+        self.must_yield = self.outranked.has_held(is_outranked, hold, step.elapsed);
+        // An impaired server gives the others time to resume first.
+        let is_best = self.best.has_held(works && !is_outranked, step.timing.hold(), step.elapsed);
+        let is_outage = self.failing.has_held(!works, step.timing.outage(), step.elapsed);
+        self.has_clients = if is_outage || own.contains(&DiskStalled) || own.contains(&Halted) {
+            false
+        } else if self.has_clients {
+            !self.must_yield
+        } else {
+            is_best || rank(own) == 0
+        };
+        Duty::Serve.worst(own).filter(|_| !self.has_clients)
+    }
+}

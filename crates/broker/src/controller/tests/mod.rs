@@ -1,0 +1,191 @@
+//! Tests of several controllers together.
+
+mod cluster;
+
+use std::time::Duration;
+
+use proptest::prelude::*;
+use restante_proto::ReplicaId;
+use restante_proto::health::Impairment::*;
+use restante_proto::health::Reach;
+
+use self::cluster::{Cluster, Fault, Faults, ROUND};
+
+const SECOND: Duration = Duration::from_secs(1);
+/// A cluster that has not changed for longer than any sequence of timeouts has reached a fixed point.
+const QUIET_TIME: Duration = Duration::from_secs(5);
+
+const SERVER_STATES: [Option<Fault>; 6] = [
+    None,
+    Some(Fault::Has(Drained)),
+    Some(Fault::Has(Damaged)),
+    Some(Fault::Has(DiskFull)),
+    Some(Fault::StuckDisk),
+    Some(Fault::Down),
+];
+/// What gets through between two servers, by which of them connects.
+const LINK_STATES: [(Reach, Reach); 5] = [
+    (Reach::Full, Reach::Full),
+    (Reach::Small, Reach::Small),
+    (Reach::None, Reach::None),
+    (Reach::Full, Reach::None),
+    (Reach::None, Reach::Full),
+];
+
+/// Builds faults from an index into [`SERVER_STATES`] for each server, and one into [`LINK_STATES`] for each pair.
+fn faults(servers: &[usize], links: &[usize]) -> Faults {
+    let pairs = (0..servers.len() as u64).flat_map(|high| (0..high).map(move |low| (low, high)));
+    let both_ways = |((low, high), state): (_, &usize)| {
+        [((low, high), LINK_STATES[*state].0), ((high, low), LINK_STATES[*state].1)]
+    };
+    Faults {
+        servers: (0..).zip(servers).filter_map(|(id, state)| Some((id, SERVER_STATES[*state]?))).collect(),
+        links: pairs.zip(links).flat_map(both_ways).collect(),
+    }
+}
+
+/// Whether a majority of servers can store entries and send them to each other.
+fn could_serve(size: u64, faults: &Faults) -> bool {
+    let mut sets = (0..1 << size).map(|bits| Vec::from_iter((0..size).filter(|id| bits >> id & 1 == 1)));
+    let is_sound = |id: ReplicaId, set: &[ReplicaId]| {
+        faults.can_store(id) && set.iter().all(|to| faults.reach(id, *to) == Reach::Full)
+    };
+    sets.any(|set| 2 * set.len() as u64 > size && set.iter().all(|id| is_sound(*id, &set)))
+}
+
+/// Runs the cluster until neither leadership nor clients move any more, and returns when they last did.
+fn settle(cluster: &mut Cluster) -> Duration {
+    let (began, mut changed_at) = (cluster.now, cluster.now);
+    let mut quiet_since = began;
+    while cluster.now < quiet_since + QUIET_TIME {
+        let before = (cluster.leadership(), cluster.serving());
+        cluster.run(ROUND);
+        if before != (cluster.leadership(), cluster.serving()) {
+            changed_at = cluster.now;
+        }
+        let has_penalty = cluster.running().any(|server| server.verdict.has(Deposed));
+        quiet_since = if has_penalty { cluster.now } else { quiet_since.max(changed_at) };
+        assert!(cluster.now < began + SECOND * 60, "no fixed point with {:?}", cluster.faults);
+    }
+    changed_at - began
+}
+
+fn check_fixed_point(size: u64, faults: Faults) {
+    let mut cluster = Cluster::new(size);
+    cluster.faults = faults.clone();
+    settle(&mut cluster);
+    let serving = cluster.serving();
+    assert!(!serving.is_empty() || !could_serve(size, &faults), "nobody serves with {faults:?}");
+    let applied: Vec<_> = serving.iter().map(|id| cluster.view(*id).raft.applied).collect();
+    cluster.run(ROUND);
+    for (id, before) in serving.into_iter().zip(applied) {
+        let works = cluster.view(id).raft.applied > before && faults.reach(id, cluster.leadership().1) == Reach::Full;
+        assert!(works, "{id} keeps clients that it cannot serve with {faults:?}");
+    }
+}
+
+fn cluster_with(faults: &[(ReplicaId, Fault)]) -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.faults.servers.extend(faults.iter().copied());
+    cluster
+}
+
+#[test]
+fn every_view_of_three_servers_reaches_a_fixed_point_that_serves_if_any_could() {
+    let triples = |base: usize| (0..base.pow(3)).map(move |n| [n % base, n / base % base, n / base / base]);
+    for servers in triples(SERVER_STATES.len()) {
+        triples(LINK_STATES.len()).for_each(|links| check_fixed_point(3, faults(&servers, &links)));
+    }
+}
+
+/// Mostly the healthy state, so that a majority often remains.
+fn states(count: usize, healthy: u32, kinds: usize) -> impl Strategy<Value = Vec<usize>> {
+    prop::collection::vec(prop_oneof![healthy => Just(0), 1 => 1..kinds], count)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(2000))]
+
+    #[test]
+    fn sampled_views_of_five_servers_do_so_too(
+        servers in states(5, 1, SERVER_STATES.len()),
+        links in states(10, 2, LINK_STATES.len()),
+    ) {
+        check_fixed_point(5, faults(&servers, &links));
+    }
+}
+
+#[test]
+fn equals_never_trade_places() {
+    for impairment in [Drained, Damaged, DiskFull] {
+        let mut cluster = cluster_with(&[0, 1, 2].map(|id| (id, Fault::Has(impairment))));
+        settle(&mut cluster);
+        let (leadership, serving) = (cluster.leadership(), cluster.serving());
+        cluster.run(SECOND * 600);
+        assert_eq!((cluster.leadership(), serving), (leadership, vec![0, 1, 2]), "{impairment:?}");
+    }
+    let mut cluster = Cluster::new(3);
+    cluster.faults = faults(&[0; 3], &[1; 3]);
+    cluster.run(SECOND * 600);
+    assert_eq!(cluster.leadership(), (1, 0), "every link loses large packets");
+}
+
+#[test]
+fn full_disk_moves_leadership_and_clients_only_while_a_quorum_has_space() {
+    let mut cluster = cluster_with(&[(0, Fault::Has(DiskFull))]);
+    settle(&mut cluster);
+    assert_eq!((cluster.leadership(), cluster.serving()), ((2, 1), vec![1, 2]));
+    cluster.faults.servers.insert(1, Fault::Has(DiskFull));
+    settle(&mut cluster);
+    assert_eq!((cluster.leadership(), cluster.serving()), ((2, 1), vec![0, 1, 2]));
+    assert!(cluster.servers[2].verdict.is_quorum_full);
+}
+
+#[test]
+fn short_impairments_move_nothing() {
+    let mut cluster = Cluster::new(3);
+    for _ in 0..20 {
+        cluster.faults.servers.insert(0, Fault::Has(DiskFull));
+        cluster.run(ROUND * 4);
+        assert_eq!((cluster.leadership(), cluster.serving()), ((1, 0), vec![0, 1, 2]));
+        cluster.faults.servers.clear();
+        cluster.run(ROUND);
+    }
+}
+
+#[test]
+fn pause_of_all_servers_or_of_their_shared_disk_deposes_nobody() {
+    let mut cluster = cluster_with(&[0, 1, 2].map(|id| (id, Fault::StuckDisk)));
+    cluster.run(ROUND * 25);
+    cluster.faults.servers.clear();
+    cluster.run(SECOND);
+    cluster.now += SECOND * 60;
+    assert_eq!((settle(&mut cluster), cluster.leadership()), (Duration::ZERO, (1, 0)));
+}
+
+#[test]
+fn server_that_fails_only_in_office_is_tried_ever_more_rarely() {
+    let mut cluster = cluster_with(&[(0, Fault::CannotReplicate), (1, Fault::Has(Drained)), (2, Fault::Has(Drained))]);
+    cluster.run(SECOND * 500);
+    let (term, _) = cluster.leadership();
+    cluster.run(SECOND * 300);
+    assert_eq!(cluster.leadership().0, term + 2, "one attempt, and the election after it");
+}
+
+#[test]
+fn operator_is_told_why_a_server_cannot_lead() {
+    for (fault, obstacle) in [
+        (Fault::Has(DiskFull), DiskFull),
+        (Fault::Has(Damaged), Damaged),
+        (Fault::StuckDisk, DiskStalled),
+        (Fault::Down, Unreachable),
+    ] {
+        let mut cluster = cluster_with(&[(1, fault)]);
+        settle(&mut cluster);
+        let verdict = &cluster.servers[0].verdict;
+        assert_eq!((verdict.obstacle_to_leading(1), verdict.obstacle_to_leading(2)), (Some(obstacle), None));
+        cluster.view(0).requested_leader = Some(2);
+        settle(&mut cluster);
+        assert_eq!(cluster.leadership(), (2, 2));
+    }
+}

@@ -1,0 +1,146 @@
+//! What the peer connections observe. They record facts here, and the controller draws the conclusions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use restante_proto::health::PeerStatus;
+use restante_proto::peer::PeerRejection;
+use restante_proto::{ReplicaId, ServerAddress};
+use restante_runtime as runtime;
+use restante_runtime::Instant;
+use tokio::sync::Notify;
+
+use super::clock::{ClockReading, ClockSample};
+
+/// What has arrived from the leader of one term.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LeaderSignals {
+    /// When its last append or heartbeat arrived, which is before the local disk has stored it.
+    pub heard_at: Option<Instant>,
+    /// The highest commit index in its appends.
+    pub committed: u64,
+    /// The bytes that have arrived of an incomplete append or snapshot.
+    pub partial_bytes: u64,
+    /// Whether its snapshot is waiting for the local disk.
+    pub is_storing_snapshot: bool,
+    /// When it last answered on the forwarding connection.
+    pub answered_at: Option<Instant>,
+    /// Since when it has owed an answer there.
+    pub answer_due: Option<Instant>,
+    /// Whether the address at which it last answered now refuses connections.
+    pub refuses: bool,
+}
+
+/// What has arrived from one peer.
+#[derive(Debug, Clone, Default)]
+pub struct PeerSignals {
+    /// Its name and address, by its last status.
+    pub server: Option<ServerAddress>,
+    /// Its last status, however old.
+    pub status: Option<Arc<PeerStatus>>,
+    /// The boot and the sequence of that status.
+    pub version: (u64, u64),
+    /// When a status last arrived, on its connection or on this server's.
+    pub heard_at: Option<Instant>,
+    /// When it last answered on this server's connection.
+    pub answered_at: Option<Instant>,
+    /// The round trips of its latest answers.
+    pub round_trips: [Option<Duration>; 3],
+    /// Number of full-size frames that it has echoed.
+    pub probes_answered: u64,
+    /// Why the last attempt to reach it failed, unless it has answered since.
+    pub problem: Option<String>,
+    /// Whether its address has refused a connection since its last answer.
+    pub refuses: bool,
+    /// The term for which it granted this server's last pre-vote, and when.
+    pub pre_vote: Option<(u64, Instant)>,
+}
+
+impl PeerSignals {
+    /// The shortest of the latest round trips, because load only ever lengthens one.
+    pub fn round_trip(&self) -> Duration {
+        self.round_trips.into_iter().flatten().min().unwrap_or_default()
+    }
+}
+
+/// The observations of all peer connections of one server.
+#[derive(Debug, Default)]
+pub struct Signals {
+    /// Wakes the controller for something that should not wait for its next tick.
+    pub changed: Notify,
+    /// The observations about each peer.
+    pub peers: Mutex<BTreeMap<ReplicaId, PeerSignals>>,
+    /// The latest term whose leader has asked another server to take over.
+    pub transferred_term: AtomicU64,
+    /// The rejection with which a peer has reported this replica as replaced or removed.
+    pub retired: Mutex<Option<PeerRejection>>,
+    /// The latest term, and the signals of its leader.
+    leader: Mutex<(u64, LeaderSignals)>,
+    clocks: Mutex<BTreeMap<ReplicaId, ClockSample>>,
+}
+
+impl Signals {
+    /// Returns the signals of the leader of `term`.
+    pub fn leader(&self, term: u64) -> LeaderSignals {
+        let (latest, signals) = *self.leader.lock();
+        if latest == term { signals } else { LeaderSignals::default() }
+    }
+
+    /// Changes the signals of the leader of `term`, unless a later term is known.
+    pub fn update_leader(&self, term: u64, change: impl FnOnce(&mut LeaderSignals)) {
+        let (latest, signals) = &mut *self.leader.lock();
+        if term > *latest {
+            (*latest, *signals) = (term, LeaderSignals::default());
+        }
+        let before = (signals.refuses, signals.answered_at.is_some());
+        if term == *latest {
+            change(signals);
+        }
+        if before != (signals.refuses, signals.answered_at.is_some()) {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Records how much of an append has arrived. Its term is unknown until it is complete.
+    pub(super) fn record_partial_append(&self, bytes: usize) {
+        self.leader.lock().1.partial_bytes = bytes as u64;
+    }
+
+    /// Changes the signals of the peer `id`.
+    pub fn update_peer<T>(&self, id: ReplicaId, change: impl FnOnce(&mut PeerSignals) -> T) -> T {
+        change(self.peers.lock().entry(id).or_default())
+    }
+
+    /// Returns when a status of the peer `id` last arrived.
+    pub fn heard_at(&self, id: ReplicaId) -> Option<Instant> {
+        self.peers.lock().get(&id)?.heard_at
+    }
+
+    /// Records the clock reading in the reply to a request that was sent at `sent`.
+    pub(super) fn record_clock(&self, id: ReplicaId, reading: ClockReading, sent: Instant) {
+        self.clocks.lock().insert(id, ClockSample { reading, sent, received: runtime::now() });
+    }
+
+    /// Returns the latest reading of the clocks of the peer `id`.
+    pub fn clock_sample(&self, id: ReplicaId) -> Option<ClockSample> {
+        self.clocks.lock().get(&id).copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn signals_of_a_deposed_leader_do_not_affect_its_successor() {
+        let signals = Signals::default();
+        signals.update_leader(1, |leader| leader.refuses = true);
+        assert!(!signals.leader(2).refuses);
+        signals.update_leader(2, |leader| leader.committed = 7);
+        signals.update_leader(1, |leader| leader.refuses = true);
+        assert_eq!(signals.leader(2), LeaderSignals { committed: 7, ..LeaderSignals::default() });
+    }
+}

@@ -1,0 +1,64 @@
+//! With the default settings on a LAN, sends resume within 3 s of any single fault. The time is simulated.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use restante_sim::history::{Action, History, Observation};
+use restante_sim::search::parallel::{all_cores, map_ordered};
+
+use crate::support::passes;
+
+const FAULT_AT: Duration = Duration::from_secs(3);
+const TARGET: Duration = Duration::from_secs(3);
+
+/// Each fault hits the server `VICTIM`. The others are `REST`.
+const FAULTS: [&str; 19] = [
+    "crash VICTIM",
+    "stop VICTIM",
+    "pause VICTIM",
+    "isolate VICTIM",
+    "partition VICTIM | REST",
+    "one-way VICTIM > REST",
+    "one-way REST > VICTIM",
+    "close-port VICTIM",
+    "mtu 1400 VICTIM | REST",
+    "mtu 1400 VICTIM | REST client1 client2 client3",
+    "drop all VICTIM > REST",
+    "reject all REST > VICTIM",
+    "drop replication VICTIM > REST",
+    "drop replication REST > VICTIM",
+    "drop forwarding VICTIM > REST",
+    "drop forwarding REST > VICTIM",
+    "stuck-sync VICTIM",
+    "slow-sync VICTIM 2s",
+    "full-disk VICTIM 16",
+];
+
+/// The longest time that a send has waited since the fault began.
+fn longest_send(history: &History) -> Duration {
+    let mut started = BTreeMap::new();
+    let waits = history.entries.iter().filter_map(|entry| match &entry.observation {
+        Observation::Called(call) if matches!(call.action, Action::Send { .. }) => started.insert(call.id, entry.at),
+        Observation::Returned(id, _) => Some(entry.at.saturating_sub(started.remove(id)?.max(FAULT_AT))),
+        _ => None,
+    });
+    waits.max().expect("the plan has sends")
+}
+
+#[test]
+fn sends_resume_within_three_seconds_of_any_single_fault() {
+    let on = |victim, rest| FAULTS.map(|fault| fault.replace("VICTIM", victim).replace("REST", rest));
+    let faults = [on("leader", "a b c"), on("b", "a c")].concat();
+    let times = map_ordered(faults.iter(), all_cores(), |fault| {
+        let outcome = passes(&format!(
+            "seed 1\nclients 3\nfeatures\nprotocols library\noperations 200\npayload 2000..3000\n\
+             election-timeout default\nlatency 1ms..2ms\ntick 2ms\nduration 8s\nat {FAULT_AT:?} for 5s {fault}"
+        ));
+        assert_eq!(outcome.history.faults.len(), 1, "{fault} did not start");
+        longest_send(&outcome.history)
+    });
+    for (fault, time) in faults.iter().zip(times) {
+        println!("{time:.2?} after {fault}");
+        assert!(time <= TARGET, "a send waited for {time:?} after {fault}");
+    }
+}
