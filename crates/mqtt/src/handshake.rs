@@ -300,8 +300,10 @@ async fn open_session(
                         return Err(ErrorCode::Busy.into());
                     }
                     // The command may still be applied. Another attempt would then take over from it, and so publish the
-                    // will of a client that is connected.
-                    Reply::Redirect { reason } => return Err(Refused::Silently(reason.to_string())),
+                    // will of a client that is connected. A CONNACK with an error would say that it had no effect.
+                    Reply::Redirect { reason } | Reply::Rejected { request_id: None, error_code: reason } => {
+                        return Err(Refused::Silently(reason.to_string()));
+                    }
                     Reply::Rejected { error_code, .. } => return Err(error_code.into()),
                     _ => {}
                 }

@@ -265,10 +265,10 @@ impl Case<'_, '_> {
                 let found = state.resolve(actor.namespace, &Address::Inbox(name.clone()));
                 return found.map_or_else(Some, |client| (client.id != *id).then_some(ErrorCode::RegistrationEnded));
             }
-            Action::Operate(Operation::NackInbox { registration, epoch, .. })
+            Action::Operate(Operation::NackInbox { client, registration, epoch, .. })
                 if record.is_http()
                     && state.link(*registration).is_some_and(|(_, link, it)| link.epoch == *epoch && it.is_pushed)
-                    && state.registration(actor.namespace, *registration).is_some() =>
+                    && state.inbox(actor.namespace, client).is_some_and(|it| it.id == *registration) =>
             {
                 return Some(ErrorCode::AttachedBySession);
             }

@@ -85,11 +85,12 @@ impl Read<'_, '_> {
     fn is_answer_in(&self, state: &Model, query: &Query) -> bool {
         let Ok(actor) = &log_in(self.record.connect, state, Timestamp(0)) else { return false };
         let Ok((mut answer, messages)) = state.answer_with_messages(actor, query) else { return false };
-        // An inbox and its MQTT session can subscribe to the same topic, and HTTP has one policy per filter.
+        // An inbox and its MQTT session can subscribe to the same topic, and HTTP shows the policy that applies.
         if let (Query::Subscriptions { of: Address::Inbox(_), .. }, Answer::Subscriptions(page)) = (query, &mut answer)
             && self.record.is_http()
         {
-            page.items.dedup_by_key(|it| (it.filter.clone(), it.when_full));
+            page.items.sort_by_key(|it| (it.filter.clone(), it.when_full));
+            page.items.dedup_by_key(|it| it.filter.clone());
         }
         let rows = match &answer {
             Answer::Clients(page) => page.items.len(),

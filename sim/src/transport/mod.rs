@@ -3,6 +3,7 @@
 //! A transport translates an [`Action`] into its protocol, and the response into an [`Outcome`]. It expects nothing
 //! about the state of the cluster: the checkers compare what it reports with the reference model.
 
+mod discovery;
 pub(crate) mod http;
 mod library;
 mod mqtt;

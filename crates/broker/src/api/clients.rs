@@ -41,33 +41,25 @@ impl Session {
         name: &Name,
         assigned_server: Option<&Name>,
     ) -> Result<(ClientInfo, bool), RequestError> {
-        check_not_reserved(name)?;
         self.authorize(Request::ManageClient(name)).await?;
+        check_not_reserved(name)?;
         let at = match assigned_server {
             Some(assigned_server) => self.resolve_server(&ServerSelector::Server(assigned_server.clone())).await?.name,
             None => self.node.replica.me.name.clone(),
         };
         for _ in 0..MAX_ATTEMPTS {
-            let created = self.register_at(name, &at, assigned_server.is_some()).await?;
-            match (self.client(name).await, created) {
-                // The client was deregistered before it could be looked up.
-                (Err(RequestError::Rejected(ErrorCode::NotRegistered)), None) => {}
-                (Err(RequestError::Rejected(ErrorCode::NotRegistered)), Some(registration)) => {
-                    let (name, last_seen) = (name.clone(), self.state().time());
-                    let (online, backlog, backlog_bytes, producers) = Default::default();
-                    let client = ClientInfo {
-                        name,
-                        registration,
-                        server: at,
-                        online,
-                        last_seen,
-                        backlog,
-                        backlog_bytes,
-                        producers,
-                    };
-                    return Ok((client, true));
-                }
-                (client, _) => return Ok((client.map_err(RequestError::after_partial_success)?, created.is_some())),
+            // A lookup could fail although the registration has taken effect, and a new client has nothing to look up.
+            if let Some(registration) = self.register_at(name, &at, assigned_server.is_some()).await? {
+                let (name, last_seen) = (name.clone(), self.state().time());
+                let (online, backlog, backlog_bytes, producers) = Default::default();
+                let client =
+                    ClientInfo { name, registration, server: at, online, last_seen, backlog, backlog_bytes, producers };
+                return Ok((client, true));
+            }
+            match self.client(name).await {
+                // The client was deregistered in between.
+                Err(RequestError::Rejected(ErrorCode::NotRegistered)) => {}
+                client => return Ok((client.map_err(RequestError::after_partial_success)?, false)),
             }
         }
         Err(RequestError::Busy)
@@ -91,8 +83,8 @@ impl Session {
 
     /// Registers `name` on the selected server, or reassigns it there if it is already registered.
     pub async fn register(&self, name: &Name, assigned: &ServerSelector) -> Result<ServerAddress, RequestError> {
-        check_not_reserved(name)?;
         self.authorize(Request::ManageClient(name)).await?;
+        check_not_reserved(name)?;
         let assigned = self.resolve_server(assigned).await?;
         self.register_at(name, &assigned.name, true).await.map(|_| assigned)
     }

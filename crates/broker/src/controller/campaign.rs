@@ -3,12 +3,13 @@
 //! Every election starts with a pre-vote (Ongaro's dissertation, §9.6). A server grants one only if it cannot use the
 //! leader either, so a leader is replaced only if a majority agrees.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use rand::RngExt;
 use rand::rngs::StdRng;
 use restante_proto::ReplicaId;
-use restante_proto::health::{Impairments, Suspicion};
+use restante_proto::health::{Impairments, PeerStatus, Suspicion};
 
 use super::Step;
 use super::rank::Duty;
@@ -92,10 +93,15 @@ impl Campaign {
 fn head_start_of_others(step: &Step<'_>, verdict: &Verdict) -> Duration {
     let (view, timing) = (step.view, step.timing);
     let rank = |impairments: &Impairments| Duty::Lead.rank(impairments, verdict.is_quorum_full);
-    let own = (rank(verdict.impairments()), view.me);
+    // After a silence the statuses show the logs as they are, and a server that lacks entries may not be elected.
+    let log = |status: Option<&PeerStatus>| {
+        Reverse(status.filter(|_| verdict.suspicion() == Some(Suspicion::Silent)).map(|it| it.last_log))
+    };
+    let own = (rank(verdict.impairments()), log(Some(&verdict.status)), view.me);
     let rivals = verdict.peers.iter().filter(|(id, _)| Some(**id) != view.followed());
-    let ahead: Vec<_> = rivals.map(|(id, peer)| (rank(&peer.impairments), *id)).filter(|rival| *rival < own).collect();
-    let is_outranked = ahead.iter().any(|(rank, _)| *rank < own.0);
+    let places = rivals.map(|(id, peer)| (rank(&peer.impairments), log(step.peer(*id).status), *id));
+    let ahead: Vec<_> = places.filter(|place| *place < own).collect();
+    let is_outranked = ahead.iter().any(|(rank, ..)| *rank < own.0);
     let stagger = (STAGGER_MIN + timing.request()) * ahead.len() as u32;
     if is_outranked { stagger.max(timing.hold()) } else { stagger }
 }

@@ -58,9 +58,9 @@ impl Timing {
         self.answer / 2
     }
 
-    /// How long an outage must last before it is more than an election.
+    /// How long an outage must last before it is more than an election: a pre-vote, a vote and a first append.
     pub fn outage(&self) -> Duration {
-        self.answer * 2 + self.request()
+        self.answer * 2 + self.request() * 3
     }
 }
 

@@ -18,6 +18,7 @@ use restante_runtime as runtime;
 use restante_runtime::Probe;
 use tokio::sync::Notify;
 
+use crate::cluster::admin::is_address;
 use crate::controller::{STATUS_INTERVAL, Verdict};
 use crate::raft::Member;
 use crate::raft::link::{Link, LinkError, decode_payload};
@@ -250,7 +251,7 @@ fn referral_for(replica: &Replica, to: ReplicaId) -> Option<ServerAddress> {
 }
 
 fn receive(replica: &Replica, StatusFrame { server, replica_id, boot, sequence, status, referral }: StatusFrame) {
-    if server.name == replica.me.name || replica_id == replica.me.replica_id {
+    if server.name == replica.me.name || replica_id == replica.me.replica_id || !is_address(&server.address) {
         return;
     }
     // A replaced disk may still be running at another address.
@@ -268,6 +269,8 @@ fn receive(replica: &Replica, StatusFrame { server, replica_id, boot, sequence, 
         replica.signals.changed.notify_one();
     }
     let own = (is_current || !has_successor).then_some(&server);
-    own.into_iter().chain(&referral).for_each(|server| replica.addresses.set_reported(server));
+    own.into_iter()
+        .chain(referral.iter().filter(|it| is_address(&it.address)))
+        .for_each(|server| replica.addresses.set_reported(server));
     (peer.server, peer.status, peer.version) = (Some(server), Some(Arc::new(status)), (boot, sequence));
 }

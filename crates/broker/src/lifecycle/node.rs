@@ -114,6 +114,7 @@ impl Node {
             local: me.clone(),
             host: host.clone(),
             addresses: Arc::new(AddressBook::new(settings.servers(), settings.connect_timeout())),
+            spare_links: raft::SpareLinks::default(),
             signals: Arc::default(),
             overdue_purge_index: Arc::default(),
             failure: storage_failure.clone(),

@@ -29,7 +29,7 @@ pub use clock::{ClockReading, LocalClock};
 pub use failure::{FailureCause, StorageFailure};
 pub use identity::LocalServer;
 pub use log_store::LogStore;
-pub use network::NetworkFactory;
+pub use network::{NetworkFactory, SpareLinks};
 pub use serve::{AdmissionChecks, SnapshotGate, end_lease, serve_raft, serve_snapshot};
 pub use signals::{LeaderSignals, PeerSignals, Signals};
 pub use state_machine::{ApplyListener, CheckpointMeta, SnapshotData, StateMachineHandle, StateStore, load};

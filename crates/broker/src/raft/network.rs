@@ -5,7 +5,7 @@
 
 mod snapshot;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,6 +43,29 @@ const COMMIT_DEFER_THRESHOLD: usize = 2;
 /// heartbeat, would reset connections under load.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long the connection of a request is kept for the next one. An older one may have been cut unnoticed.
+const SPARE_LINK_LIFETIME: Duration = Duration::from_millis(500);
+
+/// The connection of the last request to each peer. openraft makes a new [`PeerNetwork`] for a pre-vote, for the vote and
+/// for replication, and connecting each time would triple the round trips of an election.
+#[derive(Clone, Default)]
+pub struct SpareLinks(Arc<Mutex<BTreeMap<ReplicaId, (Link, Instant)>>>);
+
+impl SpareLinks {
+    fn put(&self, peer: ReplicaId, link: Link) {
+        let (spares, expiry) = (self.clone(), runtime::now() + SPARE_LINK_LIFETIME);
+        self.0.lock().insert(peer, (link, expiry));
+        runtime::spawn(async move {
+            runtime::sleep_until(expiry).await;
+            spares.0.lock().retain(|_, (_, until)| *until > expiry);
+        });
+    }
+
+    fn take(&self, peer: ReplicaId) -> Option<Link> {
+        self.0.lock().remove(&peer).map(|(link, _)| link)
+    }
+}
+
 /// Creates a [`PeerNetwork`] for each peer.
 #[derive(Clone)]
 pub struct NetworkFactory {
@@ -52,6 +75,8 @@ pub struct NetworkFactory {
     pub host: Host,
     /// The peers' addresses.
     pub addresses: Arc<AddressBook>,
+    /// Connections that the next request can use.
+    pub spare_links: SpareLinks,
     /// Records pre-votes and clock readings.
     pub signals: Arc<Signals>,
     /// The index up to which slow followers have blocked log purging for too long, or 0.
@@ -110,6 +135,12 @@ impl PeerNetwork {
             (Some(link), Some(abandoned)) if may_still_respond(&link, abandoned.since) => return Ok(link),
             _ => self.abandoned = None,
         }
+        if purpose == Purpose::Raft
+            && let Some(link) = self.shared.spare_links.take(self.target)
+        {
+            *self.connecting.get_mut() = None;
+            return Ok(link);
+        }
         let (NetworkFactory { local, host, addresses, .. }, member, target) = (&self.shared, &self.member, self.target);
         let connecting = self.connecting.get_mut();
         let opened = connecting.get_or_insert_with(|| {
@@ -137,7 +168,7 @@ impl PeerNetwork {
         let mut link = self.take_link(Purpose::Raft).await.map_err(|e| unreachable_peer(&e))?;
         match runtime::timeout(timeout, link.request(kind, request, response_kind)).await {
             Ok(Ok(response)) => {
-                self.link = Some(link);
+                self.shared.spare_links.put(self.target, link);
                 Ok(response)
             }
             Ok(Err(error)) => Err(network(&error)),

@@ -23,6 +23,7 @@ use crate::env::context;
 use crate::history::{Failure, Stage};
 use crate::rng::SeededRng;
 use crate::scenario::ClientContext;
+use crate::transport::discovery::first_alive;
 
 /// The pause before a retry.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -136,8 +137,9 @@ impl Api {
         Box::pin(async move {
             let deadline = runtime::now() + self.ctx.plan.liveness_bound() * 5 / 4 + request.wait;
             let (mut follows_unknown, mut pause) = (false, RETRY_DELAY / 16);
+            let (mut server, mut has_timed_out) = (self.choose_server(), false);
             loop {
-                let server = self.choose_server();
+                let started = runtime::now();
                 let (is_unknown, reason) = match self.attempt(&server, &request).await {
                     Ok(success) => return Ok(Success { follows_unknown, ..success }),
                     Err(Error::Problem(it)) if it.is_transient() => (false, it.to_string()),
@@ -155,6 +157,8 @@ impl Api {
                 }
                 runtime::sleep(pause).await;
                 pause = RETRY_DELAY.min(pause * 2);
+                has_timed_out |= runtime::now() >= started + self.ctx.plan.connect_time();
+                server = if has_timed_out { self.find_server().await } else { self.choose_server() };
             }
         })
     }
@@ -170,13 +174,31 @@ impl Api {
         }
     }
 
+    /// Chooses a server that is alive, and one that has failed before only if no other is.
+    async fn find_server(&self) -> String {
+        for _ in 0..2 {
+            let mut candidates = self.candidates();
+            if let Some(index) = first_alive(&self.ctx, &candidates).await {
+                return candidates.swap_remove(index);
+            }
+            self.suspects.lock().clear();
+        }
+        self.choose_server()
+    }
+
     fn choose_server(&self) -> String {
+        let mut candidates = self.candidates();
+        candidates.swap_remove(self.below(candidates.len()))
+    }
+
+    /// The addresses that have not failed since all last did.
+    fn candidates(&self) -> Vec<String> {
         let (mut addresses, mut suspects) = (self.ctx.addresses(), self.suspects.lock());
         if addresses.iter().all(|address| suspects.contains(address)) {
             suspects.clear();
         }
         addresses.retain(|address| !suspects.contains(address));
-        addresses.swap_remove(self.below(addresses.len()))
+        addresses
     }
 
     /// Sends `request` to one server, with a ticket, a cookie or the user's own credentials.

@@ -18,6 +18,7 @@ use super::{Sessions, closed, packets};
 use crate::history::{CallId, Connect, Failure, Hangup, Outcome, Received, Reply, Settle, Stage};
 use crate::plan::Feature;
 use crate::scenario::ClientContext;
+use crate::transport::discovery::first_alive;
 
 /// The longest time between two pings, by which the client notices a server that has gone.
 const PING_INTERVAL_MAX: Duration = Duration::from_secs(2);
@@ -94,14 +95,18 @@ impl Driver {
     /// Sends the CONNECT to one server after another, until one answers it.
     async fn find_server(&mut self, connect: &v5::Connect) -> Result<(Socket, v5::Connack), Failure> {
         let round_trip = self.ctx.plan.round_trip();
-        let deadline = runtime::now() + self.ctx.plan.liveness_bound() + round_trip;
+        let started = runtime::now();
+        let deadline = started + self.ctx.plan.liveness_bound() + round_trip;
         let (mut unknown, mut is_refused) = (None, false);
         while runtime::now() < deadline && !self.commands.is_closed() && !is_refused {
             let mut addresses = self.ctx.addresses();
             addresses.shuffle(&mut self.ctx.rng);
             // MQTT 3 has no code for a quota. If every server closes the socket, the application decides what to do.
             is_refused = connect.protocol != Protocol::V500 && self.ctx.plan.has(Feature::Quotas);
-            for address in addresses {
+            while !addresses.is_empty() {
+                let has_timed_out = runtime::now() >= started + self.ctx.plan.connect_time();
+                let next = if has_timed_out { first_alive(&self.ctx, &addresses).await } else { Some(0) };
+                let Some(address) = next.map(|index| addresses.remove(index)) else { break };
                 let opening = Socket::open(self.ctx.fork(), self.id, &address, connect);
                 let Ok(Ok(mut socket)) = runtime::timeout(round_trip, opening).await else { continue };
                 match runtime::timeout(round_trip, socket.read()).await.unwrap_or(Err(Hangup::Timeout)) {

@@ -42,8 +42,9 @@ impl Native {
     pub(super) async fn dial(&self) -> Result<Option<Arc<Socket>>, Failure> {
         let (addresses, round_trip) = (self.ctx.addresses(), self.ctx.plan.round_trip());
         let turn = self.next_server.fetch_add(1, Relaxed);
+        // Like the client library, it gives a handshake as long as a connection attempt.
         match runtime::timeout(
-            round_trip,
+            round_trip.min(2 * self.ctx.plan.connect_time()),
             Frames::open(&self.ctx.host, &self.ctx.plan, &addresses[turn % addresses.len()], &self.login),
         )
         .await

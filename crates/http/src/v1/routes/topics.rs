@@ -212,7 +212,11 @@ pub(super) async fn subscriptions(
     loop {
         let (of, limit) = (Address::Inbox(client.clone()), limits::QUERY_RESULTS_MAX as u32);
         let page = ask!(session, Subscriptions, query::Query::Subscriptions { of, after, limit })?;
-        when_full.extend(page.items.iter().map(|item| (item.filter.to_string(), item.when_full)));
+        for item in &page.items {
+            // An inbox and its MQTT session can subscribe to the same filter. `reject` then wins, as it does for a publish.
+            let policy = when_full.entry(item.filter.to_string()).or_insert(item.when_full);
+            *policy = item.when_full.min(*policy);
+        }
         after = page.items.last().filter(|_| page.more).map(|last| (last.subscriber_id, last.filter.clone()));
         if after.is_none() {
             return Ok(Reply::json(StatusCode::OK, &Subscriptions { topics, filters, when_full }));
