@@ -36,6 +36,8 @@ class Cluster:
 
     def __init__(self, stack, binary, directory, delay):
         self.binary, self.directory = binary, directory
+        # A short timeout keeps a request that hangs from hiding the moment at which sends resume.
+        self.request_timeout = 0.25 + 20 * delay
         self.network = Network(stack, [*SERVERS, CLIENT], delay)
         self.processes, self.acked, self.numbers = {}, [], itertools.count()
         stack.callback(lambda: self.kill(*self.processes))
@@ -71,7 +73,7 @@ class Cluster:
 
     def request(self, server, path, body=None):
         """Returns the status code and the body of the response, or `None` and no bytes if there is none."""
-        with contextlib.closing(http.client.HTTPConnection(self.address(server), timeout=2)) as connection:
+        with contextlib.closing(http.client.HTTPConnection(self.address(server), timeout=self.request_timeout)) as connection:
             try:
                 method, data = ("POST", json.dumps(body).encode()) if body else ("GET", None)
                 connection.request(method, path, data, {"Content-Type": "application/json"})
@@ -211,6 +213,18 @@ def silent_leader(cluster):
 
 def long_round_trip(cluster):
     """With a round trip of 200 ms, the leader stays the same while sends continue."""
+    return keep_leader(cluster)
+
+
+def cpu_hogs(cluster):
+    """Beside four processes that use all the CPU they get, the leader stays the same while sends continue."""
+    with contextlib.ExitStack() as stack:
+        for _ in range(4):
+            stack.callback(stack.enter_context(subprocess.Popen([sys.executable, "-c", "while True: pass"])).kill)
+        return keep_leader(cluster)
+
+
+def keep_leader(cluster):
     before, end = cluster.leadership(), time.monotonic() + 20
     while time.monotonic() < end:
         cluster.await_sends(SERVERS)
@@ -218,6 +232,29 @@ def long_round_trip(cluster):
         raise Failure(f"leader and term changed from {before} to {after} without a fault")
     power_off(cluster, *others(before[0]))
     return f"{before[0]} led term {before[1]} for 20 s"
+
+
+def client_at_isolated_leader(cluster):
+    """The leader is cut off from the other servers, but not from its client. That client must be sent elsewhere."""
+    return leave_leader(cluster, lambda packet: True)
+
+
+def client_at_leader_with_mtu_black_hole(cluster):
+    """As above, but only large packets are lost, so the leader goes on as a follower."""
+    return leave_leader(cluster, lambda packet: packet.size > 1400)
+
+
+def leave_leader(cluster, is_lost):
+    leader, _ = cluster.leadership()
+    links = [{leader, other} for other in others(leader)]
+    cluster.network.drops = [lambda packet: {packet.source, packet.destination} in links and is_lost(packet)]
+    payload, start = cluster.next_payload(), time.monotonic()
+    if (sent := cluster.cli("send", "--to", "me", payload, servers=[leader, *others(leader)])).returncode:
+        raise Failure(f"cannot send: {sent.stderr}")
+    seconds = time.monotonic() - start
+    cluster.acked.append(payload)
+    power_off(cluster, others(leader)[0])
+    return f"the send took {seconds:.1f} s"
 
 
 def dead_first_server(cluster):
@@ -245,6 +282,9 @@ CASES = {
     mtu_black_hole: 0,
     silent_leader: 0,
     long_round_trip: 0.1,
+    cpu_hogs: 0,
+    client_at_isolated_leader: 0,
+    client_at_leader_with_mtu_black_hole: 0,
     dead_first_server: 0,
 }
 

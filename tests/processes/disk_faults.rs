@@ -7,7 +7,7 @@ use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Instant;
 
-use crate::support::traffic::{Plan, Traffic};
+use crate::support::traffic::{Plan, Traffic, client};
 use crate::support::{Cluster, problems, row, wait_for};
 
 /// Builds the `LD_PRELOAD` library that injects faults.
@@ -253,6 +253,10 @@ async fn one_full_disk_of_three_does_not_block_traffic() {
     traffic.wait_for_progress(1000);
     let status = cluster.wait_until("a leader with free space", |s| s["leader"].is_string() && s["leader"] != "c");
     eprintln!("{}", problems(&status));
+    cluster.wait_until("c to redirect its clients", |status| status["servers"][2]["sessions"] == 0);
+    let admin = client(&cluster.addresses(), None).await;
+    let refusal = admin.admin().transfer_leadership("c").await.unwrap_err();
+    assert!(matches!(refusal, restante_client::Error::Rejected(restante_proto::ErrorCode::CannotLead(_))), "{refusal}");
     let grown = Command::new("mount").args(["-o", "remount,size=2g"]).arg(&small.0).status();
     assert!(grown.expect("mount can be run").success());
     traffic.finish().await;

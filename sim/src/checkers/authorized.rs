@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use restante_model::{Cause, Event, Model, Need, needs};
 use restante_proto::access::NamespaceQuotas;
+use restante_proto::access::{AccessChange, TokenKind};
 use restante_proto::auth::{Actor, Credentials, split_login_name};
 use restante_proto::command::{Command, encode_content};
+use restante_proto::operation::Operation;
 use restante_proto::permission::{Action as Permitted, Kind};
 use restante_proto::{ErrorCode, Timestamp};
 
@@ -141,7 +143,19 @@ pub(super) fn may_be_logged_out(audit: &Audit<'_>, record: &Record<'_>, from: Mo
         Some(state.user(subject.namespace, &subject.name)?.password.as_ref()?.1)
     };
     let has_password = matches!(record.connect.credentials, Some(Credentials::Password { .. }));
+    // An HTTP client may use a session or a ticket, which another call can revoke like any token.
+    let revokes_session = |other: &Record<'_>| {
+        let Action::Operate(Operation::Access(AccessChange::RevokeToken { token })) = other.action else {
+            return false;
+        };
+        let revoked =
+            audit.state(other.start.applied).tokens.get(token).filter(|it| !matches!(it.kind, TokenKind::Api { .. }));
+        other.start < to
+            && other.end.known >= from.everywhere
+            && revoked.is_some_and(|it| record.actors.iter().any(|actor| actor.subject.as_ref() == Some(&it.subject)))
+    };
     !login_errors(audit, record, from, to).is_empty()
+        || (record.is_http() && audit.calls().any(revokes_session))
         || (has_password
             && has_changed(audit, record, from, to, |old, new, actor| password(old, actor) != password(new, actor)))
 }

@@ -8,6 +8,8 @@ use restante_sim::search::parallel::{all_cores, map_ordered};
 
 use crate::support::passes;
 
+const LAN: &str = "seed 1\nclients 3\nfeatures\noperations 200\npayload 2000..3000\nelection-timeout default\n\
+                   latency 1ms..2ms\ntick 2ms";
 const FAULT_AT: Duration = Duration::from_secs(3);
 const TARGET: Duration = Duration::from_secs(3);
 
@@ -50,15 +52,28 @@ fn sends_resume_within_three_seconds_of_any_single_fault() {
     let on = |victim, rest| FAULTS.map(|fault| fault.replace("VICTIM", victim).replace("REST", rest));
     let faults = [on("leader", "a b c"), on("b", "a c")].concat();
     let times = map_ordered(faults.iter(), all_cores(), |fault| {
-        let outcome = passes(&format!(
-            "seed 1\nclients 3\nfeatures\nprotocols library\noperations 200\npayload 2000..3000\n\
-             election-timeout default\nlatency 1ms..2ms\ntick 2ms\nduration 8s\nat {FAULT_AT:?} for 5s {fault}"
-        ));
+        let plan = format!("{LAN}\nprotocols library native http mqtt5\nduration 8s\nat {FAULT_AT:?} for 5s {fault}");
+        let outcome = passes(&plan);
         assert_eq!(outcome.history.faults.len(), 1, "{fault} did not start");
         longest_send(&outcome.history)
     });
     for (fault, time) in faults.iter().zip(times) {
         println!("{time:.2?} after {fault}");
         assert!(time <= TARGET, "a send waited for {time:?} after {fault}");
+    }
+}
+
+#[test]
+fn slow_disks_on_a_majority_do_not_stop_commits() {
+    let on = |servers: &[&str]| -> String {
+        servers.iter().map(|it| format!("at 3s for 17s slow-sync {it} 2200ms\n")).collect()
+    };
+    for faults in [on(&["a", "b"]), on(&["a", "b", "c"]), "at 7s for 13s drain a\n".to_owned() + &on(&["b", "c"])] {
+        let outcome = passes(&format!("{LAN}\nprotocols library\nduration 20s\n{faults}"));
+        let is_during_fault = |at: &Duration| (10..20).contains(&at.as_secs());
+        assert!(
+            outcome.history.ledger.iter().any(|entry| is_during_fault(&entry.at)),
+            "nothing was committed:\n{faults}"
+        );
     }
 }

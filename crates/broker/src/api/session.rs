@@ -115,7 +115,27 @@ impl Session {
         runtime::now() >= self.deadline
     }
 
-    pub(crate) async fn with_deadline<F: Future>(&self, future: F) -> Result<F::Output, tokio::time::error::Elapsed> {
-        runtime::timeout(self.deadline.saturating_duration_since(runtime::now()), future).await
+    /// Waits for `future` until the deadline, or until this server redirects its clients for lack of a leader.
+    pub(crate) async fn with_deadline<F: Future>(&self, future: F) -> Result<F::Output, GaveUp> {
+        let registry = &self.node.registry;
+        let leader_lost = async {
+            loop {
+                let stopped = registry.stopped_serving.notified();
+                if self.node.replica.verdict().redirect.is_some()
+                    && registry.lock().unavailable == Some(ErrorCode::NoLeader)
+                {
+                    return;
+                }
+                stopped.await;
+            }
+        };
+        tokio::select! {
+            biased;
+            output = runtime::timeout(self.deadline.saturating_duration_since(runtime::now()), future) => output.map_err(|_| GaveUp),
+            () = leader_lost => Err(GaveUp),
+        }
     }
 }
+
+/// A request has stopped waiting.
+pub(crate) struct GaveUp;

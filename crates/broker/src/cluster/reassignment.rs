@@ -1,4 +1,4 @@
-//! Reassigns the clients of servers that are down, removed or drained.
+//! Reassigns the clients of servers that are down, removed, drained or out of service.
 //!
 //! The leader proposes a command that spreads such a server's clients over the serving servers. The command expires
 //! quickly and is safe to repeat, so a new leader continues with the remaining clients.
@@ -14,6 +14,7 @@ use restante_proto::{ErrorCode, Name};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 
+use crate::controller::PeerVerdict;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 
@@ -30,7 +31,7 @@ pub(crate) async fn reassign_clients(replica: Arc<Replica>, registry: Arc<Sessio
     let mut proposed: BTreeMap<Name, u64> = BTreeMap::new();
     loop {
         runtime::sleep(CHECK_INTERVAL).await;
-        let Some(up) = servers_up(&replica) else { continue };
+        let Some(up) = servers_without(&replica, |peer| peer.is_down || peer.is_out_of_service) else { continue };
         let (assigned, serving) = {
             let state = replica.store.state_machine.lock();
             let assigned: Vec<Name> = state.assigned_servers().cloned().collect();
@@ -46,7 +47,7 @@ pub(crate) async fn reassign_clients(replica: Arc<Replica>, registry: Arc<Sessio
         for server in assigned.iter().filter(|server| !serving.contains(*server)) {
             let (probe, cause) = match up.contains(server) {
                 true => (Probe::ClientsReassignedFromDrainedServer, "it is drained"),
-                false => (Probe::ClientsReassignedFromDownServer, "it is down"),
+                false => (Probe::ClientsReassignedFromDownServer, "it is down or out of service"),
             };
             runtime::probe(probe);
             if logged.insert(server.clone()) {
@@ -62,10 +63,10 @@ pub(crate) async fn reassign_clients(replica: Arc<Replica>, registry: Arc<Sessio
     }
 }
 
-/// The servers that are not down. Returns `None` unless this server is a working leader.
-fn servers_up(replica: &Replica) -> Option<BTreeSet<Name>> {
+/// The servers that do not satisfy `is_lost`. Returns `None` unless this server is a working leader.
+fn servers_without(replica: &Replica, is_lost: fn(&PeerVerdict) -> bool) -> Option<BTreeSet<Name>> {
     let (verdict, stored) = (replica.verdict(), replica.membership());
-    let up = stored.membership().nodes().filter(|(id, _)| !verdict.peers.get(id).is_some_and(|peer| peer.is_down));
+    let up = stored.membership().nodes().filter(|(id, _)| !verdict.peers.get(id).is_some_and(is_lost));
     let is_working = verdict.leader == Some(replica.me.replica_id) && verdict.suspicion().is_none();
     is_working.then(|| up.map(|(_, member)| member.name.clone()).collect())
 }
@@ -84,7 +85,7 @@ pub(crate) async fn is_down(replica: &Replica, server: &Name) -> Result<(), Erro
         Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
         // Inconclusive: the server may be hung, a packet may be lost, or the leader may be out of file descriptors.
         // Fall back to the controller, so that one lost packet cannot get a healthy replica replaced.
-        _ => match servers_up(replica) {
+        _ => match servers_without(replica, |peer| peer.is_down) {
             Some(up) if up.contains(server) => Err(ErrorCode::ServerIsUp),
             Some(_) => Ok(()),
             None => Err(ErrorCode::NoLeader),

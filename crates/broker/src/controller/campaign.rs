@@ -58,9 +58,9 @@ impl Campaign {
             return None;
         }
         // An election waits for votes to be synced, so time spent on the local disk does not count against it.
-        let is_syncing_vote = !self.vote.committed && view.pending_write.is_some();
-        // An unfit server would do no better than a leader that is alive. The servers may also share one slow disk.
-        let is_fit = Duty::Lead.is_possible(verdict.impairments()) && step.write_time < step.timing.hold();
+        let is_syncing_vote = !self.vote.committed && view.is_writing;
+        // An unfit server would do no better than a leader that is alive, and slow disks could not finish an election.
+        let is_fit = Duty::Lead.is_possible(verdict.impairments()) && !step.is_quorum_slow();
         if is_syncing_vote || (verdict.suspicion().is_some_and(Suspicion::is_leader_alive) && !is_fit) {
             self.wait = self.wait.max(RETRY_MIN);
             return None;

@@ -23,6 +23,7 @@ pub(super) struct Peer<'a> {
     /// What gets through whichever of the two connects.
     pub mutual_reach: Reach,
     is_down: bool,
+    is_out_of_service: bool,
 }
 
 impl Peer<'_> {
@@ -33,7 +34,7 @@ impl Peer<'_> {
     pub fn verdict(&self) -> PeerVerdict {
         let mut impairments = self.status.map(|status| status.condition.impairments.clone()).unwrap_or_default();
         impairments.extend((self.reach == Reach::None).then_some(Impairment::Unreachable));
-        PeerVerdict { reach: self.reach, impairments, is_down: self.is_down }
+        PeerVerdict { reach: self.reach, impairments, is_down: self.is_down, is_out_of_service: self.is_out_of_service }
     }
 }
 
@@ -42,6 +43,7 @@ impl Peer<'_> {
 pub(super) struct Link {
     unheard: Stopwatch<Option<Instant>>,
     unanswered: Stopwatch<Option<Instant>>,
+    out_of_service: Stopwatch,
     /// While a probe is unanswered, the number of probes that were answered before it.
     pending_probe: Option<u64>,
     probing: Stopwatch<u64>,
@@ -50,7 +52,15 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub fn judge<'a>(&mut self, me: ReplicaId, peer: &'a PeerSignals, timing: &Timing, elapsed: Duration) -> Peer<'a> {
+    /// `is_serving` says whether this server serves. Otherwise the peer may only share an outage of the cluster.
+    pub fn judge<'a>(
+        &mut self,
+        me: ReplicaId,
+        peer: &'a PeerSignals,
+        is_serving: bool,
+        timing: &Timing,
+        elapsed: Duration,
+    ) -> Peer<'a> {
         let is_heard = self.unheard.run(Some(peer.heard_at), elapsed) < timing.answer;
         let unanswered = self.unanswered.run(Some(peer.answered_at), elapsed);
         let answers = peer.answered_at.is_some() && unanswered < timing.answer && !peer.refuses;
@@ -63,9 +73,11 @@ impl Link {
         };
         let status = peer.status.as_deref().filter(|_| is_heard);
         let reverse = status.and_then(|status| status.condition.reaches.get(&me)).copied().unwrap_or_default();
-        let is_down = unanswered >= if peer.refuses { timing.answer } else { timing.answer + timing.outage() }
-            && !status.is_some_and(|status| status.condition.serves);
-        Peer { status, reach, mutual_reach: reach.min(reverse), is_down }
+        let (serves, long_time) =
+            (status.is_some_and(|status| status.condition.serves), timing.answer + timing.outage());
+        let is_down = !serves && unanswered >= if peer.refuses { timing.answer } else { long_time };
+        let is_out_of_service = self.out_of_service.has_held(!serves && is_serving, long_time, elapsed);
+        Peer { status, reach, mutual_reach: reach.min(reverse), is_down, is_out_of_service }
     }
 
     /// Returns whether to probe a link that is up. Probes are rare unless a server waits, because they are large.

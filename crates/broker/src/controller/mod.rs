@@ -10,6 +10,7 @@
 //! - Raft alone decides safety. The controller only chooses when to ask it for a heartbeat, an election or a transfer.
 
 mod campaign;
+mod disk;
 mod links;
 mod office;
 mod progress;
@@ -25,18 +26,19 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use restante_proto::ReplicaId;
-use restante_proto::health::Impairment::*;
+use restante_proto::health::Impairment::{self, *};
 use restante_proto::health::{Condition, Impairments, PeerStatus, Reach, Suspicion};
 use restante_runtime::Instant;
 
 use self::campaign::Campaign;
+use self::disk::Disk;
 use self::links::{Link, Peer};
 use self::office::{Office, Penalty};
 use self::progress::{Commits, FollowerProgress, Judgement, LeaderProgress};
 use self::rank::Duty;
 use self::service::Service;
 pub(crate) use self::time::STATUS_INTERVAL;
-use self::time::{Stopwatch, Timing};
+use self::time::Timing;
 pub(crate) use self::view::{Actions, PeerVerdict, RaftAction, RaftView, Verdict, View};
 use crate::config::settings::Settings;
 
@@ -47,12 +49,14 @@ pub(crate) struct Controller {
     rng: StdRng,
     last_step: Option<Instant>,
     links: BTreeMap<ReplicaId, Link>,
-    write: Stopwatch<u64>,
+    disk: Disk,
     term: Term,
     /// Set while this server has no leader that it trusts.
     campaign: Option<Campaign>,
     penalty: Penalty,
     service: Service,
+    /// Whether this server served at the previous step.
+    served: bool,
 }
 
 /// The timers that start anew with each leader.
@@ -76,6 +80,7 @@ struct Step<'a> {
     peers: BTreeMap<ReplicaId, Peer<'a>>,
     /// How long the pending write to the WAL has taken so far.
     write_time: Duration,
+    is_disk_slow: bool,
 }
 
 impl Step<'_> {
@@ -92,20 +97,44 @@ impl Step<'_> {
     }
 
     fn is_quorum_full(&self) -> bool {
-        let is_up = |id| id == self.view.me || self.peer(id).status.is_some();
-        let is_full =
-            |id| self.peer(id).has(DiskFull) || (id == self.view.me && self.view.impairments.contains(&DiskFull));
-        // The leader may have a server with space within its reach that this one cannot see.
-        let is_reached =
-            |id| is_up(id) || self.leader_status().is_some_and(|it| it.condition.reaches.contains_key(&id));
-        self.view.is_quorum(is_reached) && !self.view.is_quorum(|id| is_reached(id) && !is_full(id))
+        self.affects_every_quorum(DiskFull, self.view.impairments.contains(&DiskFull))
+    }
+
+    fn is_quorum_slow(&self) -> bool {
+        self.affects_every_quorum(DiskSlow, self.is_disk_slow)
+    }
+
+    /// Whether there are quorums within reach, and each has a server with `impairment`.
+    fn affects_every_quorum(&self, impairment: Impairment, is_own: bool) -> bool {
+        let is_impaired = |id| if id == self.view.me { is_own } else { self.peer(id).has(impairment) };
+        // The leader may reach a server that this one does not hear.
+        let is_reached = |id| self.leader_status().is_some_and(|it| it.condition.reaches.contains_key(&id));
+        let is_up = |id| id == self.view.me || self.peer(id).status.is_some() || is_reached(id);
+        self.view.is_quorum(is_up) && !self.view.is_quorum(|id| is_up(id) && !is_impaired(id))
+    }
+
+    /// Those of this server's impairments for which it gives up a duty. One slow write is common on a busy disk, so it
+    /// only keeps further duties away, unless it takes half the stall timeout.
+    fn reasons_to_move(&self, own: &Impairments) -> Impairments {
+        own.iter().copied().filter(|it| *it != DiskSlow || self.write_time >= self.timing.disk_stall / 2).collect()
     }
 }
 
 impl Controller {
     pub fn new(settings: &Settings, rng: StdRng) -> Self {
-        let (last_step, links, write, term, campaign, penalty, service) = Default::default();
-        Self { timing: Timing::new(settings), rng, last_step, links, write, term, campaign, penalty, service }
+        let (last_step, links, disk, term, campaign, penalty, service) = Default::default();
+        Self {
+            timing: Timing::new(settings),
+            rng,
+            last_step,
+            links,
+            disk,
+            term,
+            campaign,
+            penalty,
+            service,
+            served: false,
+        }
     }
 
     /// Advances all timers to `now`. Call it again after [`Actions::wait`], or sooner if the view changes.
@@ -114,6 +143,7 @@ impl Controller {
         let step = self.observe(now, view);
         self.follow_term(&step);
         let mut verdict = self.judge(&step);
+        self.served = verdict.status.condition.serves;
         let raft = if view.is_raft_blocked { None } else { self.drive_raft(&step, &verdict, is_first_step) };
         verdict.handover = self.term.office.as_ref().and_then(|office| office.handover);
         // A server that has just found a leader looks again soon, so that it serves without delay.
@@ -128,11 +158,13 @@ impl Controller {
         let elapsed =
             now.saturating_duration_since(self.last_step.replace(now).unwrap_or(now)).min(self.timing.tick() * 2);
         self.links.retain(|id, _| view.peers.contains_key(id));
-        let mut judge = |id, peer| self.links.entry(id).or_default().judge(view.me, peer, &self.timing, elapsed);
+        let mut judge =
+            |id, peer| self.links.entry(id).or_default().judge(view.me, peer, self.served, &self.timing, elapsed);
         let peers: BTreeMap<_, _> = view.peers.iter().map(|(id, peer)| (*id, judge(*id, peer))).collect();
         let reached = view.peers.iter().filter(|(id, _)| peers[id].reach > Reach::None);
         self.timing.round_trip = reached.map(|(_, peer)| peer.round_trip()).max().unwrap_or_default();
-        Step { now, elapsed, view, timing: self.timing, peers, write_time: self.write.run(view.pending_write, elapsed) }
+        let write_time = self.disk.write_time(view, &self.timing, elapsed);
+        Step { now, elapsed, view, timing: self.timing, peers, write_time, is_disk_slow: self.disk.is_slow() }
     }
 
     fn follow_term(&mut self, step: &Step<'_>) {
@@ -162,9 +194,11 @@ impl Controller {
 
         let (impairments, is_quorum_full) = (self.impairments(step, has_leader), step.is_quorum_full());
         let redirect = self.service.step(step, &impairments, is_quorum_full);
+        let is_leader_stalled = step.leader_status().is_some_and(|status| status.condition.suspicion.is_some());
+        let works = Duty::Serve.is_possible(&impairments) && !is_leader_stalled;
         let condition = Condition {
             term: view.term(),
-            serves: redirect.is_none() && Duty::Serve.is_possible(&impairments) && !impairments.contains(&Stopping),
+            serves: works && redirect.is_none() && !impairments.contains(&Stopping),
             impairments,
             suspicion,
             is_waiting: waited >= step.timing.doubt(),
@@ -202,7 +236,7 @@ impl Controller {
             (Deposed, !raft.leads && !self.penalty.left.is_zero()),
             (PoorLinkToLeader, view.followed().is_some_and(|leader| step.peer(leader).reach == Reach::Small)),
             (PoorLinks, has_quorum && !step.reaches_quorum(Reach::Full)),
-            (DiskSlow, step.write_time >= step.timing.progress()),
+            (DiskSlow, step.is_disk_slow),
             (NoQuorum, !has_quorum),
             (Behind, is_behind),
             // A follower must also have seen that its commands get to the leader.

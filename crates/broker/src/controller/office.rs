@@ -58,7 +58,8 @@ impl Office {
         if let Some(to) = step.view.requested_leader {
             return Some(Handover { to, reason: None });
         }
-        let (own, is_fit) = (verdict.impairments(), Duty::Lead.is_possible(verdict.impairments()));
+        let own = &step.reasons_to_move(verdict.impairments());
+        let (is_fit, can_elect) = (Duty::Lead.is_possible(own), !step.is_quorum_slow());
         let hold = match is_fit {
             // These do not pass by themselves, so waiting gains nothing.
             _ if [Drained, Removed, Halted, Stopping].iter().any(|it| own.contains(it)) => Duration::ZERO,
@@ -69,7 +70,7 @@ impl Office {
         let successors = verdict.peers.iter().filter(|(id, peer)| {
             // A follower that cannot use a fit leader has a fault that its rank does not show.
             let is_suspect = is_fit && peer.impairments.contains(&NoLeader);
-            let is_better = is_able(id) && !is_suspect && rank(&peer.impairments) < rank(own);
+            let is_better = can_elect && is_able(id) && !is_suspect && rank(&peer.impairments) < rank(own);
             self.better.entry(**id).or_default().has_held(is_better, hold, step.elapsed)
         });
         let to = successors.map(|(id, _)| *id).min_by_key(order)?;

@@ -32,7 +32,8 @@ pub(super) struct LeaderProgress {
 }
 
 impl LeaderProgress {
-    pub fn judge(&mut self, &Step { view, timing, elapsed, .. }: &Step<'_>) -> Judgement {
+    pub fn judge(&mut self, step: &Step<'_>) -> Judgement {
+        let &Step { view, timing, elapsed, .. } = step;
         let raft = &view.raft;
         // A large entry or a snapshot can take long, so it is progress if a voter that the next commit needs gets more.
         let is_needed = |id| {
@@ -46,7 +47,9 @@ impl LeaderProgress {
         let unacked = self.unacked.run((!view.is_only_voter()).then_some(raft.quorum_acked), elapsed);
         // Applying waits for checkpoints under load, as it would on any other server.
         let unapplied = self.unapplied.run((raft.applied < raft.committed.index).then_some(raft.applied), elapsed);
-        let is_stalled = waited.max(unacked) >= timing.progress() || unapplied >= timing.disk_stall;
+        // Any other leader would also wait for a slow disk that every quorum needs.
+        let timeout = timing.progress() + if step.is_quorum_slow() { timing.disk_stall } else { Duration::ZERO };
+        let is_stalled = waited.max(unacked) >= timeout || unapplied >= timing.disk_stall;
         Judgement { suspicion: is_stalled.then_some(Suspicion::Stalled), waited }
     }
 }
@@ -72,7 +75,7 @@ impl FollowerProgress {
             (self.furthest, self.advances) = ((raft.last_log, signals.partial_bytes), self.advances + 1);
         }
         // The leader is not to blame for the time in which this server cannot store more.
-        let is_storing = view.pending_write.is_some() || view.is_raft_blocked || signals.is_storing_snapshot;
+        let is_storing = view.is_writing || view.is_raft_blocked || signals.is_storing_snapshot;
         let is_receptive = !is_storing && !view.impairments.contains(&Impairment::OutOfSpace);
         let lacks = status.is_none_or(|it| it.last_log > raft.last_log || it.committed > raft.committed.index);
         let blamed = if is_receptive { elapsed } else { Duration::ZERO };

@@ -26,7 +26,7 @@ impl Duty {
 
     /// Whether a server can do this duty at all, even if another would do it better.
     pub fn is_possible(self, impairments: &Impairments) -> bool {
-        self.worst(impairments) < Some(PoorLinks)
+        self.worst(impairments) < Some(if self == Self::Lead { PoorLinks } else { Behind })
     }
 
     /// The rank of a server for this duty. Lower is better, and 0 is healthy. Free space is no advantage while the

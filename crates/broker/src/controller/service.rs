@@ -29,8 +29,9 @@ impl Service {
         let peers =
             step.peers.values().filter(|peer| !works || peer.reach == Reach::Full).filter_map(|peer| peer.status);
         let best = peers.filter(|it| it.condition.serves).map(|it| rank(&it.condition.impairments)).min();
+        let own_rank = if self.has_clients { rank(&step.reasons_to_move(own)) } else { rank(own) };
         // A server that is cut off from the majority must assume that the majority serves.
-        let is_outranked = best.is_some_and(|best| best < rank(own)) || (!works && own.contains(&NoQuorum));
+        let is_outranked = best.is_some_and(|best| best < own_rank) || (!works && own.contains(&NoQuorum));
         let hold = if own.contains(&Drained) { Duration::ZERO } else { step.timing.hold() };
         self.must_yield = self.outranked.has_held(is_outranked, hold, step.elapsed);
         // An impaired server gives the others time to resume first.
@@ -41,7 +42,7 @@ impl Service {
         } else if self.has_clients {
             !self.must_yield
         } else {
-            is_best || rank(own) == 0
+            is_best || own_rank == 0
         };
         Duty::Serve.worst(own).filter(|_| !self.has_clients)
     }

@@ -18,8 +18,9 @@ pub(crate) struct View {
     pub is_raft_blocked: bool,
     /// The impairments that need no timer, such as a drain or a full disk.
     pub impairments: Impairments,
-    /// While a write to the WAL is pending, the number of writes that have completed before it.
-    pub pending_write: Option<u64>,
+    /// Number of writes that the WAL has completed, and whether another is pending.
+    pub writes: u64,
+    pub is_writing: bool,
     /// What has arrived from the leader of the current term.
     pub leader: LeaderSignals,
     /// The other members, and any other replica that has sent its status.
@@ -129,6 +130,8 @@ pub(crate) struct PeerVerdict {
     pub impairments: Impairments,
     /// Whether it has been unreachable for so long that its clients and its place may be given to others.
     pub is_down: bool,
+    /// Whether it has served no clients for so long that they should be assigned to others.
+    pub is_out_of_service: bool,
 }
 
 impl PeerVerdict {

@@ -1,6 +1,7 @@
 //! Detects changes to this server and its cluster, and records each once in the event log.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -20,9 +21,18 @@ use crate::replica::Replica;
 /// The server list is costly to compute, so it is compared only this often unless it is known to have changed.
 const SERVER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Records what changes from each verdict to the next. It waits for locks and for the log, which the controller must not.
+pub(super) async fn record_events(replica: Arc<Replica>, mut verdicts: tokio::sync::mpsc::Receiver<Arc<Verdict>>) {
+    let (mut recorder, mut before) = (EventRecorder::default(), Arc::default());
+    while let Some(verdict) = verdicts.recv().await {
+        recorder.record(&replica, &before, &verdict);
+        before = verdict;
+    }
+}
+
 /// What the earlier verdicts have shown.
 #[derive(Debug, Default)]
-pub(super) struct EventRecorder {
+struct EventRecorder {
     leadership: Leadership,
     /// When the disk became full or stalled.
     disk_since: BTreeMap<Impairment, Instant>,
@@ -34,7 +44,7 @@ pub(super) struct EventRecorder {
 
 impl EventRecorder {
     /// Records everything that has changed between two verdicts, causes first.
-    pub fn record(&mut self, replica: &Replica, before: &Verdict, verdict: &Verdict) {
+    fn record(&mut self, replica: &Replica, before: &Verdict, verdict: &Verdict) {
         self.check_disk(replica, before, verdict);
         self.members.check(replica, verdict);
         self.leadership.check(replica, before, verdict);

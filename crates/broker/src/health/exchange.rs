@@ -222,7 +222,8 @@ pub(crate) async fn serve_status(replica: &Replica, hello: &Hello, mut link: Lin
             return invalid(format!("{} sent the status of {}", hello.name, status.server.name));
         }
         // A connection can outlive its node. A retired peer learns of that in its next handshake.
-        if !replica.is_running() || replica.retirement_of(status.replica_id, &hello.name).is_some() {
+        let is_retired = |id| replica.member(id).is_none() && replica.retirement_of(id, &hello.name).is_some();
+        if !replica.is_running() || is_retired(status.replica_id) {
             break;
         }
         receive(replica, status);
@@ -254,9 +255,8 @@ fn receive(replica: &Replica, StatusFrame { server, replica_id, boot, sequence, 
     if server.name == replica.me.name || replica_id == replica.me.replica_id || !is_address(&server.address) {
         return;
     }
-    // A replaced disk may still be running at another address.
-    let is_current = !replica.store.state_machine.lock().is_retired(replica_id);
     let mut peers = replica.signals.peers.lock();
+    // A replaced disk may still be running at another address.
     let has_successor = peers
         .range(replica_id..)
         .any(|(id, peer)| *id != replica_id && peer.server.as_ref().is_some_and(|it| it.name == server.name));
@@ -268,7 +268,7 @@ fn receive(replica: &Replica, StatusFrame { server, replica_id, boot, sequence, 
     if peer.status.as_ref().is_none_or(|known| known.condition != status.condition) {
         replica.signals.changed.notify_one();
     }
-    let own = (is_current || !has_successor).then_some(&server);
+    let own = (!has_successor).then_some(&server);
     own.into_iter()
         .chain(referral.iter().filter(|it| is_address(&it.address)))
         .for_each(|server| replica.addresses.set_reported(server));

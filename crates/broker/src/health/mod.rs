@@ -17,7 +17,7 @@ use restante_proto::health::{Impairment, Impairments, LogPosition};
 use restante_runtime as runtime;
 use restante_runtime::Probe;
 
-use self::events::EventRecorder;
+use self::events::record_events;
 use self::exchange::Exchange;
 use crate::controller::{Actions, Controller, RaftAction, RaftView, Verdict, View};
 use crate::raft::{LogId, TypeConfig, end_lease};
@@ -27,21 +27,27 @@ use crate::task::ExitSignal;
 
 /// Raft counts as blocked if it takes longer than this to show its state.
 const RAFT_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a step waits for the replicated state.
+const STATE_LOCK_TIMEOUT: Duration = Duration::from_millis(2);
+/// The event log skips verdicts if it falls further behind.
+const UNRECORDED_VERDICTS_MAX: usize = 256;
 
 /// Runs the controller and the status exchange until Raft stops.
 pub(crate) async fn run_controller(replica: Arc<Replica>, registry: Arc<SessionRegistry>, exit: Arc<ExitSignal>) {
     // An error means that Raft has stopped, which the node detects.
-    let _ = control(&replica, &registry, Exchange::new(replica.clone(), exit)).await;
+    let _ = control(&replica, &registry, &exit).await;
 }
 
 async fn control(
-    replica: &Replica,
+    replica: &Arc<Replica>,
     registry: &SessionRegistry,
-    mut exchange: Exchange,
+    exit: &Arc<ExitSignal>,
 ) -> Result<Infallible, Fatal<TypeConfig>> {
     let mut controller = Controller::new(&replica.settings, StdRng::from_rng(&mut runtime::rng()));
-    let (mut events, mut leader) = (EventRecorder::default(), replica.leader());
-    let mut view = observe(replica, read_raft(replica).await?, false);
+    let (mut exchange, mut leader) = (Exchange::new(replica.clone(), exit.clone()), replica.leader());
+    let (verdicts, unrecorded) = tokio::sync::mpsc::channel(UNRECORDED_VERDICTS_MAX);
+    let _recorder = exit.spawn_critical(record_events(replica.clone(), unrecorded));
+    let mut view = observe(replica, read_raft(replica).await?, false, &Impairments::new());
     if view.raft.vote.leader_id.voted_for == view.me && view.raft.applied > 0 {
         runtime::probe(Probe::FormerLeaderCampaigned);
     }
@@ -50,8 +56,11 @@ async fn control(
         let Actions { verdict, raft, probes, wait } = controller.step(runtime::now(), &view);
         let verdict = Arc::new(verdict);
         let before = replica.control.publish(verdict.clone());
-        set_service(registry, &verdict);
-        events.record(replica, &before, &verdict);
+        // Shutdown is final.
+        if error_code(&before) != error_code(&verdict) && registry.lock().unavailable != Some(ErrorCode::Stopping) {
+            registry.set_unavailable(error_code(&verdict));
+        }
+        let _ = verdicts.try_send(verdict.clone());
         exchange.update(&before, &verdict, &probes);
         if let Some(action) = raft {
             command_raft(replica, &view, action).await?;
@@ -67,9 +76,9 @@ async fn control(
         view = match runtime::timeout(RAFT_TIMEOUT, &mut reading).await {
             Ok(raft) => {
                 reading.set(read_raft(replica));
-                observe(replica, raft?, false)
+                observe(replica, raft?, false, &view.impairments)
             }
-            Err(_) => observe(replica, view.raft, true),
+            Err(_) => observe(replica, view.raft, true, &view.impairments),
         };
     }
 }
@@ -101,9 +110,9 @@ async fn read_raft(replica: &Replica) -> Result<RaftView, Fatal<TypeConfig>> {
     })
 }
 
-fn observe(replica: &Replica, raft: RaftView, is_raft_blocked: bool) -> View {
+fn observe(replica: &Replica, raft: RaftView, is_raft_blocked: bool, before: &Impairments) -> View {
     let (writes, is_writing) = replica.wal.progress();
-    let impairments = local_impairments(replica);
+    let impairments = local_impairments(replica, before);
     let requested_leader = replica.control.requested_leader.lock().take_if(|_| !is_raft_blocked);
     View {
         me: replica.me.replica_id,
@@ -111,23 +120,25 @@ fn observe(replica: &Replica, raft: RaftView, is_raft_blocked: bool) -> View {
         raft,
         is_raft_blocked,
         impairments,
-        pending_write: is_writing.then_some(writes),
+        writes,
+        is_writing,
         requested_leader,
         peers: replica.signals.peers.lock().clone(),
     }
 }
 
-fn local_impairments(replica: &Replica) -> Impairments {
-    let (is_drained, is_removed) = {
-        let state = replica.store.state_machine.lock();
-        (state.is_drained(&replica.me.name), state.is_retired(replica.me.replica_id))
+fn local_impairments(replica: &Replica, before: &Impairments) -> Impairments {
+    // Heartbeats must not wait for a large entry to be applied.
+    let (is_drained, is_removed) = match replica.store.state_machine.try_lock_for(STATE_LOCK_TIMEOUT) {
+        Some(state) => (state.is_drained(&replica.me.name), state.is_retired(replica.me.replica_id)),
+        None => (before.contains(&Impairment::Drained), before.contains(&Impairment::Removed)),
     };
     let all = [
         (Impairment::Drained, is_drained),
         (Impairment::Removed, is_removed),
         (Impairment::Damaged, replica.store.damage().is_some()),
         (Impairment::DiskFull, replica.is_disk_full()),
-        (Impairment::OutOfSpace, !replica.wal.has_space_for(replica.disk.rejected_bytes.load(Ordering::Relaxed))),
+        (Impairment::OutOfSpace, !replica.wal.has_space_for(replica.disk.rejected_bytes())),
         (Impairment::Halted, replica.store.has_halted()),
         (Impairment::Stopping, replica.control.is_stopping.load(Ordering::Relaxed)),
     ];
@@ -146,18 +157,13 @@ async fn command_raft(replica: &Replica, view: &View, action: RaftAction) -> Res
     }
 }
 
-/// Redirects the clients or resumes serving them.
-fn set_service(registry: &SessionRegistry, verdict: &Verdict) {
-    let code = verdict.redirect.map(|reason| match reason {
+/// The error with which this server redirects its clients, if it does.
+fn error_code(verdict: &Verdict) -> Option<ErrorCode> {
+    verdict.redirect.map(|reason| match reason {
         Impairment::DiskFull => ErrorCode::DiskFull,
         Impairment::Drained | Impairment::Damaged | Impairment::Halted if !verdict.has(Impairment::NoLeader) => {
             ErrorCode::Drained
         }
         _ => ErrorCode::NoLeader,
-    });
-    let current = registry.lock().unavailable.clone();
-    // Shutdown is final.
-    if current != code && current != Some(ErrorCode::Stopping) {
-        registry.set_unavailable(code);
-    }
+    })
 }

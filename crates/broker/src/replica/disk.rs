@@ -1,12 +1,15 @@
 //! The data directory and its health.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use restante_proto::RequestId;
-use restante_runtime::Disk;
+use restante_runtime::{self as runtime, Disk, Instant};
 use restante_storage::DataDirectory;
+
+/// Entries that were rejected are sent again within this time, if they are still wanted.
+const RESEND_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The data directory, with the condition of its disk as recorded by the tasks that observe it.
 pub(crate) struct LocalDisk {
@@ -15,8 +18,8 @@ pub(crate) struct LocalDisk {
     pub id: RequestId,
     /// Whether the directory holds quarantined data.
     pub has_quarantine: bool,
-    /// The size of the leader's last append if that did not fit, otherwise 0.
-    pub rejected_bytes: AtomicU64,
+    /// The size of the last entries that did not fit, and when they were rejected.
+    rejected: Mutex<Option<(u64, Instant)>>,
     damage: Mutex<Option<String>>,
 }
 
@@ -26,9 +29,18 @@ impl LocalDisk {
             files,
             id: directory.disk_id(),
             has_quarantine: directory.has_quarantined_data(),
-            rejected_bytes: AtomicU64::default(),
+            rejected: Mutex::default(),
             damage: Mutex::default(),
         }
+    }
+
+    pub fn record_rejection(&self, bytes: u64) {
+        *self.rejected.lock() = Some((bytes, runtime::now()));
+    }
+
+    /// The size of the entries that are waiting for space, or 0.
+    pub fn rejected_bytes(&self) -> u64 {
+        self.rejected.lock().filter(|(_, at)| runtime::now() <= *at + RESEND_TIME_MAX).map_or(0, |(bytes, _)| bytes)
     }
 
     /// Detected damage that is waiting to be quarantined.

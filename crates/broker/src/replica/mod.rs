@@ -126,11 +126,11 @@ impl Replica {
         !self.verdict().has(Impairment::DiskStalled) && self.wal.has_space_for(bytes)
     }
 
-    /// Whether the leader's entries fit on disk. If they do not and that `is_final`, the server is out of space.
+    /// Whether entries fit on disk. If they do not and that `is_final`, the server is out of space.
     pub fn accept_entries(&self, bytes: u64, is_final: bool) -> bool {
         let can_append = self.can_append(bytes);
-        if can_append || is_final {
-            self.disk.rejected_bytes.store(if can_append { 0 } else { bytes }, Ordering::Relaxed);
+        if !can_append && is_final {
+            self.disk.record_rejection(bytes);
         }
         can_append
     }

@@ -223,7 +223,7 @@ impl Forwarder<'_> {
 
     /// Returns whether the batch was handed over. If not, it stays in the batcher and is sent again.
     async fn send(&self, batch: Batch, connection: Option<&mut Connection>) -> bool {
-        if connection.is_none() && !self.replica.wal.has_space_for(batch.frames.len() as u64) {
+        if connection.is_none() && !self.replica.accept_entries(batch.frames.len() as u64, true) {
             return false;
         }
         self.replica.metrics.batch_started(batch.header.sequence, runtime::now());

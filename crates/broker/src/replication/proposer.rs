@@ -286,7 +286,7 @@ pub(crate) async fn serve_forward(replica: &Replica, proposer: &Proposer, mut li
                 let batch = batch::take_batch(&mut bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
                 if !is_supported(replica, &batch) {
                     Some("the batch holds a command, shard or namespace that the leader does not support")
-                } else if !replica.can_append(batch.frames.len() as u64) {
+                } else if !replica.accept_entries(size(std::slice::from_ref(&batch)), true) {
                     Some("the leader's disk is full or stalled")
                 } else if replica.raft.is_leader() {
                     proposer.propose(batch).await;

@@ -71,8 +71,10 @@ impl Cluster {
             let (last_log, committed, applied, purged, acked, quorum_acked) = Default::default();
             let (vote, leads, voters) = (Vote::new_committed(1, 0), me == 0, vec![(0..size).collect()]);
             let raft = RaftView { vote, leads, voters, last_log, committed, applied, purged, acked, quorum_acked };
-            let (is_raft_blocked, impairments, pending_write, leader, peers, requested_leader) = Default::default();
-            let view = View { me, raft, is_raft_blocked, impairments, pending_write, leader, peers, requested_leader };
+            let (is_raft_blocked, impairments, writes, is_writing, leader, peers, requested_leader) =
+                Default::default();
+            let view =
+                View { me, raft, is_raft_blocked, impairments, writes, is_writing, leader, peers, requested_leader };
             Server {
                 controller: Controller::new(&settings, StdRng::seed_from_u64(me)),
                 view,
@@ -125,7 +127,8 @@ impl Cluster {
         if let Some(Fault::Has(impairment)) = faults.servers.get(&id) {
             view.impairments.insert(*impairment);
         }
-        view.pending_write = faults.has(id, Fault::StuckDisk).then_some(0);
+        view.is_writing = faults.has(id, Fault::StuckDisk);
+        view.writes += u64::from(!view.is_writing);
         match view.followed().is_some_and(|leader| faults.reach(id, leader) == Reach::Full) {
             true => (view.leader.answered_at, view.leader.answer_due) = (Some(now), None),
             false => _ = view.leader.answer_due.get_or_insert(now),
