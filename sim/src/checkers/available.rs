@@ -68,14 +68,18 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
     records.sort_by_key(|record| record.end);
     let (mut waits, mut unanswered) = (Vec::new(), BTreeMap::<_, Range<Duration>>::new());
     let mut last_answered = BTreeMap::<_, &Record<'_>>::new();
+    let mut last_answers = BTreeMap::new();
     let refused = mqtt::silently_refused(audit);
     for record in records {
         let connection = Some(record.connection).filter(|id| *id != record.id);
         let key = (record.process, record.protocol(), connection);
         let mut start = record.start.at + record.action.wait();
         if let Some(earlier) = unanswered.remove(&key).filter(|earlier| start <= earlier.end + RETRY_GAP) {
-            start = start.min(earlier.start);
+            // A call that overlaps the other is no retry of it. They are one wait only while nothing is answered.
+            let answer = last_answers.get(&key).filter(|_| record.start.at < earlier.end);
+            start = start.min(answer.map_or(earlier.start, |at| earlier.start.max(*at)));
         }
+        last_answers.extend(record.outcome.is_some_and(is_answer).then_some((key, record.end.at)));
         // A producer's calls keep their order (P3), so each is owed only once the one before it has been answered.
         if matches!(audit.call(record.handle()).action, Action::OpenProducer(_)) {
             let before = last_answered.get(&record.handle()).filter(|before| before.id < record.id);
