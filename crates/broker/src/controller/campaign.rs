@@ -9,6 +9,7 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use restante_proto::ReplicaId;
+use restante_proto::health::Impairment::NoLeader;
 use restante_proto::health::{Impairments, PeerStatus, Suspicion};
 
 use super::Step;
@@ -61,7 +62,7 @@ impl Campaign {
         let is_syncing_vote = !self.vote.committed && view.is_writing;
         // An unfit server would do no better than a leader that is alive, and slow disks could not finish an election.
         let is_fit = Duty::Lead.is_possible(verdict.impairments()) && !step.is_quorum_slow();
-        if is_syncing_vote || (verdict.suspicion().is_some_and(Suspicion::is_leader_alive) && !is_fit) {
+        if is_syncing_vote || (!is_fit && is_leader_heard(step, verdict)) {
             self.wait = self.wait.max(RETRY_MIN);
             return None;
         }
@@ -86,6 +87,17 @@ impl Campaign {
             rng.random_range(step.timing.election.0..=step.timing.election.1)
         };
     }
+}
+
+/// Whether this server, or a peer other than its leader, hears a leader. Two unfit servers without a link to each other
+/// would otherwise depose each other in turn.
+fn is_leader_heard(step: &Step<'_>, verdict: &Verdict) -> bool {
+    let others = step.peers.iter().filter(|(id, _)| Some(**id) != step.view.followed());
+    let mut conditions = others.filter_map(|(_, peer)| peer.status).chain([&verdict.status]).map(|it| &it.condition);
+    conditions.any(|it| {
+        it.term >= step.view.term()
+            && it.suspicion.map_or(!it.impairments.contains(&NoLeader), Suspicion::is_leader_alive)
+    })
 }
 
 /// The delay before the first attempt. Followers notice a failure at the same moment, and would split the vote if they

@@ -92,8 +92,15 @@ impl Step<'_> {
         self.peer(self.view.followed()?).status.filter(|status| status.condition.term == self.view.term())
     }
 
-    fn reaches_quorum(&self, reach: Reach) -> bool {
-        self.view.is_quorum(|id| id == self.view.me || self.peer(id).mutual_reach >= reach)
+    fn reaches_quorum(&self) -> bool {
+        self.view.is_quorum(|id| id == self.view.me || self.peer(id).mutual_reach > Reach::None)
+    }
+
+    /// Whether some link is faulty, and the sound ones do not lead to a quorum that can store entries.
+    fn has_poor_links(&self) -> bool {
+        let is_sound = |id| id == self.view.me || self.peer(id).mutual_reach == Reach::Full;
+        !self.view.raft.voters.iter().flatten().all(|id| is_sound(*id))
+            && !self.view.is_quorum(|id| is_sound(id) && !self.peer(id).has(DiskStalled))
     }
 
     fn is_quorum_full(&self) -> bool {
@@ -231,11 +238,11 @@ impl Controller {
     fn impairments(&self, step: &Step<'_>, has_leader: bool) -> Impairments {
         let (view, raft) = (step.view, &step.view.raft);
         let is_behind = has_leader && !self.term.commits.is_caught_up(raft.applied, None, step);
-        let has_quorum = step.reaches_quorum(Reach::Small);
+        let has_quorum = step.reaches_quorum();
         let timed = [
             (Deposed, !raft.leads && !self.penalty.left.is_zero()),
             (PoorLinkToLeader, view.followed().is_some_and(|leader| step.peer(leader).reach == Reach::Small)),
-            (PoorLinks, has_quorum && !step.reaches_quorum(Reach::Full)),
+            (PoorLinks, has_quorum && step.has_poor_links()),
             (DiskSlow, step.is_disk_slow),
             (NoQuorum, !has_quorum),
             (Behind, is_behind),

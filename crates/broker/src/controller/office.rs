@@ -70,7 +70,10 @@ impl Office {
         let successors = verdict.peers.iter().filter(|(id, peer)| {
             // A follower that cannot use a fit leader has a fault that its rank does not show.
             let is_suspect = is_fit && peer.impairments.contains(&NoLeader);
-            let is_better = can_elect && is_able(id) && !is_suspect && rank(&peer.impairments) < rank(own);
+            // The successor may reach a quorum with space, and must not rank this server higher in that case.
+            let outranks = |is_full| Duty::Lead.rank(&peer.impairments, is_full) < Duty::Lead.rank(own, is_full);
+            let can_win = can_elect && is_able(id) && !peer.impairments.contains(&NoQuorum);
+            let is_better = can_win && !is_suspect && outranks(verdict.is_quorum_full) && outranks(false);
             self.better.entry(**id).or_default().has_held(is_better, hold, step.elapsed)
         });
         let to = successors.map(|(id, _)| *id).min_by_key(order)?;
