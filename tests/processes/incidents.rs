@@ -166,5 +166,5 @@ fn transfer_is_logged_with_its_reason() {
         let handed_over = format!("the previous leader, {}, handed over", cluster.name(leader));
         (0..3).any(|index| cluster.log(index).contains(&handed_over)).then_some(())
     });
-    wait_for_event(&cluster, "leadership_transfer", "to take over the leadership: an operator requested it");
+    wait_for_event(&cluster, "leadership_transfer", "began to step down because an operator requested it");
 }

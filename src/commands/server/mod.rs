@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use restante_client::cluster::{ClusterView, ServerState, ServerView};
 use restante_client::{Client, Error};
 use restante_http::json;
+use restante_proto::health::Impairment;
 use restante_proto::{ErrorCode, Name, ServerAddress};
 use restante_runtime as runtime;
 use serde::Serialize;
@@ -347,7 +348,7 @@ async fn drain(connection: &Connection, server: &Name, wait: bool, output: Outpu
                     Some(message) => message,
                     None => {
                         down = view.server(server).is_some_and(|row| !row.state.is_reachable());
-                        warning = quorum_warning(&view, server);
+                        warning = quorum_warning(&view, server).or_else(|| space_warning(&view, server));
                         break;
                     }
                 },
@@ -405,10 +406,30 @@ fn quorum_warning(view: &ClusterView, server: &Name) -> Option<String> {
     })
 }
 
+/// Warns if no majority with free disk space remains without `server`.
+fn space_warning(view: &ClusterView, server: &Name) -> Option<String> {
+    let is_full_voter = |row: &&ServerView| {
+        let has = |impairment| row.impairments.contains(&impairment);
+        row.name != *server && has(Impairment::DiskFull) && !has(Impairment::Learner)
+    };
+    let full = Vec::from_iter(view.servers.iter().filter(is_full_voter).map(|row| row.name.as_str()));
+    (other_voters(view, server) as usize <= view.voters as usize / 2 + full.len()).then(|| {
+        format!("sends are rejected while it is stopped, so free disk space on {} before the restart", full.join(", "))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::common::status_query::fixtures::{name, view};
+
+    #[test]
+    fn drain_warns_if_the_remaining_majority_has_a_full_disk() {
+        let mut view = view(&["a", "b", "c"]);
+        view.servers[1].impairments.insert(Impairment::DiskFull);
+        assert!(space_warning(&view, &name("c")).unwrap().contains("free disk space on b"));
+        assert_eq!(space_warning(&view, &name("b")), None);
+    }
 
     #[test]
     fn join_progress_describes_each_stage() {

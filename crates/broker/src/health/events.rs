@@ -150,7 +150,7 @@ impl Leadership {
                 Info,
                 "leadership_transfer",
                 me,
-                format!("{me} began to hand the leadership to {name}: {reason}"),
+                format!("{me} began to step down because {reason}; its successor is {name}"),
             );
         }
         let led_well =

@@ -288,6 +288,7 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
 /// An append that awaits its reply.
 #[derive(Debug, Clone, Copy)]
 struct InFlight {
+    term: u64,
     since: Instant,
     /// When the append times out.
     deadline: Instant,
@@ -388,7 +389,12 @@ where
         self.is_writing = false;
         if is_awaited {
             let deadline = runtime::now() + APPEND_TIMEOUT + allowance;
-            self.in_flight.push_back(InFlight { since, deadline, bytes: bytes as u64 });
+            self.in_flight.push_back(InFlight {
+                term: request.vote.leader_id.term,
+                since,
+                deadline,
+                bytes: bytes as u64,
+            });
         }
         if !request.entries.is_empty() {
             self.has_sent_entries = true;
@@ -426,8 +432,16 @@ where
         let (reply, clock): (AppendReply, ClockReading) =
             super::link::decode_payload(&frame.payload).map_err(|e| network(&e))?;
         // A rejection may answer a commit-only update, whose sending time is not recorded.
-        if let (Some(request), AppendReply::Appended(_)) = (self.in_flight.pop_front(), &reply) {
-            self.network.shared.signals.record_clock(self.network.target, clock, request.since);
+        let (signals, target) = (&self.network.shared.signals, self.network.target);
+        match (self.in_flight.pop_front(), &reply) {
+            (Some(request), AppendReply::Appended(_)) => {
+                signals.record_clock(target, clock, request.since);
+                signals.record_ack(target, request.term, request.since);
+            }
+            (Some(request), AppendReply::Conflict { .. }) if !self.has_sent_entries => {
+                signals.record_ack(target, request.term, request.since);
+            }
+            _ => {}
         }
         let overdue = self.network.shared.overdue_purge_index.load(Ordering::Relaxed);
         Ok(match reply {

@@ -80,6 +80,10 @@ pub struct Signals {
     /// The latest term, and the signals of its leader.
     leader: Mutex<(u64, LeaderSignals)>,
     clocks: Mutex<BTreeMap<ReplicaId, ClockSample>>,
+    /// The term and the sending time of the latest append for which each peer has accepted this server as the leader.
+    acks: Mutex<BTreeMap<ReplicaId, (u64, Instant)>>,
+    /// Wakes those who wait for [`Self::has_acked_since`].
+    pub acked: Notify,
 }
 
 impl Signals {
@@ -117,6 +121,17 @@ impl Signals {
     /// Returns when a status of the peer `id` last arrived.
     pub fn heard_at(&self, id: ReplicaId) -> Option<Instant> {
         self.peers.lock().get(&id)?.heard_at
+    }
+
+    /// Records that the peer `id` has acked an append of `term` that was sent at `sent`.
+    pub(super) fn record_ack(&self, id: ReplicaId, term: u64, sent: Instant) {
+        self.acks.lock().entry(id).and_modify(|latest| *latest = (term, sent).max(*latest)).or_insert((term, sent));
+        self.acked.notify_waiters();
+    }
+
+    /// Whether the peer `id` has acked an append of `term` that was sent at `since` or later.
+    pub fn has_acked_since(&self, id: ReplicaId, term: u64, since: Instant) -> bool {
+        self.acks.lock().get(&id).is_some_and(|&(acked, sent)| acked == term && sent >= since)
     }
 
     /// Records the clock reading in the reply to a request that was sent at `sent`.
