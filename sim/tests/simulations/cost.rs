@@ -81,9 +81,10 @@ impl Cost {
 }
 
 /// Each of the three servers appends three entries: the send, the ack, and the confirmation of the publish ack.
+/// The status exchange takes 48 writes per second whatever the load, which is about five per message here.
 #[test]
 fn cost_of_an_isolated_message() {
-    Cost::of(100, Duration::from_millis(300)).assert_at_most("alone", 33.0, 9.8, 9.4);
+    Cost::of(100, Duration::from_millis(300)).assert_at_most("alone", 39.0, 9.8, 9.4);
 }
 
 #[test]

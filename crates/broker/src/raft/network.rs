@@ -389,12 +389,8 @@ where
         self.is_writing = false;
         if is_awaited {
             let deadline = runtime::now() + APPEND_TIMEOUT + allowance;
-            self.in_flight.push_back(InFlight {
-                term: request.vote.leader_id.term,
-                since,
-                deadline,
-                bytes: bytes as u64,
-            });
+            let term = request.vote.leader_id.term;
+            self.in_flight.push_back(InFlight { term, since, deadline, bytes: bytes as u64 });
         }
         if !request.entries.is_empty() {
             self.has_sent_entries = true;
@@ -438,7 +434,7 @@ where
                 signals.record_clock(target, clock, request.since);
                 signals.record_ack(target, request.term, request.since);
             }
-            (Some(request), AppendReply::Conflict { .. }) if !self.has_sent_entries => {
+            (Some(request), AppendReply::Conflict(_)) if !self.has_sent_entries => {
                 signals.record_ack(target, request.term, request.since);
             }
             _ => {}
