@@ -245,9 +245,9 @@ impl Writer {
         Step::Reject(take_rejected(&mut state))
     }
 
-    /// Returns the bytes that entries must leave free in the last segment.
+    /// Returns the bytes that entries must leave free in the last segment. Admission demands more, for padding.
     fn meta_reserve(&self) -> u64 {
-        META_RESERVE_BYTES.min(self.shared.settings.segment_bytes / 4)
+        META_RESERVE_BYTES.min(self.shared.settings.segment_bytes / 8)
     }
 
     /// Fails `items` with a full-disk error. None of them was written.
