@@ -59,7 +59,7 @@ pub(crate) struct Controller {
     served: bool,
 }
 
-/// The timers that start anew with each leader.
+/// The timers that start again with each leader.
 #[derive(Debug, Default)]
 struct Term {
     number: u64,

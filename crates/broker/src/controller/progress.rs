@@ -105,7 +105,7 @@ pub(super) struct Commits {
 }
 
 impl Commits {
-    /// Records the commit index. `None` means that it is unknown, and every server has to catch up anew.
+    /// Records the commit index. `None` means that it is unknown, and every server has to catch up again.
     pub fn record(&mut self, committed: Option<u64>, step: &Step<'_>) {
         let Some(committed) = committed else { return self.recent.clear() };
         self.recent.iter_mut().for_each(|(_, age)| *age += step.elapsed);
