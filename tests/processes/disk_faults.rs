@@ -255,8 +255,8 @@ async fn one_full_disk_of_three_does_not_block_traffic() {
     eprintln!("{}", problems(&status));
     cluster.wait_until("c to redirect its clients", |status| status["servers"][2]["sessions"] == 0);
     let admin = client(&cluster.addresses(), None).await;
-    let refusal = admin.admin().transfer_leadership("c").await.unwrap_err();
-    assert!(matches!(refusal, restante_client::Error::Rejected(restante_proto::ErrorCode::CannotLead(_))), "{refusal}");
+    let error = admin.admin().transfer_leadership("c").await.unwrap_err();
+    assert!(matches!(error, restante_client::Error::Rejected(restante_proto::ErrorCode::CannotLead(_))), "{error}");
     let grown = Command::new("mount").args(["-o", "remount,size=2g"]).arg(&small.0).status();
     assert!(grown.expect("mount can be run").success());
     traffic.finish().await;

@@ -42,7 +42,7 @@ def test_send_without_a_quorum_has_an_unknown_outcome(three_servers: Cluster) ->
 
 def test_flush_raises_an_unknown_outcome_before_an_earlier_rejection(three_servers: Cluster) -> None:
     with three_servers.connect(send_timeout=3, close_timeout=0.1) as client, client.producer() as producer:
-        eventually(producer.send("nobody", "x").done)
+        eventually(producer.send("missing", "x").done)
         three_servers.kill("b")
         three_servers.kill("c")
         producer.send(client.topic("t"), "x")

@@ -94,7 +94,7 @@ pub enum Purpose {
     LeaderRequest,
     /// Requests for a read index, which the leader answers in order.
     ReadIndex,
-    /// The exchange of statuses, or a single probe.
+    /// Periodic health reports, or one large frame that tests whether full-size packets get through.
     Status,
 }
 

@@ -59,7 +59,7 @@ pub(crate) struct Controller {
     served: bool,
 }
 
-/// The timers that start again with each leader.
+/// The timers of one Raft term. They are reset when the leader changes.
 #[derive(Debug, Default)]
 struct Term {
     number: u64,

@@ -95,7 +95,7 @@ impl Verdict {
     }
 }
 
-/// Lowers the rank of a server that has failed as the leader. Some faults show only in office, and such a server would
+/// Lowers the rank of a server that has failed as the leader. Some faults show only while it leads, and it would
 /// otherwise get the leadership back at once. The penalty doubles with each failure in a row.
 #[derive(Debug, Default)]
 pub(super) struct Penalty {

@@ -45,7 +45,7 @@ impl LeaderProgress {
         let waited =
             self.uncommitted.run((raft.committed < raft.last_log).then_some((raft.committed, received)), elapsed);
         let unacked = self.unacked.run((!view.is_only_voter()).then_some(raft.quorum_acked), elapsed);
-        // Applying waits for checkpoints under load, as it would on any other server.
+        // Applying gets a longer timeout: under load it waits for checkpoints, and a new leader would wait too.
         let unapplied = self.unapplied.run((raft.applied < raft.committed.index).then_some(raft.applied), elapsed);
         // Any other leader would also wait for a slow disk that every quorum needs.
         let timeout = timing.progress() + if step.is_quorum_slow() { timing.disk_stall } else { Duration::ZERO };

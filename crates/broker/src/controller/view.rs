@@ -140,7 +140,7 @@ impl PeerVerdict {
     }
 }
 
-/// A server that has just started serves nobody, because its state may be arbitrarily stale.
+/// A server that has just started serves no clients, because its state may be arbitrarily stale.
 impl Default for Verdict {
     fn default() -> Self {
         let (mut status, redirect) = (PeerStatus::default(), Some(Impairment::NoLeader));

@@ -43,7 +43,7 @@ const COMMIT_DEFER_THRESHOLD: usize = 2;
 /// heartbeat, would reset connections under load.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the connection of a request is kept for the next one. An older one may have been cut unnoticed.
+/// How long an idle peer connection is kept for reuse. An older one may be half-open.
 const SPARE_LINK_LIFETIME: Duration = Duration::from_millis(500);
 
 /// The connection of the last request to each peer. openraft makes a new [`PeerNetwork`] for a pre-vote, for the vote and

@@ -75,7 +75,7 @@ fn check_fixed_point(size: u64, faults: Faults) {
     cluster.faults = faults.clone();
     settle(&mut cluster);
     let serving = cluster.serving();
-    assert!(!serving.is_empty() || !could_serve(size, &faults), "nobody serves with {faults:?}");
+    assert!(!serving.is_empty() || !could_serve(size, &faults), "no server serves with {faults:?}");
     let applied: Vec<_> = serving.iter().map(|id| cluster.view(*id).raft.applied).collect();
     cluster.run(ROUND);
     for (id, before) in serving.into_iter().zip(applied) {
@@ -154,7 +154,7 @@ fn short_impairments_move_nothing() {
 }
 
 #[test]
-fn pause_of_all_servers_or_of_their_shared_disk_deposes_nobody() {
+fn pause_of_all_servers_or_of_their_shared_disk_keeps_the_leader() {
     let mut cluster = cluster_with(&[0, 1, 2].map(|id| (id, Fault::StuckDisk)));
     cluster.run(ROUND * 25);
     cluster.faults.servers.clear();
