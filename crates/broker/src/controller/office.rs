@@ -72,7 +72,8 @@ impl Office {
             let is_suspect = is_fit && peer.impairments.contains(&NoLeader);
             // The successor may reach a quorum with space, and must not rank this server higher in that case.
             let outranks = |is_full| Duty::Lead.rank(&peer.impairments, is_full) < Duty::Lead.rank(own, is_full);
-            let can_win = can_elect && is_able(id) && !peer.impairments.contains(&NoQuorum);
+            let reaches_quorum = ![NoQuorum, PoorLinks].iter().any(|it| peer.impairments.contains(it));
+            let can_win = can_elect && is_able(id) && reaches_quorum;
             let is_better = can_win && !is_suspect && outranks(verdict.is_quorum_full) && outranks(false);
             self.better.entry(**id).or_default().has_held(is_better, hold, step.elapsed)
         });
