@@ -109,6 +109,6 @@ def test_worker_leaves_the_programs_signal_handlers_alone(client: Client, queue:
 
 
 def test_unreachable_cluster_is_a_connection_error() -> None:
-    with pytest.raises(ConnectionError, match="is the cluster running") as error:
+    with pytest.raises(ConnectionError, match="of the cluster running") as error:
         restante.connect(f"127.0.0.1:{free_ports(1)[0]}", timeout=0.1)
     assert isinstance(error.value, restante.UnreachableError)

@@ -57,7 +57,9 @@ pub enum Error {
     #[error("{0}")]
     Unsupported(&'static str),
     /// No server accepted the connection within the timeout.
-    #[error("cannot reach any of {servers} within {timeout:?}: is the cluster running? (last error: {cause})")]
+    #[error(
+        "cannot reach any of {servers} within {timeout:?}: is a majority of the cluster running? (last error: {cause})"
+    )]
     Unreachable {
         /// The addresses that were tried.
         servers: String,

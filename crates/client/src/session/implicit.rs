@@ -41,7 +41,7 @@ impl Session {
         let producer = &mut self.producers.all[key];
         // Its callers share no order, so a failure concerns only the sends that it hit.
         if matches!(producer.state, State::Lost(_)) {
-            (producer.state, producer.registration) = (State::Expired, None);
+            producer.state = State::Expired;
         }
         Ok(key)
     }
@@ -92,8 +92,8 @@ impl Session {
         let response = match result {
             Ok(_) => Some(Ok(Response::Done)),
             Err(SendError::Rejected(SendRejection::DeliveryEnded(status))) => Some(match status {
-                LeaseStatus::Acked if is_repeated => Ok(Response::Done),
-                // Only a lease tells an expiry from an ack by the first copy.
+                LeaseStatus::Acked if is_repeated && lease.is_some() => Ok(Response::Done),
+                // Only a lease tells an ack by the first copy from an expiry, or from an ack by another consumer.
                 _ if is_repeated && (status == LeaseStatus::Forgotten || lease.is_none()) => Err(Error::Forgotten),
                 _ => Err(Error::LeaseEnded(status)),
             }),

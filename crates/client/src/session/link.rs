@@ -327,13 +327,14 @@ impl Session {
     ) -> Result<(), &'static str> {
         let Phase::Handshake { .. } = self.link.phase else { return Err("duplicate Welcome") };
         let address = self.link.servers.address().to_owned();
-        // A server that has not joined a cluster yet sends no cluster id.
+        // A server that is not in contact with a cluster sends no cluster id.
         if let Some(cluster) = cluster {
             let expected = *self.link.cluster.get_or_insert(cluster);
             if expected != cluster {
                 self.on_connection_rejected(now, ErrorCode::WrongCluster { actual: cluster, expected });
                 return Ok(());
             }
+            self.link.servers.accepted();
         }
         self.link.servers.learn(&server, servers);
         self.link.login.on_welcome();

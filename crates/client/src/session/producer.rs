@@ -144,6 +144,8 @@ pub(super) struct ProducerState {
     pub(super) last_send: Duration,
     /// The highest sequence number rewound to after a gap error on this connection.
     pub(super) gap_filled: u64,
+    /// The send that exceeded the in-flight quota on this connection, and the last of those that failed behind it.
+    pub(super) over_quota: Option<(u64, u64)>,
     /// When to resend all unanswered sends.
     pub(super) retry: Option<Duration>,
     /// Transmission is paused until `retry` because the server was temporarily unavailable.
@@ -191,6 +193,7 @@ impl ProducerState {
             confirm_sent: 0,
             last_send: Duration::ZERO,
             gap_filled: 0,
+            over_quota: None,
             retry: None,
             held: false,
             backoff: BACKOFF_MIN,
@@ -314,12 +317,20 @@ impl ProducerState {
     /// Prepares to resend everything unanswered on the next connection.
     pub(super) fn on_disconnect(&mut self) {
         self.rewind(self.base);
-        self.gap_filled = 0;
+        (self.gap_filled, self.over_quota) = (0, None);
         self.retry = None;
         self.held = false;
         // The last confirmation may have been lost, so it must be sent again.
         self.confirm_sent = 0;
         self.tracking.on_disconnect();
+    }
+
+    /// Records a gap error, and returns whether it only follows from an earlier send that exceeded the in-flight quota.
+    /// On a slow link such errors arrive for a long time, and a resend for each would multiply the traffic.
+    pub(super) fn follows_quota_error(&mut self, sequence: u64) -> bool {
+        let failed = self.over_quota.filter(|(first, last)| *first >= self.base && *last < sequence);
+        self.over_quota = failed.map(|(first, _)| (first, sequence));
+        failed.is_some()
     }
 
     /// Schedules a resend of all unanswered sends and returns its time. With `hold`, nothing is transmitted until then.

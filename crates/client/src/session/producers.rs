@@ -432,7 +432,11 @@ impl Session {
         match reason {
             SendFailure::ProducerClosed => {}
             SendFailure::Gap { expected } => {
-                if producer.held || expected.0 < producer.base || expected.0 >= producer.high {
+                if producer.follows_quota_error(sequence.0)
+                    || producer.held
+                    || expected.0 < producer.base
+                    || expected.0 >= producer.high
+                {
                     return Ok(());
                 }
                 // Every send after a gap gets this error, so rewind only on the first. If the same gap is reported
@@ -456,6 +460,7 @@ impl Session {
             }
             SendFailure::TooManyInFlight { max_in_flight } => {
                 producer.max_in_flight = producer.max_in_flight.min(max_in_flight - max_in_flight / 8).max(1);
+                producer.over_quota = Some((sequence.0, sequence.0));
                 let at = producer.retry_later(now, true);
                 self.arm(at);
             }

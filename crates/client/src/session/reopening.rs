@@ -102,7 +102,9 @@ impl Session {
             unreachable!("the request kind was checked")
         };
         let Some(producer) = self.producers.all.get_mut(key) else { return Ok(()) };
-        if *producer.registration.get_or_insert(registration) != registration {
+        // A call without a handle names its sender, so it means whichever registration has that name.
+        let has_handle = self.producers.implicit.get(&(producer.name.clone(), producer.is_repeatable)) != Some(&key);
+        if has_handle && *producer.registration.get_or_insert(registration) != registration {
             // The name was registered again. Queued messages must not be sent as the new registration.
             let error = Error::RegistrationEnded { name: producer.name.clone() };
             self.lose_producer(now, key, error, &SendError::Failed(SendFailure::ProducerClosed));

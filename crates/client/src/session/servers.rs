@@ -18,7 +18,7 @@ struct Candidate {
     /// Other addresses advertised for this server. Any of them may be stale or unreachable from here, so all are tried
     /// in turn.
     alternates: Vec<String>,
-    /// Selects the address to try next.
+    /// Selects the address to try next: 0 for `address`, and from 1 for `alternates`.
     turn: usize,
     /// The address in the most recent list that named this server.
     advertised_at: Option<String>,
@@ -52,7 +52,7 @@ impl Candidate {
     }
 
     fn address_at(&self, turn: usize) -> &str {
-        match turn % (self.alternates.len() + 1) {
+        match turn {
             0 => &self.address,
             other => &self.alternates[other - 1],
         }
@@ -111,7 +111,8 @@ enum Reach {
     Direct,
 }
 
-/// One attempt at every address, which starts when a server fails the client permanently. A welcome ends it.
+/// One attempt at every address, which starts when a server fails the client permanently. A member that accepts the
+/// client ends it.
 #[derive(Debug)]
 struct Round {
     /// The first permanent error.
@@ -179,6 +180,10 @@ impl Servers {
         if self.is_on_detour() {
             return;
         }
+        // The cluster answers, so the backoff of an earlier outage must not delay each of the rejections that are needed.
+        if self.round.is_none() && self.reach == Reach::Gateways {
+            self.attempts = 0;
+        }
         let (tried, failed) = Default::default();
         let round = self.round.get_or_insert(Round { error, tried, failed, rejections: 0 });
         round.failed.insert(self.current);
@@ -202,10 +207,15 @@ impl Servers {
         (has_gateways || 2 * round.failed.len() > members).then_some(round.error)
     }
 
+    /// Records that a server in contact with the cluster has accepted the client. Any other may have missed a revocation.
+    pub(super) fn accepted(&mut self) {
+        self.round = None;
+    }
+
     /// Merges the current server's name and server list. Unlisted servers are kept until [`Servers::settled`], because
     /// a lagging or newly started server may send a stale list.
     pub(super) fn learn(&mut self, name: &Name, servers: &[ServerAddress]) {
-        (self.answered, self.round) = (true, None);
+        self.answered = true;
         self.classify_address(name, servers);
         self.candidates.iter_mut().for_each(|c| c.advertised = false);
         for server in servers.iter().take(LEARNED_MAX) {
@@ -243,7 +253,7 @@ impl Servers {
 
     /// Called after a stable connection: resets the backoff and trusts that server's list.
     pub(super) fn settled(&mut self) {
-        self.attempts = 0;
+        (self.attempts, self.round) = (0, None);
         (self.lost_at, self.gateways.turn_began) = (None, None);
         self.candidates.iter_mut().for_each(Candidate::settle);
         self.forget_unadvertised();
@@ -260,7 +270,8 @@ impl Servers {
         if self.reach == Reach::Gateways {
             self.advance_through_gateways();
         } else {
-            self.candidates[self.current].turn += usize::from(!std::mem::take(&mut self.answered));
+            let here = &mut self.candidates[self.current];
+            here.turn = (here.turn + usize::from(!std::mem::take(&mut self.answered))) % (here.alternates.len() + 1);
             self.current = (self.current + 1) % self.candidates.len();
         }
         let rounds = (self.attempts / self.candidates.len() as u32).min(16);

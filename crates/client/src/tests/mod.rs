@@ -410,7 +410,7 @@ async fn unreachable_error_lists_addresses_and_cause() {
     cluster.kill(1);
     let error = within(Client::start(short_timeout, host())).await.unwrap_err().to_string();
     assert!(cluster.addresses().iter().all(|address| error.contains(address)), "{error}");
-    assert!(error.contains("is the cluster running?") && error.contains("refused"), "{error}");
+    assert!(error.contains("is a majority of the cluster running?") && error.contains("refused"), "{error}");
     let none: [String; 0] = [];
     assert_eq!(Client::connect(none).await.unwrap_err(), Error::NoServers);
 }

@@ -133,3 +133,38 @@ fn preferred_server_is_sought_through_the_gateway() {
     alias.forward_to("a");
     assert_eq!(alias.server(), Some("a"), "the advertised address was silent");
 }
+
+#[test]
+fn failed_first_dial_does_not_hide_the_gateway() {
+    let mut harness = Harness::new(through_gateway());
+    harness.next_address();
+    harness.session.disconnected(harness.now, "the balancer picked a dead server");
+    harness.forward_to("a");
+    harness.reply(&Reply::Servers { servers: ["a", "b", "c"].map(address).into() });
+    harness.session.disconnected(harness.now, "gone");
+    assert_eq!(harness.next_address(), GATEWAY);
+}
+
+#[test]
+fn isolated_server_does_not_hide_a_revocation() {
+    for settings in [settings(), through_gateway()] {
+        let (mut harness, mut turns) = (Harness::new(settings), ["b", "c", "a"].into_iter().cycle());
+        harness.next_address();
+        harness.welcome_as("a");
+        let rejected =
+            Reply::Rejected { request_id: None, error_code: ErrorCode::Unauthenticated(AuthFailure::Revoked) };
+        harness.reply(&rejected);
+        while harness.try_next_address().is_some() {
+            assert!(harness.now < ms(5000), "the client keeps trying");
+            harness.session.connected(harness.now);
+            if turns.next() == Some("a") {
+                let servers = ["a", "b", "c"].map(address).into();
+                harness.reply(&Reply::Welcome { versions: CLIENT_VERSIONS, cluster: None, server: name("a"), servers });
+                harness.reply(&Reply::Redirect { reason: ErrorCode::NoLeader });
+            } else {
+                harness.reply(&rejected);
+            }
+        }
+        assert!(matches!(harness.session.ended, Some(Error::Unauthenticated { .. })));
+    }
+}

@@ -123,9 +123,10 @@ impl Harness {
     fn open_producer_as(&mut self, producer: u64) {
         let sent = self.commands();
         let [Sent::Other { request_id, what: "OpenProducer" }] = sent[..] else { panic!("{sent:?}") };
+        // The sender's name is registered anew each time, which must not matter to a call without a producer handle.
         self.reply(&Reply::Operated {
             request_id,
-            outcome: Outcome::ProducerOpened { producer: Id(producer), registration: Id(1) },
+            outcome: Outcome::ProducerOpened { producer: Id(producer), registration: Id(producer) },
         });
         assert_eq!(self.commands(), [Sent::SendWithOptions { producer, sequence: 1, receipt: false }]);
     }
@@ -362,6 +363,19 @@ fn ack_and_send_moves_to_a_new_producer_even_if_it_was_resent() {
         harness.reject_send(6, SendRejection::DeliveryEnded(status));
         assert!(matches!(&harness.responses()[..], [result] if result.as_ref().err() == error.as_ref()));
     }
+}
+
+#[test]
+fn repeated_ack_and_send_of_an_acked_offset_is_unknown() {
+    let mut harness = working_on(1);
+    let ack = Delivered::Inbox { client: name("bob"), registration: Id(1), epoch: Epoch(1), offset: Offset(1) };
+    harness.session.ack_and_send(&name("bob"), ack, &[(Address::Queue(name("out")), "x".into())], false, 0);
+    harness.open_producer_as(5);
+    harness.fail_over();
+    harness.reply(&Reply::SendFailed { producer: Id(5), sequence: Sequence(1), reason: SendFailure::ProducerClosed });
+    harness.open_producer_as(6);
+    harness.reject_send(6, SendRejection::DeliveryEnded(LeaseStatus::Acked));
+    assert_eq!(harness.errors(), [Some(Error::Forgotten)]);
 }
 
 #[test]

@@ -115,6 +115,22 @@ fn max_in_flight_is_enforced_and_follows_the_quota() {
     assert!(matches!(harness.send(producer, "6"), SendAttempt::InFlightLimit));
 }
 
+#[test]
+fn late_gap_errors_behind_the_quota_cause_no_further_resend() {
+    let mut harness = Harness::up(settings());
+    let producer = harness.producer(5);
+    (1..=6).for_each(|_| drop(harness.send(producer, "x")));
+    harness.sent();
+    harness.publish_acks(5, 1..=2);
+    failed(&mut harness, 5, 3, SendFailure::TooManyInFlight { max_in_flight: 2 });
+    harness.advance(ms(50));
+    assert_eq!(sequences(&harness.commands()), [3, 4]);
+    (4..=6).for_each(|behind| failed(&mut harness, 5, behind, gap(3)));
+    assert_eq!(harness.commands(), []);
+    failed(&mut harness, 5, 4, gap(3));
+    assert_eq!(sequences(&harness.commands()), [3, 4], "this error answers the resend");
+}
+
 /// After `max_in_flight` is lowered, queued sends are paced by publish acks and confirm them, so that the server
 /// does not reject them again.
 #[test]
