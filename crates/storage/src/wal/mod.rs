@@ -307,7 +307,9 @@ impl Wal {
         let queued: u64 = state.queue.iter().map(|item| item.bytes() as u64).sum();
         let available = state.segment_free_bytes.max(state.spare.as_ref().map_or(0, |spare| spare.bytes));
         let layout = batch::Layout::of((bytes + queued + state.writing_bytes) as usize);
-        !state.full || available >= layout.bytes() as u64 + reserved
+        let (needed, is_full) = (layout.bytes() as u64 + reserved, state.full);
+        drop(state);
+        available >= needed || (!is_full && space::can_allocate(&self.handle.shared, bytes + reserved))
     }
 
     /// Returns the bytes made durable since opening. Checkpoints are scheduled by this count.

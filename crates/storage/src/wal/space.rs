@@ -58,6 +58,13 @@ fn is_low(disk: &dyn Disk, settings: &WalSettings) -> bool {
     disk.free_bytes().is_ok_and(|free| free < settings.reserve_bytes.max(one_more))
 }
 
+/// Returns whether a disk that was not full at its last check can take a segment for `bytes`. That check only covers a
+/// segment of the usual size, so this asks the file system about a larger one. The default size holds any entry.
+pub fn can_allocate(shared: &Shared, bytes: u64) -> bool {
+    bytes <= shared.settings.segment_bytes
+        || !shared.disk.free_bytes().is_ok_and(|free| free < (shared.settings.reserve_bytes / 2).saturating_add(bytes))
+}
+
 /// Starts the task that checks free space and creates a spare segment.
 pub fn start_allocator(shared: &Arc<Shared>) {
     shared.state.lock().allocating = true;
