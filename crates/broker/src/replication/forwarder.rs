@@ -89,10 +89,13 @@ impl Forwarder<'_> {
     async fn run(&mut self) {
         loop {
             let interruption = if self.to == self.replica.me.replica_id {
-                self.forward(None).await
+                self.forward(None, false).await
             } else {
+                let is_retry = self.replica.signals.leader(self.term).answer_due.is_some();
                 match self.connect().await {
-                    Ok(link) => self.forward(Some(Connection { link, ping: Ping::Due(runtime::now()) })).await,
+                    Ok(link) => {
+                        self.forward(Some(Connection { link, ping: Ping::Due(runtime::now()) }), is_retry).await
+                    }
                     Err(error) => {
                         tracing::debug!(%error, "cannot reach the leader");
                         Interruption::Failed
@@ -126,18 +129,21 @@ impl Forwarder<'_> {
         opened
     }
 
-    /// Passes batches to the local proposer, or to `connection` if the leader is remote, until that fails.
-    async fn forward(&self, mut connection: Option<Connection>) -> Interruption {
+    /// Passes batches to the local proposer, or to `connection` if the leader is remote, until that fails. `is_retry`
+    /// says that the leader still owes an answer from an earlier connection.
+    async fn forward(&self, mut connection: Option<Connection>, is_retry: bool) -> Interruption {
         let (replica, registry) = (self.replica, self.registry);
         // The oldest batch in flight and when it became the oldest.
         let mut oldest: Option<(u64, Instant)> = None;
         let mut has_answered = false;
         loop {
             let checked_at = runtime::now();
-            let batch = registry.next_batch(checked_at);
+            // The first answer lets this server serve, so a backlog must not keep it from being read.
+            let is_waiting = !has_answered && connection.as_ref().is_some_and(|it| matches!(it.ping, Ping::Sent(_)));
+            let batch = if is_waiting { None } else { registry.next_batch(checked_at) };
             let is_idle = batch.is_none();
             // The answer to a ping is not read while a batch is written. A repeated batch earns no further time.
-            if let Some(batch) = batch.as_ref().filter(|_| has_answered) {
+            if let Some(batch) = batch.as_ref().filter(|_| has_answered || !is_retry) {
                 let delay = transfer_time(batch.frames.len() as u64);
                 replica.signals.update_leader(self.term, |it| it.answer_due = it.answer_due.map(|due| due + delay));
             }
