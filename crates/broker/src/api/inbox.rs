@@ -100,10 +100,9 @@ impl Session {
             let (page, mut pending, seen_up_to) = page?;
             let now = self.node.replica.clock.recent_time().max(self.state().time());
             // An empty page would hide the live messages behind an expired one, so wait for its removal.
-            if withhold_expired(&mut pending, now)
-                && pending.is_empty()
-                && self.with_deadline(changed.as_mut()).await.is_ok()
-            {
+            if withhold_expired(&mut pending, now) && pending.is_empty() {
+                let removed = self.with_new_deadline().with_deadline(changed.as_mut()).await;
+                removed.map_err(|_| RequestError::Unavailable(ErrorCode::NoLeader))?;
                 continue;
             }
             let remaining = deadline.saturating_duration_since(runtime::now());

@@ -273,7 +273,9 @@ impl Session {
     pub async fn send_batch(&self, sender: &Name, sends: &[OutgoingMessage]) -> Result<Outcomes, RequestError> {
         let temporary = self.temporary_producer(sender, sends).await?;
         let producer = self.opened(&temporary).await?;
-        let mut outcomes = Vec::with_capacity(sends.len());
+        let registration = || self.state().inbox_of(self.namespace(), sender);
+        let (opened_for, mut outcomes) = (registration(), Vec::with_capacity(sends.len()));
+        let is_registered = || &**sender == ANONYMOUS || (opened_for.is_some() && registration() == opened_for);
         // One log entry has a fan-out limit. A send that exceeds it is resent, together with all sends after it.
         while outcomes.len() < sends.len() {
             let (mut pending, mut capacity) = (Vec::new(), Ok(()));
@@ -299,7 +301,8 @@ impl Session {
                             capacity = if self.is_expired() { Err(RequestError::Busy) } else { Ok(()) };
                             break 'results;
                         }
-                        // A temporary producer closes early only when the sender is deregistered.
+                        // The producer has reached its idle timeout while the send was on its way.
+                        Some(Err(SendFailure::ProducerClosed)) if is_registered() => Err(RequestError::Busy),
                         Some(Err(SendFailure::ProducerClosed)) => {
                             Err(RequestError::Rejected(ErrorCode::RegistrationEnded))
                         }
