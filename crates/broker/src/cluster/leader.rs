@@ -106,7 +106,10 @@ fn check_drain(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
         let others = state.servers().filter(|(name, _)| *name != server);
         others.fold((0, 0), |(all, drained), (_, other)| (all + 1, drained + u64::from(other.drained)))
     };
-    let is_ready = |row: &&ServerInfo| !row.drained && !row.impairments.contains(&Impairment::Damaged);
+    // A drained leader with free space still outranks a server without, so it would not hand over.
+    let needs_space = *server == replica.me.name && !replica.verdict().has(Impairment::DiskFull);
+    let is_obstacle = |it: &Impairment| *it == Impairment::Damaged || (needs_space && *it == Impairment::DiskFull);
+    let is_ready = |row: &&ServerInfo| !row.drained && !row.impairments.iter().any(is_obstacle);
     let ready = replica.caught_up_voters_except(server).iter().filter(is_ready).count() as u64;
     if ready > 0 { Ok(()) } else { Err(ErrorCode::NoOtherServer { others, drained, ready }) }
 }

@@ -38,6 +38,8 @@ struct EventRecorder {
     disk_since: BTreeMap<Impairment, Instant>,
     /// When this server stopped serving, unless it serves or never has.
     stopped_at: Option<Instant>,
+    /// The last reason that was recorded for not serving.
+    reason: Option<Impairment>,
     members: Members,
     peers: Peers,
 }
@@ -46,6 +48,11 @@ impl EventRecorder {
     /// Records everything that has changed between two verdicts, causes first.
     fn record(&mut self, replica: &Replica, before: &Verdict, verdict: &Verdict) {
         self.check_disk(replica, before, verdict);
+        if verdict.is_quorum_full && !before.is_quorum_full {
+            tracing::warn!(
+                "no majority of the servers has free space: all reject sends, and consumers can still drain them"
+            );
+        }
         self.members.check(replica, verdict);
         self.leadership.check(replica, before, verdict);
         self.peers.check(replica, before, verdict);
@@ -59,9 +66,13 @@ impl EventRecorder {
             let (name, path, timeout) =
                 (&replica.me.name, replica.disk.files.describe(), replica.settings.disk_stall_timeout);
             let (severity, code, what) = match (impairment, self.disk_since.remove(&impairment).map(elapsed_since)) {
-                (Impairment::DiskFull, None) => {
-                    (Critical, "disk_full", format!("became full: sends are rejected until {path} has more free space"))
-                }
+                (Impairment::DiskFull, None) => (
+                    Critical,
+                    "disk_full",
+                    format!(
+                        "became full: {path} is down to its reserve, so this server takes no sends until it has more free space"
+                    ),
+                ),
                 (Impairment::DiskFull, Some(time)) => {
                     (Info, "disk_recovered", format!("had free space again after {time}"))
                 }
@@ -83,11 +94,14 @@ impl EventRecorder {
         let (what, reason) = match (before.redirect, verdict.redirect) {
             (Some(_), None) => return self.report_service(replica, verdict),
             (None, Some(reason)) => ("stopped serving clients", reason),
-            (Some(old), Some(new)) if old >= Impairment::Behind && new < Impairment::Behind => {
+            (Some(old), Some(new))
+                if old >= Impairment::Behind && new < Impairment::Behind && self.reason != Some(new) =>
+            {
                 ("found the leader, but stayed out of service", new)
             }
             _ => return,
         };
+        self.reason = Some(reason);
         self.stopped_at = self.stopped_at.or(before.redirect.is_none().then(runtime::now));
         let (severity, probe) = match reason {
             Impairment::Drained => (Info, Probe::ServerDrained),
