@@ -61,13 +61,6 @@ pub(super) fn ready_cluster(servers: usize, names: &[&str], arguments: &[&str]) 
             (request(&address, "GET", "/health/ready", &[], None).status == 200).then_some(())
         });
     }
-    // The leader writes an entry to raise the feature level just after the servers are ready. Wait for it, so that tests
-    // that count log entries do not include it.
-    let raised = format!("restante_feature_level {}", restante_proto::FeatureLevel::SUPPORTED.0);
-    wait_for("the feature level to be raised", || {
-        let metrics = request(&cluster.address(0), "GET", "/metrics", &[], None).text;
-        metrics.lines().any(|line| line.starts_with(&raised)).then_some(())
-    });
     for name in names {
         expect_status(&call(&cluster.address(0), "POST", "/clients", Some(json!({ "name": name }))), 201);
     }

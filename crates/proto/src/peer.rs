@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::types::{ClusterId, ErrorCode, Name, Quotas, ReplicaId, RequestId, ServerAddress, ShardId};
-use super::version::VersionRange;
+use super::version::{FeatureLevel, VersionRange};
 
 /// Frame kind of a [`Hello`].
 pub const HELLO: u8 = 16;
@@ -246,8 +246,17 @@ pub struct BootstrapMember {
 pub struct BootstrapRecord {
     /// The initial members, in name order.
     pub members: Vec<BootstrapMember>,
-    /// The initial quotas.
+    /// What applies before the first command.
+    pub settings: InitialSettings,
+}
+
+/// The replicated settings of a new cluster. A restored one has those of its backup instead.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InitialSettings {
+    /// The quotas of the server that wrote the bootstrap record.
     pub quotas: Quotas,
+    /// The highest level that all initial members support. A later raise would need all of them to be running.
+    pub feature_level: FeatureLevel,
 }
 
 /// The reply to a [`Bootstrap`] request.
@@ -259,6 +268,8 @@ pub enum BootstrapReply {
         disk: RequestId,
         /// The receiver's configured servers, in name order. They must match the sender's.
         servers: Vec<ServerAddress>,
+        /// The highest feature level that the receiver supports.
+        supported: FeatureLevel,
     },
     /// The receiver's disk is empty because its data was quarantined, so a cluster exists or existed.
     Quarantined,

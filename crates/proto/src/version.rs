@@ -45,7 +45,7 @@ impl fmt::Display for VersionRange {
 pub struct FeatureLevel(pub u16);
 
 impl FeatureLevel {
-    /// The level of a new cluster, which every build supports.
+    /// The first level, which every build supports.
     pub const INITIAL: Self = Self(1);
     /// Adds [sessions](crate::session) and the last values of topics.
     pub const SESSIONS: Self = Self(2);

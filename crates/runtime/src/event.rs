@@ -50,9 +50,9 @@ pub enum Event {
     EntryEffects(Box<EntryEffects>),
     /// Entry `index` was only partly applied. Its effects so far may reach clients, but are not reported.
     ApplyFailed { index: u64 },
-    /// A membership entry is about to be applied to a state at index `applied` with this id base. `quotas` are the
-    /// encoded bootstrap quotas, and `members` holds each replica's id, name and address.
-    MembershipApplying { applied: u64, id_base: u64, quotas: Option<Vec<u8>>, members: Vec<(u64, String, String)> },
+    /// A membership entry is about to be applied to a state at index `applied` with this id base. `settings` are the
+    /// encoded initial settings, and `members` holds each replica's id, name and address.
+    MembershipApplying { applied: u64, id_base: u64, settings: Option<Vec<u8>>, members: Vec<(u64, String, String)> },
     /// The servers of the cluster as of entry `index`. Reported after a change and after a snapshot.
     Servers { index: u64, servers: ServerSet },
     /// A snapshot up to entry `index` is being received.

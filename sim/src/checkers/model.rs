@@ -58,8 +58,8 @@ impl ModelChecker {
         let last = self.model.as_ref().map_or(0, |model| model.applied);
         match event {
             // A cluster that has applied nothing may be replaced by a second bootstrap.
-            Event::MembershipApplying { applied: 0, id_base, quotas, members } if last == 0 => {
-                let state = self.model.insert(conformance::bootstrap(*id_base, quotas.as_deref(), members)).clone();
+            Event::MembershipApplying { applied: 0, id_base, settings, members } if last == 0 => {
+                let state = self.model.insert(conformance::bootstrap(*id_base, settings.as_deref(), members)).clone();
                 self.journal.record_applied(Applied { index: 0, at: now, steps: Vec::new(), state });
             }
             Event::EntryEffects(entry) if entry.index > last => {

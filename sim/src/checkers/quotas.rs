@@ -3,7 +3,7 @@
 //! The reference model then verifies for every command that each quota rejects at its limit and never before. It takes
 //! the quotas from the log, so it would not notice wrong ones.
 
-use restante_proto::Quotas;
+use restante_proto::peer::InitialSettings;
 use restante_runtime::Event;
 
 use crate::plan::Plan;
@@ -13,8 +13,9 @@ use crate::plan::Plan;
 /// # Errors
 /// Fails if the first membership entry has other quotas than the plan.
 pub(super) fn read(plan: &Plan, host: &str, event: &Event) -> Result<(), String> {
-    let Event::MembershipApplying { applied: 0, quotas, .. } = event else { return Ok(()) };
-    let found = quotas.as_deref().and_then(|bytes| postcard::from_bytes::<Quotas>(bytes).ok());
+    let Event::MembershipApplying { applied: 0, settings, .. } = event else { return Ok(()) };
+    let found =
+        settings.as_deref().and_then(|bytes| postcard::from_bytes::<InitialSettings>(bytes).ok()).map(|it| it.quotas);
     let configured = plan.quotas();
     match found {
         Some(found) if found == configured => Ok(()),
@@ -24,7 +25,7 @@ pub(super) fn read(plan: &Plan, host: &str, event: &Event) -> Result<(), String>
 
 #[cfg(test)]
 mod tests {
-    use restante_proto::frame;
+    use restante_proto::{Quotas, frame};
 
     use super::*;
 
@@ -32,8 +33,9 @@ mod tests {
     fn cluster_starts_with_the_configured_quotas() {
         let plan: Plan = "max-clients 7\ninbox-messages 5".parse().unwrap();
         let read = |applied, quotas: Option<Quotas>| {
-            let quotas = quotas.map(|quotas| frame::encode(&quotas).to_vec());
-            read(&plan, "a", &Event::MembershipApplying { applied, id_base: 0, quotas, members: Vec::new() })
+            let settings =
+                quotas.map(|quotas| frame::encode(&InitialSettings { quotas, ..Default::default() }).to_vec());
+            read(&plan, "a", &Event::MembershipApplying { applied, id_base: 0, settings, members: Vec::new() })
         };
         assert_eq!(read(0, Some(Quotas { clients: 7, inbox_messages: 5, ..Quotas::default() })), Ok(()));
         assert!(read(0, Some(Quotas::default())).is_err());

@@ -267,7 +267,6 @@ test("a token is shown once, and revoked", async () => {
 });
 
 test("quotas are changed, and another namespace is selected", async () => {
-  await eventually(async () => (await api("GET", "cluster")).feature_level >= 2, true);
   await admin.go("quotas", "Quotas");
   await admin.act("Edit cluster quotas", "Save", { "Size of an inbox or queue": "2 GiB" });
   assert.equal((await api("GET", "quotas")).inbox_bytes, 2 ** 31);

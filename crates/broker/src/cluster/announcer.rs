@@ -65,9 +65,7 @@ impl AddressAnnouncer {
         if address_matches == Some(false) && !std::mem::replace(&mut self.logged, true) {
             tracing::info!(%address, "this server's address has changed; announcing it to the cluster");
         }
-        if replica.member(replica.me.replica_id).is_none_or(|me| me.address != address) {
-            runtime::spawn(announce(replica.clone()));
-        }
+        runtime::spawn(announce(replica.clone()));
         if has_no_leader() {
             return;
         }
@@ -89,7 +87,7 @@ fn is_cloned_disk(replica: &Replica, registry: &SessionRegistry) -> bool {
 }
 
 /// Sends a bootstrap probe, which carries this server's address, to each server that answers no status. Such a server
-/// may have an empty disk, and know only the address that this one had when it became a member.
+/// may have an empty disk, and know only an earlier address of this one.
 async fn announce(replica: Arc<Replica>) {
     let others = replica.servers().into_iter().filter(|row| !row.reachable && row.server.name != replica.me.name);
     let probe = Bootstrap::Probe { disk: replica.disk.id, servers: replica.settings.servers() };
@@ -97,7 +95,7 @@ async fn announce(replica: Arc<Replica>) {
         let (replica, probe) = (&replica, &probe);
         async move { call_peer(&replica.host, &replica.me.name, &other, probe, ANNOUNCE_INTERVAL).await }
     };
-    futures::future::join_all(others.map(|row| send(row.server))).await;
+    futures::future::join_all(others.flat_map(|row| replica.addresses.candidates_of(&row.server)).map(send)).await;
 }
 
 /// Publishes the current server list to clients and to the peer address book.

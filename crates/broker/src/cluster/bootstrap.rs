@@ -18,7 +18,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use restante_proto as proto;
-use restante_proto::peer::{Bootstrap, BootstrapMember, BootstrapRecord, BootstrapReply, Hello, Purpose};
+use restante_proto::peer::{
+    Bootstrap, BootstrapMember, BootstrapRecord, BootstrapReply, Hello, InitialSettings, Purpose,
+};
 use restante_proto::{ClusterId, Name, RequestId, ServerAddress, peer};
 use restante_runtime as runtime;
 use restante_runtime::{Host, Probe};
@@ -95,7 +97,7 @@ impl Bootstrapper {
         match state.backup {
             _ if state.quarantined => BootstrapReply::Quarantined,
             Some(backup) => BootstrapReply::Restored { disk, servers, backup },
-            None => BootstrapReply::Empty { disk, servers },
+            None => BootstrapReply::Empty { disk, servers, supported: self.settings.max_feature_level },
         }
     }
 }
@@ -151,7 +153,8 @@ pub(crate) async fn find_identity(
             Decision::Bootstrap(members) => {
                 let cluster = ClusterId(rand::RngExt::random(&mut runtime::rng()));
                 let replica_id = members.iter().find(|f| f.server.name == *name).map_or(0, |f| f.replica_id);
-                let bootstrap_record = BootstrapRecord { members, quotas: server.settings.quotas };
+                let bootstrap_record =
+                    BootstrapRecord { members, settings: initial_settings(&server.settings, &answers) };
                 runtime::probe(Probe::ClusterBootstrapped);
                 match directory.restore_info() {
                     None => tracing::info!(%cluster, "all listed servers are empty; bootstrapping a cluster"),
@@ -208,6 +211,14 @@ pub(crate) async fn find_identity(
         *server.state.lock() = Some(BootstrapState { problems, ..me.clone() });
         runtime::sleep(PROBE_INTERVAL).await;
     }
+}
+
+fn initial_settings(own: &Settings, answers: &[(&ServerAddress, io::Result<BootstrapReply>)]) -> InitialSettings {
+    let levels = answers.iter().filter_map(|(_, answer)| match answer {
+        Ok(BootstrapReply::Empty { supported, .. }) => Some(*supported),
+        _ => None,
+    });
+    InitialSettings { quotas: own.quotas, feature_level: levels.fold(own.max_feature_level, Ord::min) }
 }
 
 /// Chooses the address to probe: the configured one, alternating with the one that the server announced.
@@ -276,7 +287,7 @@ fn decide(
                 members.push(*other);
             }
             Ok(
-                BootstrapReply::Empty { disk, servers: theirs }
+                BootstrapReply::Empty { disk, servers: theirs, .. }
                 | BootstrapReply::Restored { disk, servers: theirs, .. },
             ) => {
                 if theirs == servers && their_backup == me.backup {
@@ -412,7 +423,7 @@ mod tests {
     }
 
     fn empty(disk: RequestId) -> io::Result<BootstrapReply> {
-        Ok(BootstrapReply::Empty { disk, servers: servers() })
+        Ok(BootstrapReply::Empty { disk, servers: servers(), supported: Default::default() })
     }
 
     fn decision(name: &str, quarantined: bool, answers: Vec<io::Result<BootstrapReply>>) -> (Decision, Vec<String>) {
@@ -458,7 +469,7 @@ mod tests {
         }
         let member = |disk| {
             let initial_member = BootstrapMember { server: servers()[0].clone(), replica_id: 1, disk };
-            let bootstrap_record = BootstrapRecord { members: vec![initial_member], quotas: proto::Quotas::default() };
+            let bootstrap_record = BootstrapRecord { members: vec![initial_member], settings: Default::default() };
             Ok(BootstrapReply::Member { cluster: ClusterId(1), bootstrap: Some(bootstrap_record) })
         };
         assert!(matches!(decide(Some(5), vec![restored(8, 5), member(7)]).0, Decision::Adopt(_)));
@@ -487,7 +498,7 @@ mod tests {
         let initial_member =
             |(server, disk): (ServerAddress, RequestId)| BootstrapMember { server, replica_id: 1, disk };
         let members = servers().into_iter().zip([7, 8, 9]).map(initial_member).collect();
-        let bootstrap_record = Some(BootstrapRecord { members, quotas: proto::Quotas::default() });
+        let bootstrap_record = Some(BootstrapRecord { members, settings: Default::default() });
         let me = BootstrapState { disk: 17, quarantined: true, bootstrap_record, ..BootstrapState::default() };
         let (name, servers) = (Name::new("a").unwrap(), servers());
         let others = || servers.iter().filter(|s| s.name != name);
@@ -503,7 +514,8 @@ mod tests {
 
     #[test]
     fn mismatched_server_lists_block_bootstrap() {
-        let other = Ok(BootstrapReply::Empty { disk: 9, servers: servers()[..2].to_vec() });
+        let other =
+            Ok(BootstrapReply::Empty { disk: 9, servers: servers()[..2].to_vec(), supported: Default::default() });
         let (decided, problems) = decision("a", false, vec![empty(8), other]);
         assert_eq!(decided, Decision::Wait);
         assert!(problems[0].contains("--cluster"), "{problems:?}");
@@ -517,7 +529,7 @@ mod tests {
                 cluster: ClusterId(1),
                 bootstrap: Some(BootstrapRecord {
                     members: vec![BootstrapMember { server, replica_id: 1, disk }],
-                    quotas: proto::Quotas::default(),
+                    settings: Default::default(),
                 }),
             })
         };

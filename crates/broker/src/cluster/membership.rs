@@ -152,7 +152,7 @@ impl MembershipView {
         for (name, server) in &self.listed {
             let Some(replica_id) = server.replica_id.filter(|id| !self.voters.contains(id)) else { continue };
             if !self.members.contains_key(&replica_id) {
-                let member = Member { name: name.clone(), address: server.address.clone(), quotas: None };
+                let member = Member { name: name.clone(), address: server.address.clone(), settings: None };
                 return Some(Step::AddLearner { replica_id, member });
             }
             let others = self.voters.iter().filter(|id| self.members.get(id) != Some(name)).copied();

@@ -89,7 +89,7 @@ impl Exchange {
 
     fn add_partner(&mut self, ServerAddress { name, address }: &ServerAddress) {
         if !self.partners.contains_key(name) {
-            let member = Member { name: name.clone(), address: address.clone(), quotas: None };
+            let member = Member { name: name.clone(), address: address.clone(), settings: None };
             let (has_news, is_probe_due) = Default::default();
             let partner = Arc::new(Partner { replica: self.replica.clone(), member, has_news, is_probe_due });
             let tasks = [

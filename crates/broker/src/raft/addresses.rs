@@ -39,6 +39,20 @@ struct Candidates {
     warned_at: Option<Instant>,
 }
 
+impl Candidates {
+    /// The addresses, the most likely first. `initial` counts until the replicated state lists one.
+    fn distinct<'a>(&'a self, initial: &'a str) -> Vec<&'a str> {
+        let mut distinct = Vec::new();
+        let all = [self.reported.as_deref(), self.listed.as_deref().or(Some(initial)), self.configured.as_deref()];
+        for address in all.into_iter().flatten() {
+            if !distinct.contains(&address) {
+                distinct.push(address);
+            }
+        }
+        distinct
+    }
+}
+
 impl AddressBook {
     /// Creates an address book from the local configuration.
     pub fn new(configured: Vec<ServerAddress>, connect_timeout: Duration) -> Self {
@@ -69,14 +83,16 @@ impl AddressBook {
     /// Returns the address at which to try `member`.
     pub fn address_of(&self, member: &Member) -> String {
         let mut known = self.known.lock();
-        let Candidates { reported, listed, configured, attempt, .. } = known.entry(member.name.clone()).or_default();
-        let mut distinct = Vec::new();
-        for address in reported.iter().chain([listed.as_ref().unwrap_or(&member.address)]).chain(&*configured) {
-            if !distinct.contains(&address) {
-                distinct.push(address);
-            }
-        }
-        distinct[*attempt % distinct.len()].clone()
+        let known = known.entry(member.name.clone()).or_default();
+        let distinct = known.distinct(&member.address);
+        distinct[known.attempt % distinct.len()].to_owned()
+    }
+
+    /// Returns every address at which `server` may be.
+    pub fn candidates_of(&self, ServerAddress { name, address }: &ServerAddress) -> Vec<ServerAddress> {
+        let mut known = self.known.lock();
+        let distinct = known.entry(name.clone()).or_default().distinct(address);
+        distinct.into_iter().map(|address| ServerAddress { name: name.clone(), address: address.to_owned() }).collect()
     }
 
     /// Moves on to the next candidate, unless `failed` has been replaced meanwhile. Only the status exchange does so.
@@ -128,7 +144,7 @@ mod tests {
     #[test]
     fn reported_address_comes_first_and_the_others_follow_in_turn() {
         let server = |address: &str| ServerAddress { name: Name::new("a").unwrap(), address: address.to_owned() };
-        let member = Member { name: Name::new("a").unwrap(), address: "member:1".to_owned(), quotas: None };
+        let member = Member { name: Name::new("a").unwrap(), address: "member:1".to_owned(), settings: None };
         let addresses = AddressBook::new(vec![server("configured:1")], Duration::ZERO);
         assert_eq!(addresses.address_of(&member), "member:1");
         addresses.set_reported(&server("reported:1"));

@@ -21,7 +21,8 @@ use super::failure::StorageFailure;
 use super::records::CheckpointRecords;
 use super::types::{Entry, EntryBody, LogId, Membership, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use restante_proto::client::SendFailure;
-use restante_proto::{ErrorCode, Name, Quotas, ReplicaId, SendOutcome, SendRejection, frame};
+use restante_proto::peer::InitialSettings;
+use restante_proto::{ErrorCode, Name, ReplicaId, SendOutcome, SendRejection, frame};
 use restante_runtime as runtime;
 use restante_runtime::event::{EntryEffects, ServerSet, StateCounters};
 use restante_runtime::{Disk, Event, Instant, Probe};
@@ -267,9 +268,14 @@ impl StateStore {
                 if membership.get_joint_config().len() > 1 {
                     runtime::probe(Probe::JointMembership);
                 }
-                let quotas = membership.nodes().find_map(|(_, member)| member.quotas);
-                runtime::observe(|| describe_bootstrap(&state_machine, quotas, &membership));
-                state_machine.bootstrap(members_of(&membership), quotas);
+                let settings = membership.nodes().find_map(|(_, member)| member.settings);
+                if let Err(reason) =
+                    restante_state::Unsupported::check_level(settings.unwrap_or_default().feature_level)
+                {
+                    return self.halt(id.index, ApplyError::Unsupported(reason)).map(|()| 0);
+                }
+                runtime::observe(|| describe_bootstrap(&state_machine, settings, &membership));
+                state_machine.bootstrap(members_of(&membership), settings);
                 self.applied_state.lock().membership = StoredMembership::new(Some(id), membership);
                 servers_changed = true;
             }
@@ -534,11 +540,11 @@ fn describe_entry(state: &StateMachine, entry: &Bytes, effects: Vec<String>) -> 
     }))
 }
 
-/// Builds an event with a membership's servers and quotas. `applied` is the state's last applied index.
-fn describe_bootstrap(state: &StateMachine, quotas: Option<Quotas>, membership: &Membership) -> Event {
-    let quotas = quotas.map(|quotas| frame::encode(&quotas).to_vec());
+/// Builds an event with a membership's servers and settings. `applied` is the state's last applied index.
+fn describe_bootstrap(state: &StateMachine, settings: Option<InitialSettings>, membership: &Membership) -> Event {
+    let settings = settings.map(|settings| frame::encode(&settings).to_vec());
     let members = members_of(membership).map(|(id, name, address)| (id, name.to_string(), address)).collect();
-    Event::MembershipApplying { applied: state.applied(), id_base: state.id_base().0, quotas, members }
+    Event::MembershipApplying { applied: state.applied(), id_base: state.id_base().0, settings, members }
 }
 
 fn members_of(membership: &Membership) -> impl Iterator<Item = (ReplicaId, Name, String)> {

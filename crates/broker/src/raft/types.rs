@@ -8,7 +8,8 @@ use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use serde::{Deserialize, Serialize};
 
 use super::async_runtime::RaftRuntime;
-use restante_proto::{Name, Quotas, ReplicaId};
+use restante_proto::peer::InitialSettings;
+use restante_proto::{Name, ReplicaId};
 
 /// openraft's type configuration.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,9 +38,9 @@ pub struct Member {
     pub name: Name,
     /// The address that peers connect to, as `host:port`.
     pub address: String,
-    /// The cluster's initial quotas. Set only in the bootstrap membership, identically on every member, so that they
+    /// The cluster's initial settings. Set only in the bootstrap membership, identically on every member, so that they
     /// apply before any command.
-    pub quotas: Option<Quotas>,
+    pub settings: Option<InitialSettings>,
 }
 
 /// Standard Raft leader id: one leader per term, so a log id is a term and an index.

@@ -37,7 +37,7 @@ pub(crate) fn bootstrap_restored(checkpoint: &Checkpoint, identity: &Identity) -
         return Ok(());
     }
     let member =
-        |f: &BootstrapMember| Member { name: f.server.name.clone(), address: f.server.address.clone(), quotas: None };
+        |f: &BootstrapMember| Member { name: f.server.name.clone(), address: f.server.address.clone(), settings: None };
     let nodes: BTreeMap<ReplicaId, Member> =
         bootstrap_record.members.iter().map(|f| (f.replica_id, member(f))).collect();
     let voters: BTreeSet<ReplicaId> = nodes.keys().copied().collect();

@@ -10,15 +10,15 @@ pub use self::effects::{Mismatch, follow};
 use crate::Model;
 use crate::state::valid_name;
 
-/// The model of a new cluster, from what a server reports: the encoded quotas, and each member's replica id, name and
+/// The model of a new cluster, from what a server reports: the encoded settings, and each member's replica id, name and
 /// address.
 ///
 /// # Panics
-/// If the quotas or a name are invalid.
-pub fn bootstrap(id_base: u64, quotas: Option<&[u8]>, members: &[(u64, String, String)]) -> Model {
+/// If the settings or a name are invalid.
+pub fn bootstrap(id_base: u64, settings: Option<&[u8]>, members: &[(u64, String, String)]) -> Model {
     let mut model = Model::new(IdBase(id_base));
-    let quotas = quotas.map(|bytes| frame::take(bytes).expect("a server has encoded the quotas").0);
-    model.bootstrap(members.iter().map(|(id, name, address)| (*id, valid_name(name), address.clone())), quotas);
+    let settings = settings.map(|bytes| frame::take(bytes).expect("a server has encoded the settings").0);
+    model.bootstrap(members.iter().map(|(id, name, address)| (*id, valid_name(name), address.clone())), settings);
     model
 }
 

@@ -1,7 +1,8 @@
 //! The cluster's members and its feature level.
 
 use restante_proto::operation::MembershipChange;
-use restante_proto::{ErrorCode, FeatureLevel, Name, Quotas, ReplicaId, RequestId, limits};
+use restante_proto::peer::InitialSettings;
+use restante_proto::{ErrorCode, FeatureLevel, Name, ReplicaId, RequestId, limits};
 
 use crate::state::{ensure, malformed};
 use crate::{Applied, Model, Server, Servers};
@@ -12,12 +13,19 @@ fn check_server(name: &str, address: &str) -> Result<(), ErrorCode> {
 }
 
 impl Model {
-    /// Records the initial members, with their addresses, and the quotas. Does nothing if the cluster has members.
-    pub fn bootstrap(&mut self, members: impl IntoIterator<Item = (ReplicaId, Name, String)>, quotas: Option<Quotas>) {
+    /// Records the initial members, with their addresses, and the settings. Does nothing if the cluster has members.
+    pub fn bootstrap(
+        &mut self,
+        members: impl IntoIterator<Item = (ReplicaId, Name, String)>,
+        settings: Option<InitialSettings>,
+    ) {
         if self.servers.members.is_empty() {
-            self.quotas = quotas.unwrap_or(self.quotas);
+            if let Some(InitialSettings { quotas, feature_level }) = settings {
+                (self.quotas, self.feature_level) = (quotas, feature_level);
+            }
+            let level = settings.unwrap_or_default().feature_level;
             for (id, name, address) in members {
-                self.servers.members.put(name, Server { address, replica_id: Some(id), ..Server::default() });
+                self.servers.members.put(name, Server { address, replica_id: Some(id), level, ..Server::default() });
             }
         }
     }

@@ -4,7 +4,9 @@ use restante_proto::peer::{
     self, Bootstrap, BootstrapMember, BootstrapRecord, BootstrapReply, Hello, HelloReply, LeaderRequest, PeerRejection,
     Purpose,
 };
-use restante_proto::{CLIENT_MAGIC, CLIENT_VERSIONS, ClusterId, PEER_MAGIC, PEER_VERSIONS, Quotas, client, command};
+use restante_proto::{
+    CLIENT_MAGIC, CLIENT_VERSIONS, ClusterId, FeatureLevel, PEER_MAGIC, PEER_VERSIONS, client, command,
+};
 
 use crate::{Golden, REQUEST_ID, VERSIONS, name, server, variants};
 
@@ -68,11 +70,11 @@ mod bootstrap_reply {
         let mut golden = Golden::open("peer-bootstrap-reply.hex");
         let member = BootstrapMember { server: server("a", 8080), replica_id: 1, disk: REQUEST_ID };
         for value in [
-            BootstrapReply::Empty { disk: REQUEST_ID, servers: vec![server("a", 8080)] },
+            BootstrapReply::Empty { disk: REQUEST_ID, servers: vec![server("a", 8080)], supported: FeatureLevel(2) },
             BootstrapReply::Quarantined,
             BootstrapReply::Member {
                 cluster: ClusterId(REQUEST_ID),
-                bootstrap: Some(BootstrapRecord { members: vec![member], quotas: Quotas::default() }),
+                bootstrap: Some(BootstrapRecord { members: vec![member], settings: Default::default() }),
             },
             BootstrapReply::Joined { cluster: ClusterId(2), replica_id: 1 << 20 },
             BootstrapReply::Rejected("not now".to_owned()),

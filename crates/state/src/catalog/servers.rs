@@ -101,7 +101,11 @@ impl Servers {
     }
 
     /// Records the initial members unless any server is already known. Returns whether it did.
-    pub fn bootstrap(&mut self, members: impl Iterator<Item = (ReplicaId, Name, String)>) -> bool {
+    pub fn bootstrap(
+        &mut self,
+        members: impl Iterator<Item = (ReplicaId, Name, String)>,
+        declared_level: FeatureLevel,
+    ) -> bool {
         if !self.names.is_empty() {
             return false;
         }
@@ -109,7 +113,7 @@ impl Servers {
         for (replica_id, name, address) in members {
             (self.dirty, self.changes) = (true, self.changes + 1);
             let entry = Some(ServerEntry { address, replica_id: Some(replica_id), drained: false });
-            self.names.insert(name, ServerHistory { entry, ..ServerHistory::default() });
+            self.names.insert(name, ServerHistory { entry, declared_level });
         }
         true
     }
@@ -268,7 +272,10 @@ mod tests {
 
     fn bootstrapped(names: &[&str]) -> Servers {
         let mut servers = Servers::default();
-        servers.bootstrap((1..).zip(names).map(|(replica_id, n)| (replica_id, name(n), format!("{n}:1"))));
+        servers.bootstrap(
+            (1..).zip(names).map(|(replica_id, n)| (replica_id, name(n), format!("{n}:1"))),
+            FeatureLevel::INITIAL,
+        );
         servers
     }
 
@@ -292,7 +299,7 @@ mod tests {
     #[test]
     fn add_and_remove_are_idempotent() {
         let mut servers = bootstrapped(&["a"]);
-        servers.bootstrap([(9, name("z"), "z:1".into())].into_iter());
+        servers.bootstrap([(9, name("z"), "z:1".into())].into_iter(), FeatureLevel::INITIAL);
         assert_eq!(servers.names.len(), 1, "a cluster is bootstrapped once");
         assert_eq!(servers.remove("a"), Err(ErrorCode::LastServer));
         assert_eq!(servers.remove("b"), Err(ErrorCode::NoSuchServer));

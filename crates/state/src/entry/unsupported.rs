@@ -42,7 +42,11 @@ impl Unsupported {
         error.get_ref()?.downcast_ref().copied()
     }
 
-    pub(crate) fn check_level(level: FeatureLevel) -> Result<(), Self> {
+    /// Checks that this build can apply entries at `level`.
+    ///
+    /// # Errors
+    /// The level is above [`FeatureLevel::SUPPORTED`].
+    pub fn check_level(level: FeatureLevel) -> Result<(), Self> {
         if level <= FeatureLevel::SUPPORTED { Ok(()) } else { Err(Self::FeatureLevel(level)) }
     }
 

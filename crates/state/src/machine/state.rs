@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use restante_proto::batch::{self, BadEntry};
+use restante_proto::peer::InitialSettings;
 use restante_proto::records::Change;
-use restante_proto::{IdBase, Name, Quotas, ReplicaId};
+use restante_proto::{IdBase, Name, ReplicaId};
 
 use crate::apply::batches;
 use crate::catalog::Catalog;
@@ -164,12 +165,17 @@ impl StateMachine {
         self.store.detach();
     }
 
-    /// Records the cluster's initial members and quotas. Does nothing if any server is already known.
-    pub fn bootstrap(&mut self, members: impl Iterator<Item = (ReplicaId, Name, String)>, quotas: Option<Quotas>) {
-        if self.catalog.servers.bootstrap(members)
-            && let Some(quotas) = quotas
+    /// Records the cluster's initial members and settings. Does nothing if any server is already known. The feature
+    /// level must have passed [`Unsupported::check_level`].
+    pub fn bootstrap(
+        &mut self,
+        members: impl Iterator<Item = (ReplicaId, Name, String)>,
+        settings: Option<InitialSettings>,
+    ) {
+        if self.catalog.servers.bootstrap(members, settings.unwrap_or_default().feature_level)
+            && let Some(InitialSettings { quotas, feature_level }) = settings
         {
-            self.catalog.quotas = quotas;
+            (self.catalog.quotas, self.catalog.feature_level) = (quotas, feature_level);
         }
     }
 

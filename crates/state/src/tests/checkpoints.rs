@@ -269,7 +269,10 @@ fn bootstrap_members_are_checkpointed_before_any_command() {
     let mut fixture = Fixture::default();
     let name = restante_proto::Name::new("a").expect("a name");
     let quotas = Quotas { inbox_messages: 7, ..Quotas::default() };
-    fixture.state.bootstrap([(1, name, "a:1".to_owned())].into_iter(), Some(quotas));
+    fixture.state.bootstrap(
+        [(1, name, "a:1".to_owned())].into_iter(),
+        Some(restante_proto::peer::InitialSettings { quotas, ..Default::default() }),
+    );
     fixture.restart();
     assert_eq!(fixture.flush(), [], "nothing is left to flush");
 }

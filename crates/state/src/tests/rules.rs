@@ -507,15 +507,17 @@ fn a_damaged_entry_changes_nothing() {
 }
 
 #[test]
-fn bootstrap_quotas_are_set_once() {
+fn initial_settings_are_set_once() {
     let mut fixture = Fixture::default();
     let first_member = || [(1, Name::new("a").expect("a name"), "a:1".to_owned())].into_iter();
-    let quotas = |clients| Some(Quotas { clients, ..Quotas::default() });
-    fixture.state.bootstrap(first_member(), quotas(7));
-    assert_eq!(Some(*fixture.state.quotas()), quotas(7));
-    fixture.state.bootstrap(first_member(), quotas(8));
-    fixture.state.bootstrap(first_member(), None);
-    assert_eq!(Some(*fixture.state.quotas()), quotas(7));
+    let settings = |clients, level| restante_proto::peer::InitialSettings {
+        quotas: Quotas { clients, ..Quotas::default() },
+        feature_level: restante_proto::FeatureLevel(level),
+    };
+    for settings in [Some(settings(7, 2)), Some(settings(8, 1)), None] {
+        fixture.state.bootstrap(first_member(), settings);
+        assert_eq!((fixture.state.quotas().clients, fixture.state.feature_level().0), (7, 2));
+    }
 }
 
 #[test]

@@ -2,8 +2,8 @@ use std::sync::Arc;
 
 use super::*;
 use crate::testing::{FaultDisk, SplitMix64, TestRuntime};
+use restante_proto::ServerAddress;
 use restante_proto::peer::BootstrapMember;
-use restante_proto::{Quotas, ServerAddress};
 use restante_runtime::{OpenMode, RealDisk};
 
 fn identity() -> Identity {
@@ -17,7 +17,7 @@ fn identity() -> Identity {
         cluster: ClusterId(9),
         name,
         replica_id: 1,
-        bootstrap: Some(BootstrapRecord { members: vec![member], quotas: Quotas::default() }),
+        bootstrap: Some(BootstrapRecord { members: vec![member], settings: Default::default() }),
     }
 }
 

@@ -15,7 +15,7 @@ use self::file::Golden;
 use super::super::types::{LeaderId, Member, StoredMembership};
 use super::super::{CheckpointMeta, ClockReading, TypeConfig};
 use super::*;
-use restante_proto::{Name, Quotas, Time, Timestamp, peer};
+use restante_proto::{Name, Time, Timestamp, peer};
 
 type Config = TypeConfig;
 
@@ -24,11 +24,11 @@ fn log_id(term: u64, index: u64) -> LogId {
 }
 
 fn membership() -> Membership {
-    let member = |name, port, quotas| {
+    let member = |name, port, settings| {
         let (name, address) = (Name::new(name).unwrap(), format!("127.0.0.1:{port}"));
-        Member { name, address, quotas }
+        Member { name, address, settings }
     };
-    let initial_member = |name, port| member(name, port, Some(Quotas::default()));
+    let initial_member = |name, port| member(name, port, Some(Default::default()));
     let nodes = BTreeMap::from([
         (1, initial_member("a", 8080)),
         (2, initial_member("b", 8081)),
