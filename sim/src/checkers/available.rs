@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use restante_proto::FeatureLevel;
 use restante_runtime::Event;
 
 use super::audit::{Audit, Record};
@@ -86,6 +85,11 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
             start = before.map_or(start, |before| start.max(before.end.at));
             last_answered.extend(record.outcome.is_some_and(is_answer).then_some((record.handle(), record)));
         }
+        // Closing a connection closes its producers, and so has its place in the order of each.
+        if matches!(record.action, Action::Close(handle, _) if *handle == record.connection) {
+            let before = last_answered.values().filter(|it| it.connection == record.connection && it.id < record.id);
+            start = before.map(|it| it.end.at).fold(start, Ord::max);
+        }
         let during = start.max(throttled_until(audit, record))..record.end.at;
         // An MQTT connection ends with its socket, and its own checker demands a cause for that.
         let ends_with_socket = record.connect.session.is_some() && !matches!(record.action, Action::Connect(_));
@@ -114,14 +118,6 @@ fn throttled_until(audit: &Audit<'_>, record: &Record<'_>) -> Duration {
         return record.end.at;
     }
     let is_limited = |state: &usize| {
-        // MQTT needs a feature level, which a member holds back if it has been down since the bootstrap.
-        let members = &audit.state(*state).servers.members;
-        if record.connect.session.is_some()
-            && audit.state(*state).feature_level < FeatureLevel::SESSIONS
-            && members.values().any(|member| member.level < FeatureLevel::SESSIONS)
-        {
-            return true;
-        }
         let mut namespaces =
             record.actors.iter().filter_map(|actor| audit.state(*state).namespaces.get(&actor.namespace));
         namespaces.any(|namespace| may_be_reached(audit, &namespace.quotas, record.end.at))

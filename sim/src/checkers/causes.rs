@@ -274,11 +274,8 @@ impl<'b, 'a> Suspect<'b, 'a> {
             let is_automatic = |(holder, _): (&Record<'_>, &Link)| match at_tag(settlements, tag) {
                 Some(Settlement::Extend { lease_ms: None }) => matches!(holder.source(), Some(Source::Queue { auto_extend: true, .. })),
                 Some(Settlement::Nack(Nack::Release)) => self.may_release(holder, consumer, tag),
-                // An application that drops its consumer also drops the jobs that it has taken.
-                Some(Settlement::Nack(Nack::Retry { delay_ms: None, error: Some(error) })) if error == DROPPED => {
-                    holder.protocol() == Protocol::Library
-                        && self.has_left(holder)
-                        && holder.deliveries().any(|(_, id, _)| id == DeliveryId::Lease(consumer, tag))
+                Some(Settlement::Nack(Nack::Retry { delay_ms: None, error: Some(error) })) => {
+                    holder.protocol() == Protocol::Library && self.has_dropped(holder, DeliveryId::Lease(consumer, tag), error)
                 }
                 _ => false,
             };
@@ -292,6 +289,18 @@ impl<'b, 'a> Suspect<'b, 'a> {
             });
             self.require_call(calls, Guarantee::Honest, "a lease was settled, but not in this way by the application")
         })
+    }
+
+    /// Whether the application has dropped a job, alone or with its consumer. The nack then has this `error`, which is
+    /// that of the job's last ack-and-send if there was one.
+    fn has_dropped(self, holder: &Record<'_>, job: DeliveryId, error: &str) -> bool {
+        let has_asked = |is_meant: &dyn Fn(&Settle) -> bool| {
+            self.earlier().any(|it| matches!(it.action, Action::Settle { delivery, settle, .. } if *delivery == job && is_meant(settle)))
+        };
+        let dropping = Settle::Nack(Nack::Retry { delay_ms: None, error: Some(DROPPED.to_owned()) });
+        holder.deliveries().any(|(_, id, _)| id == job)
+            && (self.has_left(holder) || has_asked(&|it| *it == dropping))
+            && (error == DROPPED || has_asked(&|it| matches!(it, Settle::AckAndSend { .. })))
     }
 
     /// A message that the application never got is released if its consumer leaves, or its TTL or lease is over.

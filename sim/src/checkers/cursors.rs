@@ -123,6 +123,8 @@ impl Held {
             let read = Query::Read { topic: topic.clone(), start: Start::Bookmark(*bookmark), cursor: None, limit: 1 };
             match state.answer(&Grants::unrestricted(NAMESPACE), &read, state.stamp().elapsed, usize::MAX) {
                 Err(RequestError::Rejected(ErrorCode::LogReplaced)) => {}
+                // This topic is not in the backup, and a quota may have kept it from being added again.
+                Err(RequestError::Rejected(ErrorCode::NotRetained)) if *topic == late() => continue,
                 other => return Err(format!("a bookmark of {topic} from an earlier cluster got {other:?}")),
             }
             match operate(

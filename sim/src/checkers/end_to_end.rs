@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use restante_model::{Arrival, Event};
 use restante_proto::command::MESSAGE_KEY;
 use restante_proto::session;
 
@@ -23,6 +24,13 @@ fn is_fed_by_queue(audit: &Audit<'_>, source: &Source) -> bool {
     })
 }
 
+/// Whether a delivery is the copy of a last value that the inbox's MQTT session has asked for.
+fn is_last_value(audit: &Audit<'_>, consumer: &Record<'_>, seen: &Delivery) -> bool {
+    consumer.links.iter().flat_map(|link| audit.log.events_of(link.id)).any(|(_, event)| {
+        matches!(event, Event::Stored { offset, cause: Arrival::Replayed, .. } if seen.metadata.pattern()["offset"] == offset.0)
+    })
+}
+
 /// No consumer gets a message twice without a mark, and that of an inbox or a topic gets a producer's in order.
 pub(super) fn check_order(audit: &Audit<'_>) -> Checked {
     let mut sends = BTreeMap::new();
@@ -39,7 +47,7 @@ pub(super) fn check_order(audit: &Audit<'_>) -> Checked {
         for (at, received) in consumer.received().take_while(|(_, it)| !matches!(it, Received::Moved(_))) {
             let Received::Message(_, seen) = received else { continue };
             let sent = Label::of(&seen.payload)
-                .filter(|_| is_first_delivery(seen))
+                .filter(|_| is_first_delivery(seen) && !is_last_value(audit, consumer, seen))
                 .and_then(|label| sends.get_key_value(&label));
             let Some((label, (send, index, options))) = sent else { continue };
             let violation =

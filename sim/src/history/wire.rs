@@ -1,6 +1,7 @@
 //! What happens on the socket of an MQTT client. The rules of MQTT are about packets, so the journal has them all.
 
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mqtt_proto::v5::{self, Packet};
@@ -34,6 +35,9 @@ pub enum Hangup {
 }
 
 impl Wire {
+    /// The longest time between two pings, by which a client notices a server that has gone.
+    pub const PING_INTERVAL_MAX: Duration = Duration::from_secs(2);
+
     /// Describes a packet in one line, with a label in place of its payload.
     pub fn describe(packet: &Packet) -> String {
         let Packet::Publish(publish) = packet else { return brief(packet) };

@@ -17,7 +17,8 @@ use super::admin_login;
 use super::consumer::Consumer;
 use super::task::Task;
 use crate::history::{
-    Action, Call, CallId, Closing, Connect, Failure, Observation, Outcome, Reply, Sender, SessionOptions, Source,
+    Action, Call, CallId, Closing, Connect, DeliveryId, Failure, Observation, Outcome, Reply, Sender, SessionOptions,
+    Source,
 };
 use crate::plan::{Feature, Protocol};
 use crate::scenario::ClientContext;
@@ -44,6 +45,8 @@ pub(super) struct Connection {
     pub producers: Mutex<BTreeMap<CallId, Name>>,
     /// The consumers, including those that have ended.
     pub consumers: Mutex<Vec<Arc<Consumer>>>,
+    /// The consumer and the delivery of each settlement that has not returned.
+    pub settling: Mutex<BTreeMap<CallId, (CallId, DeliveryId)>>,
     has_ended: AtomicBool,
 }
 
@@ -97,8 +100,9 @@ impl Task {
         self.write(Observation::Returned(id, connected.clone().map(|(_, reply)| reply)));
         let (transport, reply) = connected.ok()?;
         let actor = transport::actor_of(&self.model(), &connect).unwrap_or_default();
-        let (producers, consumers, has_ended) = Default::default();
-        let connection = Arc::new(Connection { id, connect, actor, slot, transport, producers, consumers, has_ended });
+        let (producers, consumers, settling, has_ended) = Default::default();
+        let connection =
+            Arc::new(Connection { id, connect, actor, slot, transport, producers, consumers, settling, has_ended });
         self.client.connections.lock().push(connection.clone());
         if let Reply::Session { client, .. } = reply {
             self.start_consumer(&connection, id, client.map(|client| Source::Inbox { client, prefetch: 0 }));
@@ -167,7 +171,11 @@ impl Task {
                 self.client.connections.lock().retain(|it| it.is_open());
             }
             let id = self.begin(Some(connection.id), action.clone());
+            if let Action::Settle { consumer, delivery, .. } = action {
+                connection.settling.lock().insert(id, (consumer, delivery));
+            }
             let outcome = connection.transport.clone().call(id, action.clone()).await;
+            connection.settling.lock().remove(&id);
             self.write(Observation::Returned(id, outcome.clone()));
             match (action, failure_of(&outcome)) {
                 (_, Some(Failure::Rejected(code))) if code.pattern().to_string().contains("Unauthenticated") => {

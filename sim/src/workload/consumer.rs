@@ -15,7 +15,7 @@ use restante_runtime as runtime;
 
 use super::connection::{Connection, Slot};
 use super::name;
-use super::task::Task;
+use super::task::{Task, until};
 use crate::history::{
     Action, CallId, Closing, Delivery, DeliveryId, Label, Observation, Received, Reply, Settle, Source,
 };
@@ -158,6 +158,12 @@ impl Task {
             let drawn = next.take().unwrap_or_else(|| self.draw_settle(&connection, &consumer, &delivery));
             let possible =
                 [drawn, Settle::Ack, Settle::AckUpTo].into_iter().find_map(|it| connection.restrict(action(it)));
+            // Another operation may hold the delivery for a settlement that is then rejected.
+            let is_held = || connection.settling.lock().values().any(|it| *it == (consumer.id, id));
+            if possible.is_none() && is_held() {
+                until(|| !is_held()).await;
+                continue;
+            }
             let Some(Action::Settle { settle, .. }) = possible else { return };
             let gives_up = match (self.call(&connection, action(settle.clone())).await, settle) {
                 (Some(Ok(Reply::DeliveryEnded(_))), _) => {

@@ -123,11 +123,6 @@ impl Task {
     fn prove_service(&mut self, stage: Stage) {
         let protocols = self.plan().protocols.clone().into_iter();
         for protocol in protocols.skip(self.client.index).step_by(self.plan().clients as usize) {
-            // A member outside the core may still hold back the feature level that MQTT needs.
-            let is_held_back = self.model().feature_level < restante_proto::FeatureLevel::SESSIONS;
-            if is_mqtt(protocol) && stage == Stage::CoreService && is_held_back {
-                continue;
-            }
             self.spawn(|mut task| async move {
                 let (admin, inbox) = (task.admin(DEFAULT_NAMESPACE).await, name(&format!("{stage:?}-{protocol}")));
                 while task.send_to_self(&admin, protocol, &inbox).await.is_none() {

@@ -26,7 +26,7 @@ use self::stay::Stay;
 use super::audit::Audit;
 use super::available::Wait;
 use crate::guarantee::{Guarantee, Subject, Violation};
-use crate::history::CallId;
+use crate::history::{CallId, Wire};
 
 type Checked<T = ()> = Result<T, Violation>;
 
@@ -172,7 +172,12 @@ impl<'a> Pair<'a> {
         if !self.socket.is_disturbed(since..due) {
             return Err(violation);
         }
-        let client = self.socket.process.client.clone();
+        // A device that has lost its power cannot move to a healthy server, so P6 owes nothing more to its socket.
+        let last_sent =
+            self.socket.sent.last().map(|(moment, _)| moment.at).or(self.socket.connack().map(|it| it.0.at));
+        let silent_at = last_sent.filter(|_| until <= self.socket.closed.at).map(|at| at + Wire::PING_INTERVAL_MAX);
+        let (client, until) =
+            (self.socket.process.client.clone(), silent_at.map_or(until, |at| at.clamp(since, until)));
         self.waits.push(Wait { client, what: what.to_owned(), during: since..until, subjects: violation.subjects });
         Ok(())
     }

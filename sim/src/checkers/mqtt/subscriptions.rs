@@ -204,10 +204,12 @@ impl<'a> Pair<'a> {
             replay: Replay::Never,
         };
         let has_settings = |state: &Model| {
-            let allows = |change| state.authorize(logged.actor, &needs::session_change(&change)).is_ok();
-            let includes_parent = allows(with_settings(&topics, true, WhenFull::Skip));
-            let rejects =
-                Options::of(subscription).qos > 0 && allows(with_settings(&topics, includes_parent, WhenFull::Reject));
+            let needs = |parent, when_full| needs::session_change(&with_settings(&topics, parent, when_full));
+            let includes_parent = state.authorize(logged.actor, &needs(true, WhenFull::Skip)).is_ok();
+            // The permission to subscribe may have been granted only by the time of the admission.
+            let mut to_reject = needs(includes_parent, WhenFull::Reject);
+            to_reject.retain(|need| !needs(includes_parent, WhenFull::Skip).contains(need));
+            let rejects = Options::of(subscription).qos > 0 && state.authorize(logged.actor, &to_reject).is_ok();
             (includes_parent, rejects) == (subscription.includes_parent, subscription.when_full == WhenFull::Reject)
         };
         if !self.socket.states(self.applied_by(request.sent.at)..=logged.position).any(has_settings) {

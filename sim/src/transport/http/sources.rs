@@ -90,9 +90,10 @@ async fn open_inbox(api: &Api, protocol: Protocol, call: CallId, client: Name, p
     Ok((Target::Inbox { client, registration, epoch, socket: None }, reader, Vec::new()))
 }
 
-/// Attaches, and starts again whenever another consumer or registration comes between the read and the change.
+/// Attaches, and starts again if another consumer or registration comes between the read and the change. Only one of
+/// many rivals wins each round, so it reports the rejection of its second attempt.
 async fn attach(api: &Api, call: CallId, client: &Name, prefetch: u32) -> Result<Value, Failure> {
-    let mut request_id = u128::from(call.0) << 32;
+    let (mut request_id, mut has_lost) = (u128::from(call.0) << 32, false);
     loop {
         request_id += 1;
         let body = json!({ "prefetch": api.unless(limits::PREFETCH_DEFAULT, prefetch) });
@@ -104,7 +105,8 @@ async fn attach(api: &Api, call: CallId, client: &Name, prefetch: u32) -> Result
             request = request.body(merge(body, guard)).retry(Retry::Idempotent);
         }
         match api.send(request).await {
-            Err(error) if matches!(error.code(), "epoch_mismatch" | "registration_ended") => {}
+            Err(error) if error.code() == "epoch_mismatch" && !has_lost => has_lost = true,
+            Err(error) if error.code() == "registration_ended" => {}
             result => return Ok(result?.json),
         }
     }

@@ -15,13 +15,11 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use super::exchanges::{Exchanges, Responder};
 use super::socket::Socket;
 use super::{Sessions, closed, packets};
-use crate::history::{CallId, Connect, Failure, Hangup, Outcome, Received, Reply, Settle, Stage};
+use crate::history::{CallId, Connect, Failure, Hangup, Outcome, Received, Reply, Settle, Stage, Wire};
 use crate::plan::Feature;
 use crate::scenario::ClientContext;
 use crate::transport::discovery::first_alive;
 
-/// The longest time between two pings, by which the client notices a server that has gone.
-const PING_INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// The pause after every server was tried.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -128,7 +126,7 @@ impl Driver {
     /// Moves packets until the socket must be closed.
     async fn serve(&mut self, socket: &mut Socket, keep_alive: Option<Duration>) -> Result<Infallible, Hangup> {
         let round_trip = self.ctx.plan.round_trip();
-        let interval = keep_alive.unwrap_or(PING_INTERVAL_MAX).min(PING_INTERVAL_MAX);
+        let interval = keep_alive.unwrap_or(Wire::PING_INTERVAL_MAX).min(Wire::PING_INTERVAL_MAX);
         let drop_chance = if self.ctx.plan.has(Feature::Churn) && self.ctx.rng.random() { 0.06 } else { 0.0 };
         let (mut ping_at, mut pong_by, mut answer_by) = (runtime::now() + interval, None, None);
         loop {

@@ -104,6 +104,14 @@ pub(super) async fn connect(mut ctx: ClientContext, id: CallId, login: Connect) 
     Ok((Arc::new(native), Reply::Done))
 }
 
+/// Whether a request may be repeated after its answer. The client itself waits for such a copy, perhaps at a faulty
+/// server, so a call makes at most one.
+#[derive(Clone, Copy, PartialEq)]
+enum Copies {
+    Any,
+    UntilAnswered,
+}
+
 struct Native {
     id: CallId,
     login: Connect,
@@ -197,7 +205,7 @@ impl Native {
                 }
             }
             Action::OpenProducer(name) => {
-                let producer = self.open_producer(name).await?;
+                let producer = self.open_producer(name, Copies::Any).await?;
                 self.producers.lock().insert(id, Turns::new(producer));
                 Ok(Reply::Done)
             }
@@ -245,6 +253,10 @@ impl Native {
     }
 
     async fn operate(&self, operation: Operation) -> Result<operation::Outcome, Failure> {
+        self.operate_with(operation, Copies::Any).await
+    }
+
+    async fn operate_with(&self, operation: Operation, copies: Copies) -> Result<operation::Outcome, Failure> {
         let (request_id, is_remembered) = (self.request_id(), operation.is_remembered());
         let frame = match operation {
             Operation::Membership(change) => request_frame(&Request::ChangeMembership { request_id, change }),
@@ -253,6 +265,7 @@ impl Native {
         let (reply, _, replies) = self.attempts().request(request_id, frame.clone(), is_remembered).await?;
         let wire::Reply::Operated { outcome, .. } = reply else { return Err(unexpected(&reply)) };
         if is_remembered
+            && copies == Copies::Any
             && let Some(wire::Reply::Operated { outcome: again, .. }) =
                 self.repeat(&replies.socket, frame, &mut |reply| answers(reply, request_id)).await
             && again != outcome

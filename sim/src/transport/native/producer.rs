@@ -14,8 +14,8 @@ use restante_proto::sharing::{AckAndSend, Address, Delivered, Recipients, Result
 use restante_proto::{Name, ProducerId, SendOutcome, SendRejection, Sequence, limits};
 use restante_runtime as runtime;
 
-use super::Native;
 use super::socket::command_frame;
+use super::{Copies, Native};
 use crate::history::{Failure, Known, Label, Message, Observation, Outcome, Reply};
 use crate::transport::closed;
 
@@ -81,8 +81,8 @@ impl Sends<'_> {
 }
 
 impl Native {
-    pub(super) async fn open_producer(&self, name: Name) -> Result<Producer, Failure> {
-        match self.operate(Operation::OpenProducer { name }).await? {
+    pub(super) async fn open_producer(&self, name: Name, copies: Copies) -> Result<Producer, Failure> {
+        match self.operate_with(Operation::OpenProducer { name }, copies).await? {
             operation::Outcome::ProducerOpened { producer: id, .. } => {
                 Ok(Producer { id, last: 0, confirmed: 0, is_broken: false, receipts: Arc::default() })
             }
@@ -127,10 +127,11 @@ impl Native {
             operation.results.push(ResultHeader { to, options, content_bytes: content.len() as u32 });
             contents.extend_from_slice(&content);
         }
-        let (mut producer, to) = (self.open_producer(from).await?, Recipients::AckAndSend(operation.into()));
+        let (mut producer, to) =
+            (self.open_producer(from, Copies::UntilAnswered).await?, Recipients::AckAndSend(operation.into()));
         let outcome =
             self.send_all(&mut producer, &to, vec![(SendOptions::default(), contents.freeze())]).await.remove(0);
-        let _ = self.close_producer(producer).await;
+        let _ = self.operate_with(Operation::CloseProducer { producer: producer.id }, Copies::UntilAnswered).await;
         Ok(match outcome? {
             SendOutcome::Rejected(SendRejection::DeliveryEnded(status)) => {
                 Reply::DeliveryEnded(Known::exactly(&status))
