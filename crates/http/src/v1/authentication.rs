@@ -62,7 +62,9 @@ pub(super) async fn authenticate(request: Request, next: Next) -> Response {
     };
     let link = Context::of(&head).link.clone();
     let is_interruptible = is_interruptible(&head, route);
-    let outcome = if head.method.is_safe() { Outcome::NothingDone } else { Outcome::Unknown };
+    // A WebSocket handshake is a GET, but it can attach a consumer.
+    let attaches = is_stream && Query::from_uri(&head.uri).flag("attach").unwrap_or(false);
+    let outcome = if head.method.is_safe() && !attaches { Outcome::NothingDone } else { Outcome::Unknown };
     let response = tokio::select! {
         biased;
         response = next.run(Request::from_parts(head, body)) => response,

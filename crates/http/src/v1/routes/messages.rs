@@ -516,7 +516,7 @@ pub(super) async fn put(
 ) -> Result<Reply, Problem> {
     let session = caller.connect()?;
     let given = query.integer("confirmed")?.map(Sequence);
-    let confirmed = given.unwrap_or(Sequence(0));
+    let mut confirmed = given.unwrap_or(Sequence(0));
     if confirmed >= sequence {
         let detail = "`confirmed` must be lower than the sequence being sent";
         return Err(Problem::conflict("confirmed_too_far", detail).at("confirmed"));
@@ -528,8 +528,12 @@ pub(super) async fn put(
     let mut sent = session.send((producer, sequence, confirmed), &outgoing).await;
     // For a caller that does not confirm, discard the older half of the outcomes. This waits for the failure, because
     // only the next sequence gets it: confirming in advance would let a mistyped sequence discard them all.
-    if let (None, Err(RequestError::Producer(SendFailure::TooManyInFlight { max_in_flight }))) = (given, &sent) {
-        let confirmed = Sequence(sequence.0.saturating_sub(1 + u64::from(max_in_flight / 2)));
+    // It is repeated if the quota was lowered meanwhile.
+    while let (None, Err(RequestError::Producer(SendFailure::TooManyInFlight { max_in_flight }))) = (given, &sent)
+        && let needed = Sequence(sequence.0.saturating_sub(1 + u64::from(max_in_flight / 2)))
+        && needed > confirmed
+    {
+        confirmed = needed;
         sent = session.send((producer, sequence, confirmed), &outgoing).await;
     }
     let PublishAck { offset, inboxes, matched, full, deliver_at, .. } = publish_ack(sent, &outgoing.to)?;
