@@ -123,7 +123,7 @@ impl Harness {
     fn open_producer_as(&mut self, producer: u64) {
         let sent = self.commands();
         let [Sent::Other { request_id, what: "OpenProducer" }] = sent[..] else { panic!("{sent:?}") };
-        // The sender's name is registered anew each time, which must not matter to a call without a producer handle.
+        // The sender's name is registered again each time, which must not matter to a call without a producer handle.
         self.reply(&Reply::Operated {
             request_id,
             outcome: Outcome::ProducerOpened { producer: Id(producer), registration: Id(producer) },
