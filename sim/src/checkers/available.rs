@@ -85,7 +85,7 @@ fn calls(audit: &Audit<'_>) -> Vec<Wait> {
             start = before.map_or(start, |before| start.max(before.end.at));
             last_answered.extend(record.outcome.is_some_and(is_answer).then_some((record.handle(), record)));
         }
-        // Closing a connection closes its producers, and so has its place in the order of each.
+        // Closing a connection flushes its producers, so its wait starts when their earlier calls have returned.
         if matches!(record.action, Action::Close(handle, _) if *handle == record.connection) {
             let before = last_answered.values().filter(|it| it.connection == record.connection && it.id < record.id);
             start = before.map(|it| it.end.at).fold(start, Ord::max);

@@ -35,7 +35,7 @@ pub enum Hangup {
 }
 
 impl Wire {
-    /// The longest time between two pings, by which a client notices a server that has gone.
+    /// Maximum interval between the PINGREQs with which a simulated MQTT client detects a dead server.
     pub const PING_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
     /// Describes a packet in one line, with a label in place of its payload.

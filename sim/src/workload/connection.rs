@@ -45,7 +45,7 @@ pub(super) struct Connection {
     pub producers: Mutex<BTreeMap<CallId, Name>>,
     /// The consumers, including those that have ended.
     pub consumers: Mutex<Vec<Arc<Consumer>>>,
-    /// The consumer and the delivery of each settlement that has not returned.
+    /// The acks, nacks and lease extensions in flight, by call id, each with its consumer and delivery.
     pub settling: Mutex<BTreeMap<CallId, (CallId, DeliveryId)>>,
     has_ended: AtomicBool,
 }

@@ -158,7 +158,7 @@ impl Task {
             let drawn = next.take().unwrap_or_else(|| self.draw_settle(&connection, &consumer, &delivery));
             let possible =
                 [drawn, Settle::Ack, Settle::AckUpTo].into_iter().find_map(|it| connection.restrict(action(it)));
-            // Another operation may hold the delivery for a settlement that is then rejected.
+            // A concurrent nack or ack-and-send of this message may be rejected, so wait for its result and try again.
             let is_held = || connection.settling.lock().values().any(|it| *it == (consumer.id, id));
             if possible.is_none() && is_held() {
                 until(|| !is_held()).await;

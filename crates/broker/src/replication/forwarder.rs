@@ -130,7 +130,7 @@ impl Forwarder<'_> {
     }
 
     /// Passes batches to the local proposer, or to `connection` if the leader is remote, until that fails. `is_retry`
-    /// says that the leader still owes an answer from an earlier connection.
+    /// is set if the previous connection attempt or ping got no reply from the leader.
     async fn forward(&self, mut connection: Option<Connection>, is_retry: bool) -> Interruption {
         let (replica, registry) = (self.replica, self.registry);
         // The oldest batch in flight and when it became the oldest.

@@ -144,7 +144,7 @@ pub(super) struct ProducerState {
     pub(super) last_send: Duration,
     /// The highest sequence number rewound to after a gap error on this connection.
     pub(super) gap_filled: u64,
-    /// The send that exceeded the in-flight quota on this connection, and the last of those that failed behind it.
+    /// Two sequence numbers: of the send that exceeded the in-flight quota, and of the latest gap error that followed.
     pub(super) over_quota: Option<(u64, u64)>,
     /// When to resend all unanswered sends.
     pub(super) retry: Option<Duration>,

@@ -102,7 +102,7 @@ impl Session {
             unreachable!("the request kind was checked")
         };
         let Some(producer) = self.producers.all.get_mut(key) else { return Ok(()) };
-        // A call without a handle names its sender, so it means whichever registration has that name.
+        // Only a `Producer` handle is tied to one registration. An implicit producer uses the current one of its client.
         let has_handle = self.producers.implicit.get(&(producer.name.clone(), producer.is_repeatable)) != Some(&key);
         if has_handle && *producer.registration.get_or_insert(registration) != registration {
             // The name was registered again. Queued messages must not be sent as the new registration.

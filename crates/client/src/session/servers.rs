@@ -180,7 +180,7 @@ impl Servers {
         if self.is_on_detour() {
             return;
         }
-        // The cluster answers, so the backoff of an earlier outage must not delay each of the rejections that are needed.
+        // Reset the backoff: the cluster is reachable, and the client reports the error only after several rejections.
         if self.round.is_none() && self.reach == Reach::Gateways {
             self.attempts = 0;
         }

@@ -172,7 +172,7 @@ impl<'a> Pair<'a> {
         if !self.socket.is_disturbed(since..due) {
             return Err(violation);
         }
-        // A device that has lost its power cannot move to a healthy server, so P6 owes nothing more to its socket.
+        // A client that has stopped pinging cannot fail over, so the liveness bound (P6) no longer applies to its socket.
         let last_sent =
             self.socket.sent.last().map(|(moment, _)| moment.at).or(self.socket.connack().map(|it| it.0.at));
         let silent_at = last_sent.filter(|_| until <= self.socket.closed.at).map(|at| at + Wire::PING_INTERVAL_MAX);
