@@ -65,6 +65,7 @@ pub(super) struct FollowerProgress {
     lacking: Stopwatch<(u64, LogPosition)>,
     idle: Stopwatch<u64>,
     unanswered: Stopwatch<Option<Instant>>,
+    reads_blocked: Stopwatch,
 }
 
 impl FollowerProgress {
@@ -82,6 +83,7 @@ impl FollowerProgress {
         let lacking = self.lacking.run(lacks.then_some((self.advances, raft.committed)), blamed);
         let unanswered =
             self.unanswered.run(signals.answer_due.filter(|due| *due <= now).map(|_| signals.answered_at), elapsed);
+        let unanswered = unanswered.max(self.reads_blocked.run(signals.read_dial_failed.then_some(()), elapsed));
         // A stalled leader may be waiting for this server, and its successor would begin that transfer again.
         let has_done_its_part =
             self.idle.run((!lacks && !is_storing).then_some(self.advances), elapsed) >= timing.hold();

@@ -32,6 +32,8 @@ pub struct LeaderSignals {
     pub answer_due: Option<Instant>,
     /// Whether the address at which it last answered now refuses connections.
     pub refuses: bool,
+    /// Whether the last attempt to open the ReadIndex connection failed. Attempts continue until one succeeds.
+    pub read_dial_failed: bool,
 }
 
 /// What has arrived from one peer.

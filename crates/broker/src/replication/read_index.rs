@@ -103,10 +103,10 @@ impl ReadIndex {
 pub(crate) async fn run_read_index(replica: Arc<Replica>, reads: Arc<ReadIndex>) {
     let mut leader = replica.leader();
     loop {
-        let current = leader.current();
+        let (current, term) = (leader.current(), leader.term());
         let serve = async {
             let Some(leader) = current else { return std::future::pending().await };
-            let Err(error) = run_rounds(&replica, &reads, leader).await;
+            let Err(error) = run_rounds(&replica, &reads, leader, term).await;
             tracing::debug!(%error, "cannot get a read index from the leader");
             runtime::sleep(RETRY_DELAY).await;
         };
@@ -122,12 +122,15 @@ pub(crate) async fn run_read_index(replica: Arc<Replica>, reads: Arc<ReadIndex>)
     }
 }
 
-/// Runs rounds with one leader, until a round or the connection fails.
-async fn run_rounds(replica: &Arc<Replica>, reads: &ReadIndex, leader: ReplicaId) -> io::Result<Infallible> {
+/// Runs rounds with the leader of `term`, until a round or the connection fails.
+async fn run_rounds(replica: &Arc<Replica>, reads: &ReadIndex, leader: ReplicaId, term: u64) -> io::Result<Infallible> {
     // The last read that a round covers.
     let mut covered = reads.last_passed.load(Ordering::SeqCst);
     reads.arrival_after(covered).await;
-    let mut leader = Leader::connect(replica, leader).await?;
+    let connected = Leader::connect(replica, leader).await;
+    // A leader that accepts no new connections may still answer on the existing ones.
+    replica.signals.update_leader(term, |signals| signals.read_dial_failed = connected.is_err());
+    let mut leader = connected?;
     // The unfinished rounds in order, each with its last read. First come those with an index, then those with a
     // deadline for getting one.
     let mut confirmed: VecDeque<(u64, u64)> = VecDeque::new();
