@@ -12,7 +12,7 @@ use crate::commands::serve::reload::{Configuration, Reloader, Values};
 use crate::commands::{
     auth, backup, bench, cert, chat, clients, cluster, config, consume, context, cursor, demo, deregister, generate,
     health, inbox, init, login, namespace, queue, quota, register, request, restore, role, scheduled, send, serve,
-    server, status, token, top, topic, user, work,
+    server, status, token, top, topic, usage, user, work,
 };
 use crate::common::failure::{Exit, Failure};
 use crate::common::{connection, logging, output};
@@ -96,6 +96,7 @@ pub enum Command {
     Restore(restore::Restore),
     Server(server::Server),
     Quota(quota::Quota),
+    Usage(usage::Usage),
     Context(context::Context),
     Login(login::Login),
     Logout(login::Logout),
@@ -234,6 +235,7 @@ async fn run(arguments: &Arguments, reloader: Reloader) -> Result<(), Failure> {
         Command::Cursor(cursor) => cursor.run(&connection()?).await,
         Command::Scheduled(scheduled) => scheduled.run(&connection()?).await,
         Command::Quota(quota) => quota.run(&connection()?).await,
+        Command::Usage(usage) => usage.run(&connection()?).await,
         Command::Inbox(inbox) => inbox.run(&connection()?).await,
         Command::Replay(replay) => replay.run(&connection()?).await,
         Command::Chat(chat) => chat.run(&connection()?).await,

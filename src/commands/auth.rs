@@ -5,6 +5,7 @@ use restante_client::{Access, Identity, Permission};
 use restante_http::json;
 use restante_proto::Name;
 
+use crate::commands::disable_auth::DisableAuth;
 use crate::commands::recover::Recover;
 use crate::common::connection::ConnectArgs;
 use crate::common::failure::{Context as _, Exit, Failure};
@@ -30,6 +31,7 @@ enum Command {
     /// Print yes or no. Exits with 12 if the answer is no
     CanI(CanI),
     Recover(Recover),
+    Disable(DisableAuth),
 }
 
 #[derive(Debug, Args)]
@@ -53,6 +55,7 @@ impl Auth {
                 output.print(&identity, whoami)
             }
             Command::Recover(recover) => recover.run().await,
+            Command::Disable(disable) => disable.run(),
             Command::CanI(can_i) => {
                 let permission = can_i.words.join(" ").parse().map_err(restante_client::Error::InvalidPermission)?;
                 flags.resolve()?.with_client(async |client| can_i.check(&client.access(), &permission).await).await

@@ -102,7 +102,7 @@ impl BackupInfo {
 
     /// Describes a backup that was read in full, including the totals of its state.
     pub fn verified(file: &std::path::Path, contents: &Contents) -> Self {
-        let Contents { summary, totals, state_digest } = contents;
+        let Contents { summary, totals, state_digest, .. } = contents;
         let state = StateSummary {
             clients: totals.clients,
             producers: totals.producers,

@@ -150,7 +150,10 @@ async fn skipped(client: &Client, topic: &Name, cursor: &CursorInfo, to: Start) 
         Start::Time(_) => offset_before(client, topic, to).await,
     };
     let count = after.map_or(lag, |after| after.saturating_sub(passed).min(lag));
-    (count > 0).then(|| if after.is_some() { Loss::exactly(count) } else { Loss::up_to(count) })
+    // Offsets count messages only if none of them was replaced or has expired.
+    let end = client.topic(topic).info().await.ok().and_then(|topic| topic.log).map_or(u64::MAX, |log| log.end.0);
+    let is_exact = after.is_some_and(|after| after >= end || end.saturating_sub(passed) == lag);
+    (count > 0).then(|| if is_exact { Loss::exactly(count) } else { Loss::up_to(count) })
 }
 
 fn next_offset(cursor: &json::Cursor) -> String {

@@ -4,6 +4,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use restante_client::{Access, NamespaceInfo, NamespaceQuota};
 use restante_http::json;
 use restante_proto::Name;
+use restante_proto::auth::DEFAULT_NAMESPACE;
 use serde_json::json;
 
 use crate::common::confirm::Confirm;
@@ -47,7 +48,7 @@ enum Command {
         /// Namespace name
         name: Name,
     },
-    /// Delete a namespace with its users, roles and tokens. It must have no clients, queues or topics
+    /// Delete a namespace with everything in it: messages, clients, queues, topics, users, roles and tokens
     Delete {
         /// Namespace name
         name: Name,
@@ -98,13 +99,19 @@ impl Namespace {
             Command::Delete { name, confirm } => {
                 let effect = async {
                     let found = access.namespace(name).await.context(cannot("delete", name))?;
-                    // The cluster refuses to delete a namespace that could hold messages.
-                    let is_empty = found.clients + found.queues + found.topics == 0 && name.as_str() != "default";
-                    Ok((is_empty && found.users > 0)
-                        .then(|| format!("delete {} with their tokens", counted(found.users, "user"))))
+                    let counts = [
+                        (found.clients, "client"),
+                        (found.queues, "queue"),
+                        (found.topics, "topic"),
+                        (found.users, "user"),
+                    ];
+                    let counts = counts.map(|(count, noun)| counted(count, noun)).join(", ");
+                    // The cluster refuses to delete the default namespace.
+                    Ok((found.stored_bytes > 0 && name.as_str() != DEFAULT_NAMESPACE)
+                        .then(|| format!("delete {}: {counts} and all messages", human_size(found.stored_bytes))))
                 };
                 confirm.ask(format!("deleting namespace {name}"), effect).await?;
-                access.delete_namespace(name).await.context(cannot("delete", name))?;
+                access.delete_namespace_with_contents(name).await.context(cannot("delete", name))?;
                 let done = json!({ "action": "deleted", "namespace": name });
                 return output.print(&done, |_| format!("deleted namespace {name}"));
             }

@@ -72,6 +72,9 @@ struct Changes {
     /// How long an idempotency key is remembered. It applies to the stored keys too
     #[arg(long, value_name = "DURATION", value_parser = settings::millis)]
     idempotency_window: Option<u64>,
+    /// Maximum size of what all namespaces store together, or `none`. Namespaces and users get shares of it
+    #[arg(long, value_name = "SIZE", value_parser = settings::size_or_none)]
+    storage_bytes: Option<Optional<u64>>,
 }
 
 impl Changes {
@@ -84,6 +87,7 @@ impl Changes {
             self.producer_max_in_flight.map(ClusterQuota::ProducerMaxInFlight),
             self.producer_idle_timeout.map(ClusterQuota::ProducerIdleMs),
             self.idempotency_window.map(ClusterQuota::IdempotencyWindowMs),
+            self.storage_bytes.map(|size| ClusterQuota::StorageBytes(size.0)),
         ];
         given.into_iter().flatten().collect()
     }
@@ -102,7 +106,12 @@ impl Command {
             let (changes, cannot) = (changes.given(), "cannot change the quotas");
             changes.iter().try_for_each(|change| change.check()).map_err(Error::Rejected).context(cannot)?;
             let loss = async { loss(client, &changes).await.map_err(explain).context(cannot) };
-            confirm.dropping("lowering the quota of retained topics and drop-oldest queues".to_owned(), loss).await?;
+            confirm
+                .dropping(
+                    "lowering the quota of retained topics and of drop-oldest queues and inboxes".to_owned(),
+                    loss,
+                )
+                .await?;
             client.admin().update_quotas(&changes).await.map_err(explain).context(cannot)?;
         }
         let quotas = client.admin().quotas().await.map_err(explain).context("cannot read the quotas")?;
@@ -110,7 +119,7 @@ impl Command {
     }
 }
 
-/// What the retained topics and drop-oldest queues of the current namespace lose under the changed quotas.
+/// What the retained topics and the drop-oldest queues and inboxes of the current namespace lose under the changes.
 async fn loss(client: &Client, changes: &[ClusterQuota]) -> Result<Loss, Error> {
     let old = client.admin().quotas().await?;
     let (new, mut loss) = (old.with(changes), Loss::default());
@@ -120,6 +129,15 @@ async fn loss(client: &Client, changes: &[ClusterQuota]) -> Result<Loss, Error> 
     for queue in client.queues().await?.iter().filter(|queue| queue.settings.overflow == Overflow::DropOldest) {
         let limit = own_or(new.inbox(), queue.settings.max_messages, queue.settings.max_bytes);
         loss = loss.and(Loss::beyond(&queue.stats, limit));
+    }
+    for listed in client.clients().await? {
+        let bytes = listed.backlog_bytes + listed.backlog * restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
+        if listed.backlog > new.inbox_messages || bytes > new.inbox_bytes {
+            let inbox = client.inbox_info(&listed.name).await?;
+            if inbox.settings.overflow == Overflow::DropOldest {
+                loss = loss.and(Loss::beyond(&inbox.stats, own_or(new.inbox(), None, inbox.settings.max_bytes)));
+            }
+        }
     }
     for topic in client.topics().await?.iter().filter(|topic| topic.retained > Some(0)) {
         if let Some(log) = client.topic(&topic.name).info().await?.log {
@@ -145,6 +163,7 @@ fn text(quotas: &Quotas) -> String {
     let row = |quota: ClusterQuota| {
         let value = match quota {
             ClusterQuota::InboxBytes(bytes) => human_size(bytes),
+            ClusterQuota::StorageBytes(bytes) => bytes.map_or("none".to_owned(), human_size),
             ClusterQuota::InboxMessages(count) => count.map_or("none".to_owned(), grouped),
             ClusterQuota::Clients(count) => grouped(count),
             ClusterQuota::ProducersPerClient(count) | ClusterQuota::ProducerMaxInFlight(count) => grouped(count.into()),

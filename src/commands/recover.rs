@@ -12,14 +12,13 @@ use restante_storage::{DataDirectory, OpenError};
 use crate::commands::serve::location::DEFAULT_DATA;
 use crate::common::cluster_directory::new_token;
 use crate::common::failure::{Exit, Failure};
-use crate::common::files::{self, Access};
-use crate::common::output;
+use crate::common::{files, output};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Create a token for the user `admin`, when no admin credential is left.
 ///
-/// Run it on a server's machine, with write access to the data directory. It prints the token and leaves the token's hash
+/// Run it on a server's machine, as the server's user or as root. It prints the token and leaves the token's hash
 /// in the data directory. The server installs it as soon as it runs with --auth and the cluster has a leader. No restart
 /// is needed. Other tokens stay valid, so revoke the lost one afterwards.
 #[derive(Debug, Args)]
@@ -46,8 +45,8 @@ impl Recover {
                 .hint("Run this on a server's machine, with that server's --data or --config.")
         })?;
         let (token, path) = (new_token(), self.data.join(ADMIN_TOKEN_FILE));
-        // The server may run as another user than this command, and a hash is no secret.
-        files::replace(&path, &format!("{}\n", hash_token(&token)), Access::Everyone)?;
+        // The server may run as another user than this command, and the directory may belong to a third.
+        files::replace_for_owner_of(&path, &format!("{}\n", hash_token(&token)), &self.data.join("manifest"))?;
         output::print(&format!("{}\n", token.expose()))?;
         let installed = async {
             while path.exists() {

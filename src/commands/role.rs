@@ -25,7 +25,8 @@ A permission is `ACTION KIND:PATTERN`, `monitor cluster` or `admin`:
   manage      client, queue, topic   create, change, purge and delete; for a client, also send under its name
   monitor     client, queue, topic   see in listings; included in consume, subscribe and manage
 A client or queue pattern is a name, or a prefix followed by *. A topic pattern is a filter with * and >.
-${user} stands for the user's name. Quote permissions, so that the shell leaves them alone.
+${user} stands for the user's name. It must be a whole level of a topic, or be delimited by / in other names.
+Quote permissions, so that the shell leaves them alone.
 
 Examples:
   restante role create worker 'consume queue:jobs' 'send queue:results'

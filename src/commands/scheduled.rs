@@ -123,7 +123,8 @@ pub async fn count(client: &Client, to: &Address) -> Result<u64, Error> {
     }
 }
 
-async fn list(client: &Client, to: Option<Address>, count: u64, output: Output) -> Result<(), Failure> {
+/// Prints the first `count` messages that are scheduled for `to`, or for any destination.
+pub async fn list(client: &Client, to: Option<Address>, count: u64, output: Output) -> Result<(), Failure> {
     let (mut all, mut printed) = (client.scheduled(to), 0);
     while let Some(found) = all.try_next().await.context("cannot list the scheduled messages")? {
         if printed == count {
@@ -135,10 +136,12 @@ async fn list(client: &Client, to: Option<Address>, count: u64, output: Output) 
             id: found.id.0,
             to: (&found.to).into(),
             deliver_at: Timestamp::from(found.due).to_string(),
+            suspended: found.is_suspended(),
             message: message.json(),
         };
-        output.print(&shown, |json::ScheduledMessage { id, deliver_at, .. }| {
-            format!("{id}  {deliver_at}  {}  {}", found.to, message.summary())
+        output.print(&shown, |json::ScheduledMessage { id, deliver_at, suspended, .. }| {
+            let due = if *suspended { "suspended" } else { deliver_at };
+            format!("{id}  {due}  {}  {}", found.to, message.summary())
         })?;
         printed += 1;
     }

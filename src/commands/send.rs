@@ -11,20 +11,17 @@ use restante_client::{
     DeliveryOutcome, Error, Message, Producer, PublishAck, PublishAckFuture, Recipients, SendError, TrackedSend,
 };
 use restante_http::json;
-use restante_proto::Timestamp;
 use restante_proto::internal::ANONYMOUS;
-use restante_proto::limits;
-use restante_proto::{Name, SendRejection};
+use restante_proto::{Name, SendRejection, Timestamp, limits};
 use serde::Serialize;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
-use crate::common::files;
 use crate::common::interrupt::Interrupt;
 use crate::common::lines::{self, LineOutcomes, Outcome};
 use crate::common::output::{self, Output, counted, grouped};
-use crate::common::values;
+use crate::common::{files, values};
 
 /// Send a message to clients, a queue or a topic, and print the publish ack.
 ///
@@ -322,8 +319,10 @@ impl Sender<'_> {
         }
         let stored = accepted.offset.map(|offset| format!("offset {} in {}", grouped(offset), self.log_text()));
         let reached = accepted.matched.map(|_| format!("reached {}", self.reached_text(accepted.inboxes)));
-        let full =
-            accepted.full.filter(|full| *full > 0).map(|full| format!("skipped {} as full", grouped(full.into())));
+        let full = accepted
+            .full
+            .filter(|full| *full > 0)
+            .map(|full| format!("skipped {} as full or suspended", grouped(full.into())));
         format!("accepted: {}", [stored, reached, full].into_iter().flatten().collect::<Vec<_>>().join("; "))
     }
 

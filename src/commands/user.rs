@@ -1,11 +1,12 @@
 //! `restante user`: manages the users of a namespace.
 
 use clap::{Args, Subcommand};
-use restante_client::{Access, Client, Credentials, Error, UserInfo};
+use restante_client::{Client, Credentials, Error, UserInfo};
 use restante_http::json;
 use restante_proto::{Name, limits};
 use serde_json::json;
 
+use crate::commands::usage;
 use crate::common::confirm::Confirm;
 use crate::common::connection::Connection;
 use crate::common::failure::{Context as _, Exit, Failure};
@@ -74,7 +75,11 @@ enum Command {
     Disable(Target),
     /// Let a disabled user back in
     Enable(Target),
-    /// Delete a user with its tokens
+    /// Delete a user with its tokens, and end whatever acts for it
+    ///
+    /// Its MQTT sessions, producers, consumers, reply inboxes, subscriptions, dead-letter routes, cursors and delayed
+    /// messages end. That includes the subscriptions that it made for queues that others consume. Its clients, queues and
+    /// topics stay.
     Delete {
         #[command(flatten)]
         target: Target,
@@ -141,10 +146,11 @@ impl User {
             }
             _ => None,
         };
-        connection.with_client(async |client| self.execute(&client.access(), password.as_deref()).await).await
+        connection.with_client(async |client| self.execute(client, password.as_deref()).await).await
     }
 
-    async fn execute(&self, access: &Access, password: Option<&str>) -> Result<(), Failure> {
+    async fn execute(&self, client: &Client, password: Option<&str>) -> Result<(), Failure> {
+        let access = &client.access();
         let output = Output { json: self.json };
         let cannot = |verb: &str, name: &Name| format!("cannot {verb} user {name}");
         match &self.command {
@@ -195,7 +201,9 @@ impl User {
                     let password = user.has_password.then(|| "its password".to_owned());
                     let lost: Vec<_> =
                         password.into_iter().chain((tokens > 0).then(|| counted(tokens, "token"))).collect();
-                    Ok((!lost.is_empty()).then(|| format!("revoke {}", lost.join(" and "))))
+                    let revoked = (!lost.is_empty()).then(|| format!("revoke {}", lost.join(" and ")));
+                    let ended = ends_with_user(client, name).await.context(cannot("delete", name))?;
+                    Ok(revoked.into_iter().chain(ended).reduce(|revoked, ended| format!("{revoked}, and {ended}")))
                 };
                 confirm.ask(format!("deleting user {name}"), effect).await?;
                 access.delete_user(name).await.context(cannot("delete", name))?;
@@ -207,6 +215,17 @@ impl User {
     fn report(&self, action: &str, name: &Name, text: String) -> Result<(), Failure> {
         Output { json: self.json }.print(&json!({ "action": action, "user": name }), |_| text)
     }
+}
+
+/// Describes what deleting the stored user `name` ends, as in `end 1 session, 2 subscriptions`.
+async fn ends_with_user(client: &Client, name: &Name) -> Result<Option<String>, Failure> {
+    let own = client.accounts().await?.into_iter().filter(|account| {
+        !account.is_deleted
+            && account.user.as_ref().is_some_and(|it| it.name == *name && it.id.is_some() && !it.is_foreign)
+    });
+    let kinds = own.flat_map(|account| account.usage.kinds).filter(|held| held.kind.ends_with_user());
+    let ended: Vec<_> = kinds.map(|held| usage::amount(held.count, held.kind)).collect();
+    Ok((!ended.is_empty()).then(|| format!("end {}", joined(&ended))))
 }
 
 /// Checks a new password early, so that `create` does not leave a user without it.

@@ -8,6 +8,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
+use restante_runtime::tls::TIMED_SERIAL_PREFIX;
 use time::OffsetDateTime;
 
 use crate::common::failure::{Exit, Failure};
@@ -57,6 +58,9 @@ impl Identity {
     pub fn issue(&self, kind: CaKind, name: &str, hosts: Vec<String>, lifetime: Duration) -> Result<Self, Failure> {
         let issuer = Issuer::from_ca_cert_pem(&self.certificate, KeyPair::from_pem(&self.key)?)?;
         let mut params = params(name, hosts, lifetime)?;
+        // Servers compare this time with the deletion of an earlier user of the same name.
+        let (now, random) = (restante_runtime::unix_millis(), restante_runtime::rng().random::<u64>());
+        params.serial_number = Some([TIMED_SERIAL_PREFIX, &now.to_be_bytes(), &random.to_be_bytes()].concat().into());
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

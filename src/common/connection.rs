@@ -64,7 +64,7 @@ impl ConnectArgs {
         let contexts = Contexts::load()?;
         let stored = self.context_name(&contexts).map(|name| contexts.get(name).cloned()).transpose()?;
         let mut context = self.apply_to(stored.unwrap_or_default());
-        if let Some(token) = std::env::var_os(secrets::TOKEN_VARIABLE).filter(|token| !token.is_empty())
+        if let Some(token) = std::env::var_os(secrets::TOKEN_VARIABLE)
             && self.token_file.is_none()
         {
             context.forget_token();
@@ -170,7 +170,9 @@ impl Security {
                 (_, true) => Token::File(path.clone()),
                 (token, false) => Token::Fixed(token),
             }),
-            None => context.token.clone().map(Token::Fixed),
+            None => (context.token.as_ref())
+                .map(|token| secrets::token(token.expose(), "the context's `token`").map(Token::Fixed))
+                .transpose()?,
         };
         let (namespace, allow_plaintext) = (context.namespace.clone(), context.allow_plaintext);
         Ok(Self { tls: context.uses_tls().then_some(tls), token, namespace, allow_plaintext })

@@ -68,6 +68,11 @@ fn location() -> Option<PathBuf> {
 impl Contexts {
     /// Reads the user's contexts file, which need not exist. Fails if other users have access to it.
     pub fn load() -> Result<Self, Failure> {
+        // The default file may hold more powerful credentials than the one that was meant.
+        if std::env::var_os("RESTANTE_CONTEXTS").is_some_and(|path| path.is_empty()) {
+            return Err(Failure::new(Exit::Usage, "RESTANTE_CONTEXTS is empty")
+                .hint("Set it to the path of a contexts file, or unset it to use the default one."));
+        }
         let Some(path) = location().filter(|path| path.exists()) else { return Ok(Self::default()) };
         if files::is_shared(&path) {
             let path = path.display();

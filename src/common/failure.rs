@@ -1,8 +1,7 @@
 //! Command failures: an error message, an optional hint and an exit code.
 
-use std::fmt;
-use std::io;
 use std::process::ExitCode;
+use std::{fmt, io};
 
 use restante_client as client;
 use restante_proto::{AccessKind, SendRejection};
@@ -143,6 +142,7 @@ impl From<client::Error> for Failure {
             Error::Send(error) => return error.into(),
             Error::NoServers
             | Error::InvalidOptions(_)
+            | Error::EmptyCredential(_)
             | Error::InvalidName(_)
             | Error::InvalidPermission(_)
             | Error::InvalidTls(_)

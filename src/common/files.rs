@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -38,12 +38,25 @@ pub enum Access {
 
 /// Creates or replaces a file, and creates its directory. A reader sees either the old or the new contents.
 pub fn replace(path: &Path, text: &str, access: Access) -> Result<(), Failure> {
+    replace_with(path, text, |file| file.set_permissions(fs::Permissions::from_mode(access as u32)))
+}
+
+/// Like [`replace`], for a file that only the owner of the file `peer` may access. Only root can do that for another user.
+pub fn replace_for_owner_of(path: &Path, text: &str, peer: &Path) -> Result<(), Failure> {
+    replace_with(path, text, |file| match peer.metadata()?.uid() {
+        owner if owner == file.metadata()?.uid() => Ok(()),
+        owner => std::os::unix::fs::fchown(file, Some(owner), None),
+    })
+}
+
+/// Calls `prepare` on the new file, which has the mode 0600, before it gets its name.
+fn replace_with(path: &Path, text: &str, prepare: impl Fn(&fs::File) -> io::Result<()>) -> Result<(), Failure> {
     let directory = parent_of(path);
     let write = || {
         fs::create_dir_all(directory)?;
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
         file.write_all(text.as_bytes())?;
-        file.as_file().set_permissions(fs::Permissions::from_mode(access as u32))?;
+        prepare(file.as_file())?;
         file.as_file().sync_all()?;
         file.persist(path)?;
         fs::File::open(directory)?.sync_all()
@@ -64,6 +77,47 @@ pub fn create_private(path: &Path) -> Result<(), Failure> {
     create_empty(path)
 }
 
+/// Takes all access to a data directory and its contents away from other users, and warns if they keep some.
+pub fn make_private(directory: &Path) {
+    if !restrict(directory) {
+        tracing::warn!(
+            "other users may be able to read files in {}, whose modes this user cannot change; run `chmod -R go=` on it",
+            directory.display()
+        );
+    }
+}
+
+/// Returns whether the files at or below `path` are now closed to other users.
+///
+/// The root of a volume often belongs to another user, and a sticky directory such as /tmp is meant to be shared. Both
+/// keep their modes, and their contents are protected one by one.
+fn restrict(path: &Path) -> bool {
+    const STICKY: u32 = 0o1000;
+    let Ok(metadata) = path.metadata() else { return true };
+    let (mode, is_own) = (metadata.mode(), metadata.uid() == rustix::process::geteuid().as_raw());
+    let is_closed = mode & 0o077 == 0
+        || (is_own
+            && mode & STICKY == 0
+            && fs::set_permissions(path, fs::Permissions::from_mode(mode & 0o7700)).is_ok());
+    let mut are_contents_closed = metadata.is_dir();
+    for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+        if entry.file_name() != "lost+found" && entry.file_type().is_ok_and(|kind| !kind.is_symlink()) {
+            are_contents_closed &= restrict(&entry.path());
+        }
+    }
+    is_closed || are_contents_closed
+}
+
+/// Creates a directory for data that only its owner can enter. An existing one keeps its mode unless it is empty,
+/// because it may have other uses.
+pub fn create_for_data(path: &Path) -> Result<(), Failure> {
+    create(path)?;
+    if ensure_empty(path).is_ok() {
+        make_private(path);
+    }
+    Ok(())
+}
+
 /// Whether users other than a file's owner have any access to it.
 pub fn is_shared(path: &Path) -> bool {
     path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o077 != 0)
@@ -81,11 +135,6 @@ pub fn lock_directory_of(path: &Path) -> Result<fs::File, Failure> {
     let opened = open(directory)?;
     opened.lock().map_err(|error| io_failure("lock", directory, &error))?;
     Ok(opened)
-}
-
-/// Opens a server's log file for appending.
-pub fn open_log(path: &Path) -> Result<fs::File, Failure> {
-    fs::OpenOptions::new().create(true).append(true).open(path).map_err(|error| io_failure("write", path, &error))
 }
 
 /// Returns the last `lines` lines of a file, or none if it cannot be read.
@@ -122,9 +171,10 @@ pub fn create(path: &Path) -> Result<(), Failure> {
 pub fn data_directory(explicit: Option<&Path>, prefix: &str) -> Result<(PathBuf, Option<tempfile::TempDir>), Failure> {
     if let Some(path) = explicit {
         create_empty(path)?;
+        make_private(path);
         return Ok((path.to_owned(), None));
     }
-    let created = tempfile::Builder::new().prefix(prefix).tempdir();
+    let created = tempfile::Builder::new().prefix(prefix).permissions(fs::Permissions::from_mode(0o700)).tempdir();
     let created = created.map_err(|error| io_failure("create a directory in", &std::env::temp_dir(), &error))?;
     Ok((created.path().to_owned(), Some(created)))
 }

@@ -23,7 +23,11 @@ fn read(from: impl Read, source: &str) -> Result<String, Failure> {
 /// Checks that `text`, which came from `source`, can be a token.
 pub fn token(text: &str, source: &str) -> Result<Secret, Failure> {
     let text = text.trim();
-    match !text.is_empty() && text.len() < BYTES_MAX as usize && text.bytes().all(|byte| byte.is_ascii_graphic()) {
+    if text.is_empty() {
+        return Err(Failure::new(Exit::Usage, format!("{source} is empty, so it does not hold a token"))
+            .hint("Give an API token or a JWT. To use other credentials, or none, leave it unset."));
+    }
+    match text.len() < BYTES_MAX as usize && text.bytes().all(|byte| byte.is_ascii_graphic()) {
         true => Ok(Secret::new(text)),
         false => Err(Failure::new(Exit::Usage, format!("{source} does not hold a token"))
             .hint("It must contain only an API token or a JWT, on one line.")),

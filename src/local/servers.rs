@@ -15,9 +15,8 @@ use crate::common::certificates::CaKind;
 use crate::common::cluster_directory::{ClusterDirectory, new_token};
 use crate::common::connection::{Security, Token};
 use crate::common::failure::{Exit, Failure};
-use crate::common::files;
-use crate::common::status_query;
 use crate::common::values::Ports;
+use crate::common::{files, status_query};
 use crate::local::process::{self, Server};
 
 /// How long the servers have to elect a leader or reach the same state.
@@ -81,7 +80,7 @@ impl Servers {
     /// Starts a server, with its log file next to its data directory, and returns its pid.
     pub fn start(&mut self, index: usize) -> Result<u32, Failure> {
         let server = &self.all[index];
-        let log = files::open_log(&self.log_path(index))?;
+        let log = files::open_private_log(&self.log_path(index))?;
         let mut command = process::command(server, &self.all)?;
         command.args(&self.arguments);
         if let Some(directory) = &self.directory {

@@ -348,13 +348,45 @@ fn users_tokens_and_revocations_survive_backup_and_restore() {
     assert_no_secret(&std::fs::read(&file).expect("a backup"), &[PASSWORD, kept.expose(), admin_token().expose()]);
 
     let mut restored = Cluster::prepare(1).with_arguments(&["--auth"]);
-    restored.run(&["restore", &file, "--data", &restored.data(0).display().to_string()]).ok();
+    let ran = restored.run(&["restore", &file, "--data", &restored.data(0).display().to_string()]);
+    assert!(
+        ran.stderr.contains("valid again") && ran.stderr.contains("tokens: 2, sessions: 0, passwords: 1"),
+        "{ran:#?}"
+    );
+    ran.ok();
     let admin = start(&mut restored);
     assert_eq!(admin.identity().roles, [name("admin")]);
     for user in [admin.with_password("alice", PASSWORD), admin.with_token(&kept)] {
         assert_eq!(user.identity().roles, [name("app")]);
     }
     assert_eq!(admin.with_token(&revoked).failure(), AuthFailure::UnknownToken);
+}
+
+#[test]
+fn restore_revokes_credentials_on_all_servers_or_on_none() {
+    let mut cluster = prepare(1, &[]);
+    let token = start(&mut cluster).create_user("alice").create_token("alice", None);
+    let file = cluster.directory().join("backup").display().to_string();
+    run(cluster.restante(&["backup", &file]).env("RESTANTE_TOKEN", admin_token().expose())).ok();
+
+    let mut restored = prepare(2, &[]);
+    let [a, b] = [0, 1].map(|index| restored.data(index).display().to_string());
+    restored.run(&["restore", &file, "--data", &a, "--revoke-credentials"]).ok();
+    restored.run(&["restore", &file, "--data", &b]).ok();
+    start(&mut restored);
+    wait_for("the mismatch to be logged", || restored.log(0).contains("--revoke-credentials").then_some(()));
+    restored.kill(1);
+    std::fs::remove_dir_all(&b).expect("a directory");
+    restored.run(&["restore", &file, "--data", &b, "--revoke-credentials"]).ok();
+    let admin = start(&mut restored);
+    for admin in restored.addresses().into_iter().map(|address| admin.at(address)) {
+        assert_eq!(admin.failure(), AuthFailure::UnknownToken, "the hash in the settings is not installed again");
+        assert_eq!(admin.with_token(&token).failure(), AuthFailure::UnknownToken);
+        assert_eq!(admin.with_password("alice", PASSWORD).failure(), AuthFailure::WrongPassword);
+    }
+    let recovered = restored.run(&["auth", "recover", "--data", &a, "--wait", "30s"]).ok();
+    let token = admin.with_token(&Secret::new(recovered.trim())).create_token("alice", None);
+    assert_eq!(admin.with_token(&token).identity().roles, [name("app")]);
 }
 
 #[track_caller]

@@ -113,7 +113,7 @@ fn login_stores_a_token_and_logout_revokes_it() {
     assert_eq!(cluster.run("status --json").json()["queues"], 1);
     let acme = cluster.run("namespace set acme --max-bytes none --max-rate 100 --json").json();
     assert_eq!(acme["quotas"], json!({ "storage_bytes": null, "connections": null, "messages_per_second": 100 }));
-    cluster.run("namespace delete acme").fails(3, "cannot be changed or deleted");
+    cluster.run("namespace delete acme").fails(2, "1 queue");
 
     cli("user password --context ann --password-stdin", "correct horse\nbattery staple\n").ok();
     assert_eq!(cluster.run("logout --context ann --json").json()["revoked"], true);

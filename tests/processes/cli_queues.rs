@@ -247,7 +247,10 @@ fn subscriptions_feed_queues_and_choose_what_happens_when_full() {
     cli(&cluster, "queue create billing --max-messages 1").ok();
     cli(&cluster, "queue subscribe billing orders.>").ok();
     assert_eq!(cli(&cluster, "send --topic orders.new --mandatory a").ok(), "accepted: reached 1 subscriber\n");
-    assert_eq!(cli(&cluster, "send --topic orders.new b").ok(), "accepted: reached 0 subscribers; skipped 1 as full\n");
+    assert_eq!(
+        cli(&cluster, "send --topic orders.new b").ok(),
+        "accepted: reached 0 subscribers; skipped 1 as full or suspended\n"
+    );
     cli(&cluster, "queue subscribe billing orders.> --when-full reject").ok();
     cli(&cluster, "send --topic orders.new c").fails(3, "is full and rejects publishes");
     let subscriber = json!({ "queue": "billing" });

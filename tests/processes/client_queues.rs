@@ -10,6 +10,9 @@ use restante_client::{
     Overflow, Queue, QueueOptions, Recipients, Redriven, RequestError, Requester, RetryOptions, ScheduledMessage,
     SendError, SendRejection, Stats,
 };
+use restante_proto::operation::Operation;
+use restante_proto::queue::Nack;
+use restante_proto::{Epoch, Offset};
 
 use crate::support::mail::{payloads, registered, single_server, take};
 use crate::support::queues::{drain, eventually, next_job, restart_server_of, text};
@@ -431,4 +434,17 @@ async fn every_kind_of_loss_has_its_own_counter() {
     let total = client.totals().await.unwrap().counters;
     assert_eq!([total.acked, total.expired, total.dropped, total.skipped, total.purged], [1, 100, 100, 100, 300]);
     assert_eq!((total.received, total.ended()), (601, 601));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn message_that_is_nacked_by_name_leaves_the_prefetch_buffer() {
+    let cluster = single_server(&[]);
+    let client = registered(&cluster, &["bob"]).await;
+    send_numbers(&client, name("bob").into(), 3).await;
+    let mut consumer = client.consume("bob", 3).await.unwrap();
+    take(&mut consumer, 1).await;
+    let (registration, nack) = (consumer.registration().unwrap(), Nack::DeadLetter { reason: "no".to_owned() });
+    let nack = Operation::NackInbox { client: name("bob"), registration, epoch: Epoch(1), offset: Offset(2), nack };
+    client.operate(nack).await.unwrap();
+    assert_eq!(take(&mut consumer, 1).await[0].offset, Offset(3));
 }

@@ -34,7 +34,7 @@ impl Agent {
         agent
     }
 
-    fn bearer(&self, token: &str) -> Self {
+    pub(super) fn bearer(&self, token: &str) -> Self {
         self.anonymous().with("Authorization", format!("Bearer {token}"))
     }
 
@@ -44,7 +44,7 @@ impl Agent {
     }
 
     /// Sends a request, with `body` unless that is null.
-    fn send(&self, method: &str, target: &str, body: &Value) -> Response {
+    pub(super) fn send(&self, method: &str, target: &str, body: &Value) -> Response {
         let mut headers: Vec<_> = self.headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
         headers.push(("Content-Type", "application/json"));
         let body = (!body.is_null()).then(|| body.to_string());

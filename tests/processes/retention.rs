@@ -149,8 +149,8 @@ async fn acked_messages_are_retained_across_restarts() {
     inbox.ack_up_to(Offset(5));
     inbox.flush().await.unwrap();
     let gone = async {
-        // A message retained without a time limit stays.
-        while payloads(&client.retained(&name("bob"), None, 10).await.unwrap().messages) != ["4"] {
+        // The time limit also applies to the message that was retained before it was set.
+        while !client.retained(&name("bob"), None, 10).await.unwrap().messages.is_empty() {
             tokio::task::yield_now().await;
         }
     };
@@ -335,4 +335,23 @@ async fn every_protocol_schedules_for_an_instant_and_shows_timestamps() {
     assert_eq!(page["messages"][0]["timestamp"], timestamp);
     assert!(cluster.run(&["peek", "bob", "--json"]).ok().contains(&timestamp));
     assert_eq!(cluster.run(&["consume", "bob", "--count", "1", "--json"]).json()["timestamp"], timestamp);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_for_a_receipt_keeps_the_producer_open() {
+    let cluster = single_server(&["--producer-idle-timeout", "3s"]);
+    let client = registered(&cluster, &["alice", "bob"]).await;
+    // Nobody consumes the messages, so their receipts come when they expire.
+    let producer = client.open_producer("alice").await.unwrap();
+    let sent = producer.send_with_receipt(&name("bob"), Message::new("x").ttl(Duration::from_secs(4))).await.unwrap();
+    let address = cluster.addresses()[0].clone();
+    let call = |method: &str, path: &str, body: Option<Value>| {
+        ask(&address, method, path, body.map(|body| body.to_string()).as_deref())
+    };
+    let id = call("POST", "/v1/producers", Some(json!({ "client": "alice" }))).expect_status(201)["producer"].clone();
+    let message = json!({ "to": "bob", "payload": "x", "ttl_ms": 4000 });
+    call("PUT", &format!("/v1/producers/{id}/1?receipt=delivered"), Some(message)).expect_status(200);
+    let polled = call("GET", &format!("/v1/producers/{id}/receipts?wait=20"), None).expect_status(200);
+    assert_eq!(polled["receipts"][0]["outcome"]["expired"], 1);
+    assert_eq!(within("a delivery receipt", sent.receipt).await.unwrap().expired, 1);
 }

@@ -83,6 +83,7 @@ impl From<Error> for Failure {
             Error::Closed | Error::ProducerLost { .. } | Error::WrongCluster { .. } => "closed",
             Error::NoServers
             | Error::NoSuchServer { .. }
+            | Error::EmptyCredential(_)
             | Error::InvalidName(_)
             | Error::InvalidPermission(_)
             | Error::DelayAndDeliverAt

@@ -173,7 +173,10 @@ pub fn start(engine: &'static Engine, client: Client, name: &str, given: &Bound<
         create_namespace(name: String, quotas: Arg<Vec<NamespaceQuota>>) =>
             client.access().create_namespace(&name, &quotas.0).await?,
         set_quotas(name: String, quotas: Arg<Vec<NamespaceQuota>>) => client.access().set_quotas(&name, &quotas.0).await?,
-        delete_namespace(name: String) => client.access().delete_namespace(&name).await?,
+        delete_namespace(name: String, with_contents: bool) => match with_contents {
+            true => client.access().delete_namespace_with_contents(&name).await?,
+            false => client.access().delete_namespace(&name).await?,
+        },
     }
 }
 

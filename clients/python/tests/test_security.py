@@ -27,6 +27,14 @@ def test_wrong_tls_or_credentials_are_named(secure_cluster: Cluster) -> None:
         secure_cluster.connect(token=None, user="alice")
 
 
+def test_empty_credential_is_an_error(secure_cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RESTANTE_TOKEN", "")
+    ways: list[dict[str, object]] = [{}, {"token": ""}, {"user": "admin", "password": ""}]
+    for way in ways:
+        with pytest.raises(ValueError, match="is empty"):
+            secure_cluster.connect(**{"token": None, **way})
+
+
 def test_every_kind_of_credential(
     secure_cluster: Cluster, admin: Client, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

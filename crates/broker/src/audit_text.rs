@@ -32,7 +32,9 @@ pub(crate) fn describe(change: &AccessChange) -> String {
         AccessChange::UpdateNamespace { namespace, quotas } => {
             format!("update namespace {namespace}: {}", describe_quotas(quotas))
         }
-        AccessChange::DeleteNamespace { namespace } => format!("delete namespace {namespace}"),
+        AccessChange::DeleteNamespace { namespace, with_contents } => {
+            format!("delete namespace {namespace}{}", if *with_contents { " with its contents" } else { "" })
+        }
         AccessChange::SetPasswordHash { user, hash: Some(_) } => format!("set the password of user {user}"),
         AccessChange::SetPasswordHash { user, hash: None } => format!("remove the password of user {user}"),
         AccessChange::AddToken { hash, kind, .. } => match kind {

@@ -31,6 +31,15 @@ pub enum ServerError {
         /// The name that this server was started with.
         name: String,
     },
+    /// This server has no authentication, and tried to bootstrap with or join one that has.
+    #[error(
+        "server {peer} requires authentication, so this server cannot be in its cluster without it: start this server \
+         with --auth, or check --cluster"
+    )]
+    AuthenticationRequired {
+        /// The other server's name.
+        peer: String,
+    },
     /// This replica was replaced, or its server was removed from the cluster.
     #[error(
         "{0}; its data is left untouched. To rejoin, add the server again if it was removed, and start it \

@@ -47,7 +47,7 @@ impl Credentials {
     /// reconnects with a new one, and its producers and consumers continue. All tokens must be of the same user.
     ///
     /// A call that fails, or takes longer than [`ClientSettings::timeout`](crate::ClientSettings::timeout), is repeated
-    /// after a second. Its error is quoted in timeouts, so it must not contain a secret.
+    /// after a second. Its error is quoted in timeouts, so it must not contain a secret. An empty token is a failure.
     ///
     /// ```
     /// let credentials = restante_client::Credentials::token_source(|| async {
@@ -61,9 +61,13 @@ impl Credentials {
     {
         Self(Source::Fetched(Arc::new(move || {
             let token = fetch();
-            Box::pin(
-                async move { token.await.map(|token| Secret::new(token.trim())).map_err(|error| error.to_string()) },
-            )
+            Box::pin(async move {
+                let token = token.await.map_err(|error| error.to_string())?;
+                match token.trim() {
+                    "" => Err("the token is empty".to_owned()),
+                    token => Ok(Secret::new(token)),
+                }
+            })
         })))
     }
 }

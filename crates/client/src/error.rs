@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use restante_proto::auth::AuthFailure;
 use restante_proto::client::SendFailure;
-use restante_proto::limits;
 use restante_proto::permission::BadPermission;
 use restante_proto::queue::LeaseStatus;
-use restante_proto::{BadName, ClusterId, Epoch, ErrorCode, ExceededQuota, Name, Offset, SendRejection};
+use restante_proto::{BadName, ClusterId, Epoch, ErrorCode, ExceededQuota, Name, Offset, SendRejection, limits};
 use restante_runtime::tls::TlsError;
 
 /// Why a request failed.
@@ -17,6 +16,9 @@ pub enum Error {
     /// The settings contain no server address.
     #[error("no servers configured: provide the host:port of at least one server")]
     NoServers,
+    /// The credentials have an empty `"token"` or `"password"`. No connection was made.
+    #[error("the {0} is empty; provide one, or set no credentials")]
+    EmptyCredential(&'static str),
     /// A string is not a valid name.
     #[error(transparent)]
     InvalidName(#[from] BadName),
@@ -236,7 +238,9 @@ impl Error {
                 | Self::PlaintextCredentials { .. }
                 | Self::Send(SendError::PermissionDenied { .. })
                 | Self::Rejected(
-                    ErrorCode::PermissionDenied { .. } | ErrorCode::QuotaExceeded(ExceededQuota::MessagesPerSecond(_))
+                    ErrorCode::PermissionDenied { .. }
+                        | ErrorCode::DiskFull
+                        | ErrorCode::QuotaExceeded(ExceededQuota::MessagesPerSecond(_))
                 )
         )
     }

@@ -42,7 +42,6 @@ pub use restante_proto::client::{
     ClientInfo, DiskCondition, DiskStatus, MemoryStatus, QuarantineInfo, SendFailure, ServerInfo, Status, StatusDetail,
     TopicInfo,
 };
-pub use restante_proto::cluster;
 pub use restante_proto::operation::{Operation, Outcome};
 pub use restante_proto::permission::Permission;
 pub use restante_proto::query::{
@@ -59,9 +58,8 @@ pub use restante_proto::sharing::{
 };
 pub use restante_proto::{
     ConsumerId, ErrorCode, Id, InboxQuota, Name, Offset, Quotas, RegistrationId, SendRejection, Sequence,
-    ServerAddress, Tag, Timestamp,
+    ServerAddress, Tag, Timestamp, cluster, history, overview, usage,
 };
-pub use restante_proto::{history, overview};
 pub use restante_runtime::WatchReceiver;
 #[cfg(feature = "tls")]
 pub use restante_runtime::tls::ClientTls;

@@ -49,6 +49,7 @@ const CONSOLE_FILES: &[(&str, &str, &[u8])] = &[
     console!("pages/quotas.js", JAVASCRIPT),
     console!("pages/servers.js", JAVASCRIPT),
     console!("pages/topics.js", JAVASCRIPT),
+    console!("pages/usage.js", JAVASCRIPT),
     console!("parts/backlog.js", JAVASCRIPT),
     console!("parts/cluster.js", JAVASCRIPT),
     console!("parts/detail.js", JAVASCRIPT),

@@ -3,21 +3,23 @@
 use std::sync::Arc;
 
 use restante_proto::access::TokenKind;
-use restante_proto::auth::{Actor, AuthFailure, DEFAULT_NAMESPACE, Login, Proof, Subject, TokenHash};
+use restante_proto::auth::{Actor, AuthFailure, DEFAULT_NAMESPACE, Login, Proof, Subject, TokenHash, UserKind};
 use restante_proto::{Id, Name, NamespaceId, Timestamp};
 
 use crate::state::{ensure, valid_name};
 use crate::{Model, Token};
-
-pub(crate) fn stored_user(namespace: NamespaceId, name: &Name) -> Arc<Subject> {
-    Arc::new(Subject { namespace, name: name.clone(), claimed_roles: None })
-}
 
 fn check_expiry(expires_at: Option<Timestamp>, now: Timestamp) -> Result<(), AuthFailure> {
     expires_at.map_or(Ok(()), |at| ensure(now < at, AuthFailure::Expired(at)))
 }
 
 impl Model {
+    /// The current holder of a user name. Without one, it is a user that was deleted.
+    pub fn stored_user(&self, namespace: NamespaceId, name: &Name) -> Arc<Subject> {
+        let kind = UserKind::Stored(self.user(namespace, name).map_or(0, |user| user.id.0));
+        Arc::new(Subject { namespace, name: name.clone(), kind })
+    }
+
     /// The login that the token with this SHA-256 hash gives at the instant `now`.
     ///
     /// # Errors
@@ -47,8 +49,27 @@ impl Model {
         let password = self.user(namespace, name).and_then(|user| user.password.as_ref());
         let (_, set_by) = password.filter(|(hash, _)| verify(hash)).ok_or(AuthFailure::WrongPassword)?;
         let proof = Proof::Password { generation: set_by.0 };
-        let login = Login { subject: stored_user(namespace, &valid_name(name)), proof, expires_at: None };
+        let login = Login { subject: self.stored_user(namespace, &valid_name(name)), proof, expires_at: None };
         self.check_login(&login, self.now.utc).map(|()| login)
+    }
+
+    /// The login of a verified certificate for `USER` or `NAMESPACE/USER`.
+    ///
+    /// # Errors
+    /// The user does not exist, or the certificate may be that of a deleted user.
+    pub fn login_with_certificate(
+        &self,
+        common_name: &str,
+        issued_at: Timestamp,
+        expires_at: Timestamp,
+    ) -> Result<Login, AuthFailure> {
+        let unknown = || AuthFailure::UnknownCertificateUser(common_name.to_owned());
+        let (namespace, name) = common_name.split_once('/').unwrap_or((DEFAULT_NAMESPACE, common_name));
+        let namespace = self.namespace_id(namespace).ok_or_else(unknown)?;
+        let from = self.user(namespace, name).ok_or_else(unknown)?.certificates_from.max(self.credentials_revoked_at);
+        ensure(issued_at >= from, AuthFailure::CertificateTooOld(from))?;
+        let subject = self.stored_user(namespace, &valid_name(name));
+        Ok(Login { subject, proof: Proof::Certificate, expires_at: Some(expires_at) })
     }
 
     /// Checks that a login lasts at the instant `now`.
@@ -60,7 +81,11 @@ impl Model {
         check_expiry(login.expires_at, now)?;
         ensure(self.namespaces.contains_key(namespace), AuthFailure::Revoked)?;
         ensure(self.user(*namespace, name).is_none_or(|user| !user.disabled), AuthFailure::Disabled)?;
-        self.check_proof(login, Id(u64::MAX))
+        self.check_proof(login, Id(u64::MAX))?;
+        ensure(
+            !self.is_deleted(&Actor { namespace: *namespace, subject: Some(login.subject.clone()) }),
+            AuthFailure::Revoked,
+        )
     }
 
     /// A token must be older than the command `used_by`, so adding a revoked token again revives none of its sessions.

@@ -5,17 +5,18 @@ use bytes::Bytes;
 use restante_proto::access::{AccessChange, AccessQuery};
 use restante_proto::auth::{Proof, TokenId};
 use restante_proto::client::Request;
-use restante_proto::command::{Command, REPLY_TO, decode_content};
+use restante_proto::command::{Command, REPLY_TO, RESPONSE_TOPIC, decode_content};
 use restante_proto::consumer::{Attach, ConsumerSource};
 use restante_proto::history::Subject;
 use restante_proto::internal::is_reply_name;
+use restante_proto::mqtt_topic::address_of;
 use restante_proto::operation::Operation;
 use restante_proto::permission::Action::{Consume, Manage, Monitor, Publish, Send, Subscribe};
 use restante_proto::permission::Kind::{Client, Queue, Topic};
 use restante_proto::permission::{Action, Kind};
 use restante_proto::query::Query;
 use restante_proto::queue::{QueueSetting, RetrySetting};
-use restante_proto::session::{SessionChange, is_assigned_name};
+use restante_proto::session::{SessionChange, is_assigned_name, is_private_name};
 use restante_proto::sharing::{AckAndSend, Address, Delivered, Target, WhenFull};
 use restante_proto::{ConsumerId, Epoch, Name, ProducerId, RegistrationId};
 
@@ -32,6 +33,10 @@ pub enum Need {
     Sender(String),
     /// The right to ask for replies to this name.
     ReplyTo(String),
+    /// The right to ask for replies on this topic: `publish` or `subscribe`.
+    ReplyOn(Name),
+    /// To be the user to whom this client name is private, or `manage` and `consume` on it.
+    PrivateName(String),
     /// The right to send under the name of this producer, if it is the caller's.
     Producer(ProducerId),
     /// `consume` on this inbox, if it is in the caller's namespace.
@@ -113,9 +118,21 @@ pub fn message(to: &Target<'_>, content: &Bytes) -> Vec<Need> {
         Target::AckAndSend(request) => return ack_and_send(request, content.clone()),
     };
     let (headers, _) = decode_content(content).unwrap_or_default();
-    let replies = headers.into_iter().filter(|(name, _)| name.eq_ignore_ascii_case(REPLY_TO));
-    needs.extend(replies.map(|(_, client)| Need::ReplyTo(client)));
+    needs.extend(headers.into_iter().filter_map(|(name, value)| reply_address(&name, value)));
     needs
+}
+
+/// What a header needs, if it tells a responder where to send.
+fn reply_address(header: &str, value: String) -> Option<Need> {
+    match &*header.to_ascii_lowercase() {
+        REPLY_TO => Some(Need::ReplyTo(value)),
+        RESPONSE_TOPIC => Some(match address_of(&value).ok()? {
+            Address::Inbox(client) => Need::ReplyTo(client.to_string()),
+            Address::Topic(topic) => Need::ReplyOn(topic),
+            other => on_address(Send, &other),
+        }),
+        _ => None,
+    }
 }
 
 fn ack_and_send(request: &AckAndSend, mut contents: Bytes) -> Vec<Need> {
@@ -138,8 +155,11 @@ pub fn attach(attach: &Attach<'_>, content: &Bytes) -> Vec<Need> {
         ConsumerSource::Queue { .. } => vec![on(Consume, Queue, name)],
         ConsumerSource::Cursor { .. } => vec![on(Subscribe, Topic, name)],
         ConsumerSource::Session { expiry_ms, will, .. } => {
-            let has_no_id = is_assigned_name(name) && attach.expected == Epoch(0) && *expiry_ms == Some(0);
-            let mut needs = if has_no_id { vec![] } else { vec![on(Manage, Client, name), on(Consume, Client, name)] };
+            let mut needs = match expiry_ms {
+                Some(0) if is_private_name(name) => vec![Need::PrivateName(name.to_owned())],
+                Some(0) if is_assigned_name(name) && attach.expected == Epoch(0) => vec![],
+                _ => vec![on(Manage, Client, name), on(Consume, Client, name)],
+            };
             needs.extend(will.iter().flat_map(|will| message(&Target::Topic(&will.topic), content)));
             needs
         }
@@ -215,6 +235,7 @@ pub fn operation(operation: &Operation) -> Vec<Need> {
         | Operation::Deregister { name, .. }
         | Operation::AssignServer { name, .. }
         | Operation::SetInbox { client: name, .. } => vec![on(Manage, Client, name)],
+        Operation::DeleteObjects { .. } => vec![Need::Admin],
         Operation::UpdateQuotas(_) | Operation::Membership(_) => vec![Need::ClusterAdmin],
         Operation::Access(change) => vec![access_change(change)],
     }
@@ -235,7 +256,7 @@ fn access_change(change: &AccessChange) -> Need {
 pub fn query(query: &Query) -> Vec<Need> {
     match query {
         Query::Clients { .. } | Query::Topics { .. } | Query::Queues { .. } => vec![],
-        Query::Presence { .. } | Query::Overview(_) => vec![],
+        Query::NamespaceStatus | Query::Presence { .. } | Query::Overview(_) => vec![],
         Query::Queue(queue) | Query::Consumers { queue, .. } => vec![on(Monitor, Queue, queue)],
         Query::Peek { queue, .. } => vec![on(Consume, Queue, queue)],
         Query::Inbox(client) => vec![on(Monitor, Client, client)],
@@ -249,6 +270,7 @@ pub fn query(query: &Query) -> Vec<Need> {
         }
         Query::Subscriptions { of, .. } => vec![on_address(Monitor, of)],
         Query::Scheduled { to, .. } => to.iter().map(|to| on_address(Consume, to)).collect(),
+        Query::Usage(_) => vec![],
         Query::Totals | Query::Quotas => vec![Need::MonitorCluster],
         Query::History { subject, .. } => match subject {
             Subject::Cluster => vec![Need::MonitorCluster],

@@ -3,13 +3,16 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use restante_proto::auth::{Actor, Subject};
+use restante_proto::auth::{Actor, Subject, UserKind};
 use restante_proto::internal::{ANONYMOUS, requester_of};
 use restante_proto::permission::{Action, Kind, Permission};
-use restante_proto::session::is_assigned_name;
+use restante_proto::queue::{default_dead_letter_queue, kept_prefix};
+use restante_proto::session::{Source, group_filter, is_assigned_name, is_private_to, private_name};
+use restante_proto::sharing::WhenFull;
 use restante_proto::topic::escape_level;
 use restante_proto::{ErrorCode, Name, NamespaceId};
 
+use crate::filters::with_parent;
 use crate::state::{ensure, malformed, valid_name};
 use crate::{Destination, Model, Need, Owner, Role, Subscribed, Table, covers};
 
@@ -40,11 +43,20 @@ impl Grant {
         let stem = prefix.unwrap_or(pattern);
         let stem = match actor.subject.as_ref().filter(|_| stem.contains('$')) {
             Some(user) if kind == Kind::Topic => stem.replace("${user}", &escape_level(&user.name)).into(),
-            Some(user) => stem.replace("${user}", &user.name).into(),
+            Some(user) => stem.replace("${user}", &as_segment(&user.name)).into(),
             None => stem.into(),
         };
         Some(Rule { action, kind, stem, is_prefix: prefix.is_some() })
     }
+}
+
+/// What `${user}` stands for in the name of a client or a queue.
+fn as_segment(user: &str) -> String {
+    let reserved_dot = user.rfind('.').filter(|_| user.ends_with(".dlq") || requester_of(user).is_some());
+    let is_escaped = |at, it| matches!((at, it), (_, '%' | '/') | (0, '$')) || Some(at) == reserved_dot;
+    user.char_indices()
+        .map(|(at, it)| if is_escaped(at, it) { format!("%{:X}", it as u8) } else { it.into() })
+        .collect()
 }
 
 /// An action on a name, on all names with a prefix, or on the topics of a filter.
@@ -105,7 +117,8 @@ impl Model {
     pub fn roles<'a>(&'a self, subject: &'a Subject) -> &'a [Name] {
         match self.user(subject.namespace, &subject.name) {
             Some(user) if user.disabled => &[],
-            user => subject.claimed_roles.as_deref().or(user.map(|user| &user.roles[..])).unwrap_or_default(),
+            Some(user) if subject.kind == UserKind::Stored(user.id.0) => &user.roles,
+            _ => subject.claimed_roles().unwrap_or_default(),
         }
     }
 
@@ -116,7 +129,11 @@ impl Model {
     }
 
     fn rules<'a>(&'a self, actor: &'a Actor) -> impl Iterator<Item = Rule<'a>> {
-        self.grants(actor, actor.namespace).filter_map(|grant| grant.rule_for(actor))
+        // The names of a stored user are not those of an identity provider's user who is called the same.
+        let is_name_taken =
+            actor.subject.iter().any(|it| it.is_external() && self.user(it.namespace, &it.name).is_some());
+        let applies = move |grant: &&Grant| !(is_name_taken && grant.permission.has_placeholder());
+        self.grants(actor, actor.namespace).filter(applies).filter_map(|grant| grant.rule_for(actor))
     }
 
     /// Without authentication, an actor has every permission.
@@ -135,14 +152,33 @@ impl Model {
 
     /// Whether the actor has `action` on a name, or on a whole topic filter.
     pub fn permits(&self, actor: &Actor, action: Action, kind: Kind, name: &str) -> bool {
+        // The queues of a shared subscription also need every topic that can feed them.
+        let filter = group_filter(name).filter(|_| kind == Kind::Queue);
+        let on_topics = if action == Action::Monitor { action } else { Action::Subscribe };
+        let mut topics = filter.iter().flat_map(|filter| with_parent(filter, true));
+        self.permits_name(actor, action, kind, name)
+            && topics.all(|it| self.permits_name(actor, on_topics, Kind::Topic, it))
+    }
+
+    /// The client name of an MQTT session with this client id and expiry.
+    pub fn session_name(&self, actor: &Actor, id: &Name, expiry_ms: Option<u64>) -> Name {
+        let may_use = [Action::Manage, Action::Consume].into_iter().all(|it| self.permits(actor, it, Kind::Client, id));
+        match &actor.subject {
+            Some(user) if expiry_ms == Some(0) && !may_use && !is_assigned_name(id) => private_name(user, id),
+            _ => id.clone(),
+        }
+    }
+
+    fn permits_name(&self, actor: &Actor, action: Action, kind: Kind, name: &str) -> bool {
         let wanted = Rule { action, kind, stem: name.into(), is_prefix: false };
         let (Kind::Queue, Some(origin)) = (kind, name.strip_suffix(".dlq")) else {
             return self.has_rule(actor, &wanted);
         };
         // A default dead-letter queue has the permissions of its origin, and those that name it without a wildcard.
-        let inherits = match origin.strip_suffix(".inbox") {
-            Some(client) => self.permits(actor, action, Kind::Client, client),
-            None => self.permits(actor, action, Kind::Queue, origin),
+        let (kind, origin) = origin.strip_suffix(".inbox").map_or((Kind::Queue, origin), |it| (Kind::Client, it));
+        let inherits = match kept_prefix(origin) {
+            Some(prefix) => self.has_rule(actor, &Rule { action, kind, stem: prefix.into(), is_prefix: true }),
+            None => self.permits_name(actor, action, kind, origin),
         };
         inherits || self.rules(actor).any(|rule| !rule.is_prefix && rule.includes(&wanted))
     }
@@ -167,8 +203,7 @@ impl Model {
     pub fn meets(&self, actor: &Actor, need: &Need) -> bool {
         let in_default = |permission| self.has(actor, NamespaceId::DEFAULT, permission);
         let on_client = |action, name: &str| self.permits_on_client(actor, action, name);
-        let is_user =
-            |name: &Name| actor.subject.as_ref().is_some_and(|it| it.name == *name && it.claimed_roles.is_none());
+        let is_user = |name: &Name| actor.subject.as_ref().is_some_and(|it| it.name == *name && !it.is_external());
         let (namespace, owner) = (actor.namespace, Owner::of(actor));
         match need {
             Need::Server => false,
@@ -182,10 +217,17 @@ impl Model {
                 self.has_rule(actor, &Rule { action, kind, stem: "".into(), is_prefix: true })
             }
             Need::Sender(name) => self.may_send_as(actor, name),
+            Need::ReplyTo(name) | Need::PrivateName(name) if actor.subject.iter().any(|it| is_private_to(name, it)) => {
+                true
+            }
+            Need::PrivateName(name) => on_client(Action::Manage, name) && on_client(Action::Consume, name),
+            Need::ReplyOn(topic) => {
+                [Action::Publish, Action::Subscribe].into_iter().any(|it| self.permits(actor, it, Kind::Topic, topic))
+            }
             Need::ReplyTo(name) => on_client(Action::Send, name) || on_client(Action::Manage, name),
             Need::Producer(id) => self.own_producer(&owner, *id).is_none_or(|producer| {
                 let name = &self.destinations[&producer.sender].name;
-                is_assigned_name(name) || self.may_send_as(actor, name)
+                (is_assigned_name(name) && producer.request_id.is_none()) || self.may_send_as(actor, name)
             }),
             Need::Inbox(id) => self
                 .registration(namespace, *id)
@@ -238,10 +280,55 @@ impl Model {
             && self.permits(actor, Action::Monitor, destination.kind(), &destination.name)
     }
 
-    /// Whether a subscription would show the user who made it messages of `topic` that it may no longer read.
+    /// Whether a subscription or a dead-letter route of `owner` has a permission. A JWT's roles end with it.
+    fn permits_standing(&self, owner: &Owner, action: Action, kind: Kind, name: &str) -> bool {
+        let actor = &self.accounts[owner];
+        let claims = actor.subject.as_ref().and_then(|subject| subject.claims());
+        claims.is_none_or(|it| self.now.utc < it.expires_at) && self.permits(actor, action, kind, name)
+    }
+
+    /// The policy with which a subscription receives `topic`, or `None` if it is suspended. That of a shared group acts
+    /// for any of its members.
+    pub fn policy(&self, subscription: &Subscribed, subscriber: &Destination, topic: &str) -> Option<WhenFull> {
+        let is_shared = subscriber.role == Role::Queue && subscription.by.user.is_none();
+        let is_group = |it: &Source| matches!((it, it.queue()), (Source::Group { .. }, Ok(Some(queue))) if queue == subscriber.name);
+        let sessions = self.sessions.values().filter(|it| is_shared && it.owner.namespace == subscriber.namespace);
+        let mut owners =
+            Vec::from_iter(sessions.filter(|it| it.subscriptions.keys().any(is_group)).map(|it| &it.owner));
+        if owners.is_empty() {
+            owners.push(&subscription.by);
+        }
+        owners.retain(|owner| self.permits_standing(owner, Action::Subscribe, Kind::Topic, topic));
+        let may_reject = owners.iter().any(|owner| self.permits_standing(owner, Action::Manage, Kind::Topic, topic));
+        (!owners.is_empty()).then_some(if may_reject { subscription.when_full } else { WhenFull::Skip })
+    }
+
+    /// Whether a subscription's owner may no longer read `topic`.
     pub fn is_suspended(&self, subscription: &Subscribed, subscriber: &Destination, topic: &str) -> bool {
-        !self.permits(&subscription.by, Action::Subscribe, Kind::Topic, topic)
-            && self.permits(&subscription.by, Action::Consume, subscriber.kind(), &subscriber.name)
+        self.policy(subscription, subscriber, topic).is_none()
+    }
+
+    /// Whether the user who chose a dead-letter queue may no longer move messages there.
+    pub fn is_route_suspended(&self, of: &Destination) -> bool {
+        of.routed_by.as_ref().zip(of.retry().dead_letter_queue.as_ref()).is_some_and(|(by, to)| {
+            !self.permits_standing(by, Action::Consume, of.kind(), &of.name)
+                || !self.permits_standing(by, Action::Send, Kind::Queue, to)
+        })
+    }
+
+    /// The name of a destination's dead-letter queue, which may not exist.
+    pub fn dead_letter_queue(&self, of: &Destination) -> Name {
+        let chosen = of.retry().dead_letter_queue.clone().filter(|_| !self.is_route_suspended(of));
+        chosen.unwrap_or_else(|| default_dead_letter_queue(&of.name, of.is_inbox()))
+    }
+
+    /// Returns `client`, unless it has the session of another user and the actor is not an administrator.
+    ///
+    /// # Errors
+    /// [`ErrorCode::NotOwner`] in that case.
+    pub fn usable_inbox<'a>(&self, actor: &Actor, client: &'a Destination) -> Result<&'a Destination, ErrorCode> {
+        let is_own = self.sessions.get(&client.id).is_none_or(|session| Owner::of(actor).may_use(&session.owner));
+        ensure(is_own || self.is_admin(actor), ErrorCode::NotOwner).map(|()| client)
     }
 
     /// The actor's permissions as text, in alphabetical order.

@@ -47,8 +47,11 @@ fn request_needs_all_of_its_permissions_in_the_users_own_namespace() {
     let role = AccessChange::CreateRole { role: name("worker"), permissions: permissions.into() };
     let mut model = Model::new(IdBase(0));
     model.apply(1, &first_entry(&[Operation::Access(role).command(1)]));
-    let subject =
-        Subject { namespace: NamespaceId::DEFAULT, name: name("bob"), claimed_roles: Some(vec![name("worker")]) };
+    let subject = Subject {
+        namespace: NamespaceId::DEFAULT,
+        name: name("bob"),
+        kind: restante_proto::auth::UserKind::External(restante_proto::auth::Claims::permanent(vec![name("worker")])),
+    };
     let bob = Actor { namespace: NamespaceId::DEFAULT, subject: Some(subject.into()) };
     let send = |sender, queue, reply_to: &str| {
         needs::send(sender, &Target::Queue(queue), &encode_content(&vec![("Reply-To".into(), reply_to.into())], b""))

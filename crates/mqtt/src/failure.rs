@@ -46,7 +46,9 @@ impl std::error::Error for Failure {}
 impl From<ErrorCode> for Failure {
     fn from(error: ErrorCode) -> Self {
         let code = match &error {
-            ErrorCode::Unauthenticated(_) | ErrorCode::PermissionDenied { .. } => Code::NotAuthorized,
+            ErrorCode::Unauthenticated(_) | ErrorCode::PermissionDenied { .. } | ErrorCode::NotOwner => {
+                Code::NotAuthorized
+            }
             ErrorCode::PermissionsChanged => Code::AdministrativeAction,
             ErrorCode::Stopping => Code::ServerShuttingDown,
             // "Use another server" is not used, because no client follows it and some stop reconnecting.
@@ -54,6 +56,7 @@ impl From<ErrorCode> for Failure {
                 Code::ServerBusy
             }
             ErrorCode::QuotaExceeded(_)
+            | ErrorCode::ShareExceeded(_)
             | ErrorCode::DiskFull
             | ErrorCode::TooManyClients { .. }
             | ErrorCode::TooManyConsumers { .. }

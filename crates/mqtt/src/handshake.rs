@@ -9,8 +9,8 @@ use restante_broker::{Broker, Caller, NamespacePermit, Pipeline, Presented, Requ
 use restante_proto::auth::{AuthFailure, Credentials, Secret};
 use restante_proto::client::Reply;
 use restante_proto::consumer::{Attach, Attached, ConsumerSource, Transport};
-use restante_proto::permission::{Action, Kind};
-use restante_proto::session::{ASSIGNED_PREFIX, SessionState, Will, is_assigned_name};
+use restante_proto::permission::{Action, Grants, Kind};
+use restante_proto::session::{ASSIGNED_PREFIX, SessionState, Will, is_assigned_name, private_name};
 use restante_proto::sharing::{Address, Recipients};
 use restante_proto::{Epoch, ErrorCode, Name, frame};
 use restante_runtime as runtime;
@@ -64,13 +64,16 @@ impl From<ErrorCode> for Refused {
             ErrorCode::Unauthenticated(AuthFailure::WrongPassword | AuthFailure::UnknownToken) => {
                 refuse(Code::BadUserNameOrPassword, error)
             }
-            ErrorCode::Unauthenticated(_) | ErrorCode::PermissionDenied { .. } | ErrorCode::NotFound { .. } => {
-                refuse(Code::NotAuthorized, error)
-            }
+            ErrorCode::Unauthenticated(_)
+            | ErrorCode::PermissionDenied { .. }
+            | ErrorCode::NotOwner
+            | ErrorCode::NotFound { .. } => refuse(Code::NotAuthorized, error),
             ErrorCode::ReservedName | ErrorCode::AlreadyRegistered { .. } => {
                 refuse(Code::ClientIdentifierNotValid, error)
             }
-            ErrorCode::QuotaExceeded(_) | ErrorCode::TooManyClients { .. } => refuse(Code::QuotaExceeded, error),
+            ErrorCode::QuotaExceeded(_) | ErrorCode::ShareExceeded(_) | ErrorCode::TooManyClients { .. } => {
+                refuse(Code::QuotaExceeded, error)
+            }
             ErrorCode::NoLeader | ErrorCode::Busy | ErrorCode::FeatureLevel { .. } => Self::Temporarily(error),
             error => Self::Silently(error.to_string()),
         }
@@ -167,8 +170,8 @@ async fn read_connect(input: &mut Input, output: &mut Encoder) -> Result<v5::Con
 /// Adds the credentials and the namespace of a CONNECT to what the transport knows.
 fn present(connect: &v5::Connect, presented: Presented) -> Result<Presented, Refused> {
     let user = connect.username.as_deref().unwrap_or_default();
-    let password = connect.password.as_deref().filter(|password| !password.is_empty());
-    let credentials = password.map(|password| {
+    // An empty password is a wrong one. Ignoring it would log the client in as the user of its certificate.
+    let credentials = connect.password.as_deref().map(|password| {
         let password = Secret::new(String::from_utf8_lossy(password));
         // Most clients cannot send a password without a user name, so that is ignored beside a token.
         let is_jwt = password.expose().starts_with("eyJ") && password.expose().split('.').count() == 3;
@@ -233,6 +236,7 @@ async fn open(
         _ if connect.clean_start => Some(0),
         _ => Some(settings.mqtt.session_expiry.as_millis() as u64),
     };
+    let client = &if requested == Some(0) { temporary_name(&caller, client).await? } else { client.clone() };
     // Any user may connect without an id, but only for as long as the connection lasts.
     let is_temporary = is_assigned_name(client) && !caller.grants().allows(Action::Manage, Kind::Client, client);
     let window = connect.properties.receive_max.unwrap_or(u16::MAX).min(WINDOW_MAX);
@@ -263,6 +267,20 @@ async fn open(
     later.into_iter().for_each(|event| session.on_event(event, runtime::now()));
     let keep_alive = (connect.keep_alive > 0).then(|| Duration::from_secs(connect.keep_alive.into()));
     Ok(Accepted { caller, pipeline, session, keep_alive, _permit: permit })
+}
+
+/// The name of a session that ends with its connection. Many clients make up a random id, so a user who has no permission
+/// on `id` gets a private name instead of a denial.
+async fn temporary_name(caller: &Caller, id: &Name) -> Result<Name, RequestError> {
+    let may_use =
+        |grants: &Grants| [Action::Manage, Action::Consume].iter().all(|it| grants.allows(*it, Kind::Client, id));
+    if is_assigned_name(id) || may_use(&caller.grants()) {
+        return Ok(id.clone());
+    }
+    // The permission may have been granted a moment ago.
+    let grants = Box::pin(caller.current_grants()).await?;
+    let user = grants.actor().subject.as_ref().filter(|_| !may_use(&grants));
+    Ok(user.map_or_else(|| id.clone(), |user| private_name(user, id)))
 }
 
 /// Opens the session, and returns it with the events that have followed the reply.

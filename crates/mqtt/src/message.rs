@@ -11,7 +11,7 @@ use bytes::Bytes;
 use mqtt_proto::v5::{DisconnectReasonCode as Code, PublishProperties, UserProperty};
 use mqtt_proto::{QoS, TopicName};
 use restante_broker::OutgoingMessage;
-use restante_proto::command::{CORRELATION_ID, Headers, REPLY_TO, decode_content, encode_content};
+use restante_proto::command::{CORRELATION_ID, Headers, REPLY_TO, RESPONSE_TOPIC, decode_content, encode_content};
 use restante_proto::sharing::{Address, LastValue, SendOptions};
 use restante_proto::{Name, limits};
 
@@ -25,8 +25,6 @@ const PREFIX: &str = "mqtt-";
 const QOS: &str = "mqtt-qos";
 const RETAIN: &str = "mqtt-retain";
 const PAYLOAD_FORMAT: &str = "mqtt-payload-format";
-/// A response topic that is not an inbox, as the client has spelled it.
-const RESPONSE_TOPIC: &str = "mqtt-response-topic";
 /// Correlation data that is not text, in base64.
 const CORRELATION_DATA: &str = "mqtt-correlation-data";
 const USER_PREFIX: &str = "mqtt-user-";
@@ -119,7 +117,7 @@ impl Message {
             QOS => self.qos = value.parse().ok().and_then(|qos| QoS::from_u8(qos).ok()).unwrap_or(self.qos),
             RETAIN => self.retain = value == "true",
             PAYLOAD_FORMAT => properties.payload_is_utf8 = std::str::from_utf8(&self.payload).is_ok().then_some(true),
-            // Only `reply-to` may name an inbox, because the sender's permission is checked for that header.
+            // Only `reply-to` may name an inbox, so that responders on all protocols reply to the same one.
             RESPONSE_TOPIC if matches!(address_of(value), Ok(Address::Inbox(_))) => {}
             RESPONSE_TOPIC => properties.response_topic = TopicName::try_from(value).ok(),
             CORRELATION_DATA => properties.correlation_data = STANDARD.decode(value).ok().map(Bytes::from),
@@ -171,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn unchecked_header_cannot_direct_a_response_to_an_inbox() {
+    fn only_reply_to_directs_a_response_to_an_inbox() {
         let content = encode_content(&vec![(RESPONSE_TOPIC.to_owned(), "$inbox/alice".to_owned())], b"");
         assert_eq!(Message::from_content(&content).properties.response_topic, None);
     }

@@ -3,16 +3,15 @@
 //! Two prefixes name something other than a topic: `$inbox/NAME` is a client's inbox, and `$queue/NAME` is a queue.
 
 use mqtt_proto::{TopicFilter, TopicName};
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+pub(crate) use restante_proto::mqtt_topic::address_of;
+use restante_proto::mqtt_topic::{INBOX_PREFIX, QUEUE_PREFIX, parse_name, respell};
 use restante_proto::session::Source;
 use restante_proto::sharing::Address;
 use restante_proto::topic::{Levels, Spelling};
 use restante_proto::{BadName, Name};
 
 use crate::codec::is_allowed;
-
-const INBOX_PREFIX: &str = "$inbox/";
-const QUEUE_PREFIX: &str = "$queue/";
 
 /// Escapes `%` and the characters that a topic name cannot hold. Clients dispatch by topic, so all others must stay as
 /// they are in a filter.
@@ -25,32 +24,6 @@ fn escape_name(name: &str) -> String {
         }
     }
     escaped
-}
-
-fn parse_name(escaped: &str) -> Result<Name, BadName> {
-    Name::new(&percent_decode_str(escaped).decode_utf8_lossy())
-}
-
-/// Converts a topic or filter to the other spelling.
-fn respell(text: &str, from: Spelling) -> Result<String, BadName> {
-    let (separator, to, replacement) = match from {
-        Spelling::Mqtt => ('/', Spelling::Native, "."),
-        Spelling::Native => ('.', Spelling::Mqtt, "/"),
-    };
-    // This runs for every message, and most topics have nothing to escape.
-    if text.chars().all(|it| it == separator || !matches!(it, '/' | '+' | '#' | '.' | '*' | '>' | '%')) {
-        return Ok(text.replace(separator, replacement));
-    }
-    Levels::parse(text, from).map(|levels| levels.spell(to))
-}
-
-/// The destination of a PUBLISH to `topic`.
-pub(crate) fn address_of(topic: &str) -> Result<Address, BadName> {
-    match (topic.strip_prefix(INBOX_PREFIX), topic.strip_prefix(QUEUE_PREFIX)) {
-        (Some(client), _) => parse_name(client).map(Address::Inbox),
-        (_, Some(queue)) => parse_name(queue).map(Address::Queue),
-        _ => Name::topic(&respell(topic, Spelling::Mqtt)?).map(Address::Topic),
-    }
 }
 
 /// The inverse of [`address_of`]. `None` for an address that MQTT cannot name.

@@ -36,7 +36,7 @@ pub enum AccessChange {
         /// Whether it is locked out. Its credentials are kept.
         disabled: Option<bool>,
     },
-    /// Deletes a user with its tokens.
+    /// Deletes a user with its tokens and the objects that [end with it](crate::usage::Resource::ends_with_user).
     DeleteUser {
         /// The user's name.
         user: Name,
@@ -79,10 +79,12 @@ pub enum AccessChange {
         /// The changes.
         quotas: Vec<NamespaceQuota>,
     },
-    /// Deletes a namespace with its users, roles and tokens. It must have no clients, queues or topics.
+    /// Deletes a namespace with its users, roles and tokens. Large contents are removed over several log entries.
     DeleteNamespace {
         /// The namespace's name.
         namespace: Name,
+        /// Whether its clients, queues and topics are deleted too. Otherwise it must have none.
+        with_contents: bool,
     },
     /// Sets or removes a user's password. Proposed by a server that has hashed it.
     SetPasswordHash {
@@ -141,7 +143,7 @@ pub enum TokenKind {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NamespaceQuotas {
-    /// Sends, registrations and new queues are rejected while the namespace's `stored_bytes` is at least this.
+    /// Whatever stores more than it frees is rejected while the namespace's `stored_bytes` is at least this.
     pub storage_bytes: Option<u64>,
     /// Maximum number of connections to each server.
     pub connections: Option<u64>,
@@ -292,7 +294,7 @@ pub struct NamespaceInfo {
     /// Its limits.
     pub quotas: NamespaceQuotas,
     /// What counts against its storage quota, in bytes: each copy of a pending, delayed or retained message with 256
-    /// bytes of overhead, its idempotency keys, and a fixed cost per inbox, queue and retained topic.
+    /// bytes of overhead, its idempotency keys, and a fixed cost per object, such as a queue, a cursor or a user.
     pub stored_bytes: u64,
     /// Number of clients.
     pub clients: u64,

@@ -130,9 +130,53 @@ pub struct Subject {
     pub namespace: NamespaceId,
     /// The user's name.
     pub name: Name,
-    /// The roles of a user of an identity provider, who needs no record in the cluster. A stored user of the same name
-    /// adds no roles, but disabling that user locks this one out too. `None` for a stored user.
-    pub claimed_roles: Option<Vec<Name>>,
+    /// Where the user is defined.
+    pub kind: UserKind,
+}
+
+impl Subject {
+    /// Whether the user belongs to an identity provider.
+    pub fn is_external(&self) -> bool {
+        self.claims().is_some()
+    }
+
+    /// The claims of a user of an identity provider.
+    pub fn claims(&self) -> Option<&Claims> {
+        if let UserKind::External(claims) = &self.kind { Some(claims) } else { None }
+    }
+
+    /// The roles of a user of an identity provider.
+    pub fn claimed_roles(&self) -> Option<&[Name]> {
+        self.claims().map(|claims| &claims.roles[..])
+    }
+}
+
+/// Where a user is defined.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum UserKind {
+    /// In the cluster, under this id. A user that is created again under the same name gets a new id.
+    Stored(u64),
+    /// By an identity provider. A stored user of the same name adds no roles, but disabling that user locks this one
+    /// out too.
+    External(Claims),
+}
+
+/// What a JWT says about its user.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Claims {
+    /// The user's roles.
+    pub roles: Vec<Name>,
+    /// When the JWT was issued, or 0 if it does not say.
+    pub issued_at: Timestamp,
+    /// When the JWT expires.
+    pub expires_at: Timestamp,
+}
+
+impl Claims {
+    /// Claims of these roles that never expire.
+    pub fn permanent(roles: Vec<Name>) -> Self {
+        Self { roles, issued_at: Timestamp(0), expires_at: Timestamp::MAX }
+    }
 }
 
 /// On whose behalf commands are applied.
@@ -210,6 +254,13 @@ pub enum AuthFailure {
     /// The credential is of a kind that is not accepted in this place, such as an API token in a URL.
     #[error("{0}")]
     Misplaced(String),
+    /// The client certificate was issued before this time, when a user of the same name may have been deleted, or a
+    /// restore revoked all credentials.
+    #[error(
+        "the client certificate may belong to a deleted user of the same name, or was revoked by a restore; \
+         use one that was issued after {0}"
+    )]
+    CertificateTooOld(Timestamp),
 }
 
 #[cfg(test)]

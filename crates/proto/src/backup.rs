@@ -17,14 +17,13 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::frame::encode;
-use crate::limits;
 use crate::records::{Chunk, ChunkRecords};
-use crate::{ClusterId, Name, Time};
+use crate::{ClusterId, Name, Time, limits};
 
 /// The magic number at the start of every backup.
 pub const MAGIC: [u8; 8] = *b"RSTBKUP\n";
 /// The format version written, and the only one supported.
-pub const FORMAT: u32 = 3;
+pub const FORMAT: u32 = 4;
 /// Size of the magic number, format, header length and checksum.
 const FILE_PREFIX_BYTES: usize = 20;
 /// Size of a block's kind, length and checksum.
@@ -54,6 +53,8 @@ pub struct Header {
     pub records_version: u32,
     /// The Restante version that wrote the backup. Informational.
     pub software: String,
+    /// Whether the server required authentication. If so, the restored data directories do too.
+    pub is_secured: bool,
 }
 
 /// The header and totals of a complete backup.

@@ -53,6 +53,21 @@ impl ClusterView {
     }
 }
 
+/// The health of one namespace, as far as the caller may see it. It says nothing about servers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NamespaceStatus {
+    /// The namespace's name.
+    pub namespace: Name,
+    /// [`Health::Degraded`] if there is a problem of severity `warning`.
+    pub health: Health,
+    /// One sentence that explains the verdict.
+    pub headline: String,
+    /// The limits that are nearly reached, and whatever is suspended. Only an administrator sees those of other users.
+    pub problems: Vec<Problem>,
+    /// What counts against the namespace's storage quota, in bytes.
+    pub stored_bytes: u64,
+}
+
 /// The overall verdict on a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Health {

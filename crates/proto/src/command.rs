@@ -321,6 +321,8 @@ pub type Headers = Vec<(String, String)>;
 
 /// Header that names the client to reply to.
 pub const REPLY_TO: &str = "reply-to";
+/// Header that holds an MQTT Response Topic, as the client has spelled it. An inbox is named by [`REPLY_TO`] instead.
+pub const RESPONSE_TOPIC: &str = "mqtt-response-topic";
 /// Header that a reply copies from its request so that the two can be matched.
 pub const CORRELATION_ID: &str = "correlation-id";
 /// Header that holds how long the requester waits for a reply, in milliseconds.

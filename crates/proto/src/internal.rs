@@ -43,6 +43,19 @@ pub fn is_reply_name(name: &str) -> bool {
     requester_of(name).is_some()
 }
 
+/// Spells a user's name as one segment of the name of a client or a queue. Different users get different segments. None
+/// has a slash, or reads as the name of a dead-letter queue, a reply inbox, a shared subscription or an assigned client.
+pub(crate) fn escape_segment(user: &str) -> String {
+    let mut segment = user.replace('%', "%25").replace('/', "%2F");
+    if segment.starts_with('$') {
+        segment.replace_range(..1, "%24");
+    }
+    if let Some(dot) = segment.strip_suffix(".dlq").or_else(|| requester_of(&segment)).map(str::len) {
+        segment.replace_range(dot..=dot, "%2E");
+    }
+    segment
+}
+
 /// Turns a random id into a request id that opens an internal producer.
 pub fn internal_request_id(id: RequestId) -> RequestId {
     id | INTERNAL_REQUEST_ID_MIN

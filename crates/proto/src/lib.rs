@@ -15,7 +15,9 @@
 //! * [`operation`] and [`query`]: the changes and the reads that are requested once and answered once.
 //! * [`overview`] and [`history`]: sorted listings, and the rates, backlog and latency of the last hour.
 //! * [`auth`], [`permission`] and [`access`]: credentials, permissions, and the management of users and namespaces.
+//! * [`usage`]: what namespaces and users store, and their shares of the limits.
 //! * [`topic`]: topics and filters, in their native and MQTT spellings.
+//! * [`mqtt_topic`]: the inbox, queue or topic that an MQTT topic name stands for.
 //! * [`limits`]: protocol limits and the defaults of quotas and settings.
 //! * [`records`]: changes to a checkpoint, and the chunks in which snapshots carry its records.
 //! * [`backup`]: the backup file format.
@@ -39,6 +41,7 @@ mod impairment;
 pub mod internal;
 mod json;
 pub mod limits;
+pub mod mqtt_topic;
 pub mod operation;
 pub mod overview;
 pub mod peer;
@@ -56,6 +59,7 @@ mod status;
 mod time;
 pub mod topic;
 pub mod types;
+pub mod usage;
 mod version;
 
 pub use time::{BadTimestamp, Stamp, Timestamp};

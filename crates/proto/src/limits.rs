@@ -83,6 +83,9 @@ pub const REPLY_INBOXES_MAX: u64 = 65_536;
 pub const REPLY_INBOXES_PER_CLIENT_MAX: u64 = 4096;
 /// Maximum number of delivery receipts resent for one request. The client asks again for the rest.
 pub const RECEIPTS_RESENT_MAX: usize = 4096;
+/// How often a sender that waits for a delivery receipt polls for it. A poll keeps the producer open, and stays out of
+/// the log until a quarter of the idle timeout has passed.
+pub const RECEIPT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of acked messages that an inbox may retain.
 pub const RETAINED_MESSAGES_MAX: u32 = 100_000;
 /// Maximum number of open producers of the [anonymous sender](crate::internal::ANONYMOUS).
@@ -288,6 +291,8 @@ pub const DESCRIPTION_BYTES_MAX: usize = 255;
 pub const NAMESPACES_MAX: u64 = 10_000;
 /// Maximum number of stored users per namespace.
 pub const USERS_MAX: u64 = 1_000_000;
+/// Number of deleted users per namespace, and of deleted namespaces, whose time of deletion is remembered by name.
+pub const TOMBSTONES_MAX: usize = 256;
 /// Maximum number of roles per namespace.
 pub const ROLES_MAX: u64 = 10_000;
 /// Maximum number of roles per user, stored or claimed.
@@ -299,6 +304,26 @@ pub const PERMISSIONS_PER_ROLE_MAX: usize = 128;
 pub const TOKENS_PER_USER_MAX: usize = 64;
 /// What an inbox, a queue or a retained topic counts against the storage quota of its namespace, in bytes.
 pub const DESTINATION_COST_BYTES: u64 = 1024;
+/// What a topic, a subscription, a cursor, a session, a user, a role or an API token counts against storage quotas.
+pub const OBJECT_COST_BYTES: u64 = 512;
+/// What each permission of a role counts against storage quotas, in addition to its text.
+pub const PERMISSION_COST_BYTES: u64 = 64;
+/// Maximum number of open producers in the cluster.
+pub const PRODUCERS_MAX: u64 = 1 << 24;
+/// Number of new MQTT sessions that each user may have beyond a storage limit, so that it can free space.
+pub const RESERVED_SESSIONS: u64 = 16;
+/// Number of subscriptions that an MQTT session may always have, whatever the storage limits.
+pub const RESERVED_SUBSCRIPTIONS: usize = 4;
+/// Size of a will that an MQTT session may always have, whatever the storage limits.
+pub const RESERVED_WILL_BYTES: u64 = 1024;
+/// Size of the content up to which a publish that clears a last value is admitted at any storage limit.
+pub const RESERVED_CLEAR_BYTES: usize = 256;
+/// What the users, roles and tokens of a namespace may always take, so that a full one can replace a credential.
+pub const RESERVED_ACCESS_BYTES: u64 = 16 * 1024;
+/// Number of results that a user may have beyond its share, from operations that free space.
+pub const RESERVED_RESULTS: u64 = 65_536;
+/// Maximum number of accounts, or of their objects, in one page.
+pub const ACCOUNTS_PER_PAGE_MAX: usize = 256;
 
 const _: () = {
     assert!(CLIENT_FRAME_BYTES_MAX + 4096 < ENTRY_BYTES_MAX, "the largest send must fit an entry");

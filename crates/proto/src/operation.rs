@@ -22,6 +22,7 @@ use crate::sharing::{Address, InboxSettings, WhenFull};
 use crate::types::{
     AccessKind, Epoch, ErrorCode, Id, Name, NameKind, Offset, ProducerId, RegistrationId, RequestId, Time,
 };
+use crate::usage::{AccountUser, ObjectKey, Resource};
 
 /// Maximum number of settings in one operation. That is several times as many as there are.
 const SETTINGS_MAX: usize = 64;
@@ -212,6 +213,16 @@ pub enum Operation {
     /// Changes the cluster's servers. A client sends it in a [`ChangeMembership`](crate::client::Request::ChangeMembership)
     /// request instead of a command, so that its server can first ask the leader whether the change is safe.
     Membership(MembershipChange),
+    /// Deletes objects of one kind and account, with their messages. Returns [`Outcome::Removed`] with the number of
+    /// objects.
+    DeleteObjects {
+        /// The account's user.
+        user: Option<AccountUser>,
+        /// The kind, which must be [deletable](Resource::is_deletable).
+        resource: Resource,
+        /// One object, or `None` for all.
+        key: Option<ObjectKey>,
+    },
 }
 
 /// A change to the cluster's servers.
@@ -251,7 +262,7 @@ pub enum Outcome {
     Removed {
         /// Their number.
         messages: u64,
-        /// Set if a cancellation reached its limit of work. Repeat it under a new request id.
+        /// Set if a cancellation or a deletion reached its limit of work. Repeat it under a new request id.
         more: bool,
     },
     /// A step of a redrive is complete.
@@ -296,7 +307,7 @@ pub enum Outcome {
 pub enum Admission {
     /// It waits for capacity, like a send.
     Waits,
-    /// It relieves the pressure, so it may use the reserve of pending bytes.
+    /// It frees space or changes a quota, so it may use the reserves of pending bytes and of disk space.
     Reserved,
     /// Like [`Self::Reserved`], and it may also overtake the waiting sends of its connection.
     Overtakes,
@@ -358,6 +369,7 @@ impl Operation {
             }
             Self::OpenProducer { name } => checker.require(Need::Sender(name)),
             Self::ReadClock => Ok(()),
+            Self::DeleteObjects { .. } => checker.require(Need::Admin),
             // The state machine lets only their owner end these, and no one is kept from freeing what they hold.
             Self::CloseProducer { .. } => Ok(()),
             Self::Deregister { name, .. } if is_reply_name(name) => Ok(()),
@@ -405,9 +417,22 @@ impl Operation {
             | Self::DeleteQueue { .. }
             | Self::DeleteMessage { .. }
             | Self::CancelScheduled { .. } => Admission::Overtakes,
-            Self::CloseProducer { .. } | Self::Deregister { .. } | Self::DeleteTopic { .. } | Self::UpdateQuotas(_) => {
-                Admission::Reserved
-            }
+            Self::CloseProducer { .. }
+            | Self::Deregister { .. }
+            | Self::DeleteTopic { .. }
+            | Self::DeleteObjects { .. }
+            | Self::Unsubscribe { .. }
+            | Self::SetRetention { retention: None, .. }
+            | Self::UpdateQuotas(_)
+            | Self::Access(
+                AccessChange::DeleteUser { .. }
+                | AccessChange::DeleteRole { .. }
+                | AccessChange::DeleteNamespace { .. }
+                | AccessChange::RevokeToken { .. }
+                | AccessChange::UpdateNamespace { .. }
+                | AccessChange::UpdateRole { permissions: ListChange::Remove(_), .. }
+                | AccessChange::UpdateUser { roles: None | Some(ListChange::Remove(_)), .. },
+            ) => Admission::Reserved,
             _ => Admission::Waits,
         }
     }

@@ -6,6 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::time::Timestamp;
 use super::types::{ClusterId, ErrorCode, Name, Quotas, ReplicaId, RequestId, ServerAddress, ShardId};
 use super::version::{FeatureLevel, VersionRange};
 
@@ -219,6 +220,8 @@ pub enum Bootstrap {
         disk: RequestId,
         /// The sender's configured servers, in name order.
         servers: Vec<ServerAddress>,
+        /// Whether the sender requires its clients to authenticate.
+        is_secured: bool,
     },
     /// Asks to join under a known server name with a new disk.
     Join {
@@ -248,6 +251,8 @@ pub struct BootstrapRecord {
     pub members: Vec<BootstrapMember>,
     /// What applies before the first command.
     pub settings: InitialSettings,
+    /// When the record was written, by the clock of its server.
+    pub created_at: Timestamp,
 }
 
 /// The replicated settings of a new cluster. A restored one has those of its backup instead.
@@ -301,4 +306,6 @@ pub enum BootstrapReply {
         /// Identifies the restored backup. It must match the sender's.
         backup: u128,
     },
+    /// The receiver requires its clients to authenticate. The sender does not, so it would expose the cluster's data.
+    AuthenticationRequired,
 }

@@ -8,8 +8,8 @@
 //! | `client`, `queue` | a name, or a prefix followed by `*` |
 //! | `topic` | a topic filter, such as `orders.*.eu` or `orders.>` |
 //!
-//! `${user}` in a pattern stands for the user's name. It never acts as a wildcard, and is one level of a topic even if
-//! the name has dots.
+//! `${user}` in a pattern stands for the user's name. It must be a whole level of a topic, or a whole segment between
+//! the slashes of another name. The separator is escaped in the user's name, so the names of two users never overlap.
 
 use std::fmt;
 use std::str::FromStr;
@@ -19,6 +19,9 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::auth::{Actor, Subject, TokenId};
+use crate::internal::escape_segment;
+use crate::queue::kept_prefix;
+use crate::session::{group_filter, plain_filters};
 use crate::sharing::{Address, WhenFull};
 use crate::topic;
 use crate::types::{ConsumerId, ErrorCode, Name, NamespaceId, ProducerId, RegistrationId};
@@ -119,7 +122,7 @@ impl Rule {
         let pattern = match self.kind {
             _ if !self.pattern.contains(USER) => self.pattern.clone(),
             Kind::Topic => self.pattern.replace(USER, &topic::escape_level(user)).into(),
-            _ => self.pattern.replace(USER, user).into(),
+            _ => self.pattern.replace(USER, &escape_segment(user)).into(),
         };
         Self { pattern, ..*self }
     }
@@ -147,6 +150,11 @@ impl Permission {
     pub fn on_all(action: Action, kind: Kind) -> Self {
         let is_prefix = kind != Kind::Topic;
         Self::Rule(Rule { action, kind, pattern: if is_prefix { "" } else { ">" }.into(), is_prefix })
+    }
+
+    /// Whether the pattern contains `${user}`.
+    pub fn has_placeholder(&self) -> bool {
+        matches!(self, Self::Rule(rule) if rule.pattern.contains(USER))
     }
 }
 
@@ -198,6 +206,7 @@ fn parse_rule(text: &str) -> Result<Rule, &'static str> {
     )?;
     let prefix = pattern.strip_suffix('*').filter(|_| kind != Kind::Topic);
     let stem = prefix.unwrap_or(pattern);
+    let is_delimited = |separator: char| pattern.split(separator).all(|part| part == USER || !part.contains(USER));
     Err(match kind {
         _ if !Name::is_valid(pattern) => "a pattern has 1 to 255 bytes and no control characters",
         _ if pattern.replace(USER, "").contains("${") => "the only placeholder is ${user}",
@@ -208,8 +217,12 @@ fn parse_rule(text: &str) -> Result<Rule, &'static str> {
         Kind::Client | Kind::Queue if stem.contains('*') || stem == ">" || stem.ends_with(".>") => {
             "the only wildcard for clients and queues is a * at the end, as in jobs.*"
         }
-        _ if prefix.is_some_and(|prefix| prefix.ends_with(USER)) => {
-            "${user}* would give the user al the names of alice; add a separator that no user name has, as in ${user}/*"
+        Kind::Topic if !is_delimited('.') => {
+            "${user} must be a whole level, as in devices.${user}.>, or it could match the topics of another user"
+        }
+        Kind::Client | Kind::Queue if !is_delimited('/') => {
+            "only a slash may be next to ${user}, as in ${user}/* or jobs/${user}. Other characters occur in user \
+             names: ${user}.* would give john the names of john.smith"
         }
         _ => return Ok(Rule { action, kind, pattern: stem.into(), is_prefix: prefix.is_some() }),
     })
@@ -292,16 +305,32 @@ impl Grants {
     ///
     /// A default dead-letter queue holds the messages of another queue or of an inbox. So it has the permissions of that
     /// origin, and otherwise only those that name it without a wildcard.
+    ///
+    /// The queue of a shared subscription holds the messages of topics, so it also needs a permission on those.
     pub fn allows(&self, action: Action, kind: Kind, name: &str) -> bool {
-        if self.is_admin {
-            return true;
-        }
+        self.is_admin || (self.has_rule_for(action, kind, name) && self.missing_on_topics(action, kind, name).is_none())
+    }
+
+    /// The permission on topics that is missing, if `name` is the queue of a shared subscription or its dead-letter queue.
+    fn missing_on_topics(&self, action: Action, kind: Kind, name: &str) -> Option<Permission> {
+        let filter = group_filter(name).filter(|_| kind == Kind::Queue)?;
+        let action = if action == Action::Monitor { action } else { Action::Subscribe };
+        let missing = plain_filters(&filter, true).find(|filter| !self.has_rule_for(action, Kind::Topic, filter))?;
+        Some(Permission::on(action, Kind::Topic, missing))
+    }
+
+    fn has_rule_for(&self, action: Action, kind: Kind, name: &str) -> bool {
         let mut rules = self.rules_for(action, kind);
         match name.strip_suffix(".dlq").filter(|_| kind == Kind::Queue) {
             None => rules.any(|rule| rule.covers(name, false)),
             Some(origin) => {
                 let (kind, origin) = origin.strip_suffix(".inbox").map_or((kind, origin), |name| (Kind::Client, name));
-                rules.any(|rule| !rule.is_prefix && rule.covers(name, false)) || self.allows(action, kind, origin)
+                let inherits = match kept_prefix(origin) {
+                    // The origin may be any name with this prefix.
+                    Some(prefix) => self.rules_for(action, kind).any(|rule| rule.covers(prefix, true)),
+                    None => self.has_rule_for(action, kind, origin),
+                };
+                inherits || rules.any(|rule| !rule.is_prefix && rule.covers(name, false))
             }
         }
     }
@@ -335,7 +364,11 @@ impl Grants {
     /// # Errors
     /// [`ErrorCode::PermissionDenied`], which names the missing permission.
     pub fn require(&self, action: Action, kind: Kind, name: &str) -> Result<(), ErrorCode> {
-        if self.allows(action, kind, name) { Ok(()) } else { Err(self.denial(&Permission::on(action, kind, name))) }
+        if self.allows(action, kind, name) {
+            return Ok(());
+        }
+        let on_topics = self.missing_on_topics(action, kind, name).filter(|_| self.has_rule_for(action, kind, name));
+        Err(self.denial(&on_topics.unwrap_or_else(|| Permission::on(action, kind, name))))
     }
 
     /// The error for an operation that needs `permission`.
@@ -447,7 +480,11 @@ mod tests {
     use super::*;
 
     fn grants_in(namespace: u32, home: u32, user: &str, permissions: &[&str]) -> Grants {
-        let subject = Subject { namespace: NamespaceId(home), name: Name::new(user).unwrap(), claimed_roles: None };
+        let subject = Subject {
+            namespace: NamespaceId(home),
+            name: Name::new(user).unwrap(),
+            kind: crate::auth::UserKind::Stored(1),
+        };
         let permissions: Vec<Permission> = permissions.iter().map(|text| text.parse().unwrap()).collect();
         Grants::new(NamespaceId(namespace), subject.into(), &permissions)
     }
@@ -477,6 +514,58 @@ mod tests {
         assert!(star.allows(Subscribe, Topic, "d.%2A.x") && !star.allows(Subscribe, Topic, "d.bob.x"));
         let dotted = grants("a.b", &permissions);
         assert!(dotted.allows(Subscribe, Topic, "d.a%2Eb.x") && !dotted.allows(Subscribe, Topic, "d.a.b.x"));
+    }
+
+    #[test]
+    fn placeholder_never_covers_the_names_of_another_user() {
+        for bad in
+            ["queue:${user}.*", "queue:${user}-in", "client:dev-${user}", "queue:${user}${user}", "topic:${user}-in"]
+        {
+            assert!(format!("manage {bad}").parse::<Permission>().is_err(), "{bad}");
+        }
+        let users = [
+            ("john", "john"),
+            ("john.smith@example.com", "john.smith@example.com"),
+            ("john/mail", "john%2Fmail"),
+            ("john%2Fmail", "john%252Fmail"),
+            ("john.dlq", "john%2Edlq"),
+            ("john.replies-0123456789abcdef", "john%2Ereplies-0123456789abcdef"),
+            ("$share", "%24share"),
+        ];
+        for (user, _) in users {
+            let grants = grants(user, &["consume queue:${user}", "consume queue:${user}/*"]);
+            for (owner, segment) in users {
+                for queue in ["", ".dlq", "/mail", "/mail.dlq"].map(|suffix| format!("{segment}{suffix}")) {
+                    assert_eq!(grants.allows(Consume, Queue, &queue), user == owner, "{user} on {queue}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn queue_of_a_shared_subscription_needs_its_topics() {
+        let on_queues = ["consume queue:*", "send queue:*", "manage queue:*", "consume queue:$share/g/hr.dlq"];
+        let grants = grants("a", &[&on_queues[..], &["subscribe topic:news.>", "subscribe topic:log"]].concat());
+        for action in [Consume, Send, Manage, Monitor] {
+            for queue in ["$share/g/news/+", "$share/g/news/eu/#", "$share/g/log.dlq.dlq"] {
+                assert!(grants.allows(action, Queue, queue), "{queue}");
+            }
+            for queue in ["$share/g/hr", "$share/g/hr.dlq", "$share/g/news/#", "$share/g/log.dlq#", "$share/g"] {
+                assert!(!grants.allows(action, Queue, queue), "{queue}");
+            }
+        }
+        let denial = grants.denial(&Permission::on(Subscribe, Topic, "news"));
+        assert_eq!(grants.require(Consume, Queue, "$share/g/news/#"), Err(denial));
+    }
+
+    #[test]
+    fn shortened_dead_letter_queue_is_not_mistaken_for_that_of_another_origin() {
+        let of = |queue: String| crate::queue::default_dead_letter_queue(&Name::new(&queue).unwrap(), false);
+        let queue = of("x".repeat(255));
+        assert!(grants("a", &["consume queue:x*"]).allows(Consume, Queue, &queue));
+        assert!(!grants(queue.trim_end_matches(".dlq"), &["consume queue:${user}"]).allows(Consume, Queue, &queue));
+        let queue = of(format!("$share/g/{}/pay", "x".repeat(242)));
+        assert!(!grants("a", &["consume queue:*", "subscribe topic:*"]).allows(Consume, Queue, &queue));
     }
 
     #[test]

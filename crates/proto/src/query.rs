@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::{AccessAnswer, AccessQuery};
 use crate::client::{ClientInfo, PresenceEvent, Subscriber, TopicInfo};
+use crate::cluster::NamespaceStatus;
 use crate::history::{History, Subject};
 use crate::overview::{Overview, OverviewQuery};
 use crate::queue::{QueueSettings, RetryPolicy};
@@ -14,6 +15,7 @@ use crate::retention::{Bookmark, OpenCursor, Retention, Start};
 use crate::sharing::{Address, InboxSettings, WhenFull};
 use crate::time::Timestamp;
 use crate::types::{ConsumerId, Id, Name, Offset, Quotas, RegistrationId};
+use crate::usage::{UsageAnswer, UsageQuery};
 
 /// A question about the state. Each is answered by the [`Answer`] of the same name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,6 +157,10 @@ pub enum Query {
         /// Return changes after this cursor. With `None`, the answer is immediate and carries the current cursor.
         since: Option<u64>,
     },
+    /// Reads what the namespace and its users store.
+    Usage(UsageQuery),
+    /// Reads the health of the caller's namespace, which a server derives from its usage.
+    NamespaceStatus,
 }
 
 impl Query {
@@ -180,6 +186,8 @@ impl Query {
             | Self::Presence { .. }
             | Self::Totals
             | Self::Access(_)
+            | Self::Usage(_)
+            | Self::NamespaceStatus
             | Self::Overview(_)
             | Self::History { .. }
             | Self::Quotas => 7,
@@ -269,6 +277,10 @@ pub enum Answer {
     },
     /// The presence changes after a cursor.
     Presence(PresenceChanges),
+    /// The usage of the namespace or of its users.
+    Usage(UsageAnswer),
+    /// The health of the namespace.
+    NamespaceStatus(NamespaceStatus),
 }
 
 /// The presence changes after a cursor.
@@ -514,9 +526,8 @@ pub struct CursorInfo {
     pub missed: u64,
     /// Milliseconds since the cursor was last opened, moved or committed.
     pub idle_ms: u64,
-    /// `ready` is the lag: the retained messages after the bookmark, or an upper bound if some were replaced or have
-    /// expired. `consumers` is 1 from the opening of the cursor until it is closed or moved. `acked` counts the offsets
-    /// that commits have passed.
+    /// `ready` is the lag: the retained messages after the bookmark. `consumers` is 1 from the opening of the cursor
+    /// until it is closed or moved. `acked` counts the messages that commits have passed.
     pub stats: Stats,
 }
 

@@ -82,16 +82,27 @@ pub enum RetrySetting {
     DeadLetterQueue(Option<Name>),
 }
 
+/// Maximum number of bytes that [`default_dead_letter_queue`] keeps of a name that it shortens.
+const KEPT_BYTES_MAX: usize = 200;
+
 /// The name of the dead-letter queue of a queue (`NAME.dlq`) or of an inbox (`NAME.inbox.dlq`) that has not chosen
 /// one. If that is too long, the end of `name` is replaced by a hash.
 pub fn default_dead_letter_queue(name: &Name, is_inbox: bool) -> Name {
     let suffix = if is_inbox { ".inbox.dlq" } else { ".dlq" };
     Name::new(&format!("{name}{suffix}"))
         .or_else(|_| {
-            let prefix = &name[..name.floor_char_boundary(200)];
+            let prefix = &name[..name.floor_char_boundary(KEPT_BYTES_MAX)];
             Name::new(&format!("{prefix}-{:016x}{suffix}", xxh3_64(name.as_bytes())))
         })
         .expect("a prefix of a name with a short ASCII suffix is a name")
+}
+
+/// The part of `origin` before the hash, if it has the form of a name that [`default_dead_letter_queue`] has shortened.
+pub fn kept_prefix(origin: &str) -> Option<&str> {
+    let (prefix, hash) = origin.rsplit_once('-')?;
+    let is_hash = hash.len() == 16 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
+    // A name is cut at a character boundary, and a character has up to 4 bytes.
+    (is_hash && (KEPT_BYTES_MAX - 3..=KEPT_BYTES_MAX).contains(&prefix.len())).then_some(prefix)
 }
 
 /// The settings of a queue. A change applies to the messages that the queue already holds.
@@ -172,6 +183,13 @@ pub enum QueueSetting {
     Overflow(Overflow),
     /// Sets [`QueueSettings::paused`].
     Paused(bool),
+}
+
+impl QueueSetting {
+    /// The change to the retry policy, if it is one.
+    pub fn as_retry(&self) -> Option<&RetrySetting> {
+        if let Self::Retry(change) = self { Some(change) } else { None }
+    }
 }
 
 /// Checks the duration of a lease, in milliseconds.

@@ -22,6 +22,8 @@ pub enum ClusterQuota {
     ProducerIdleMs(u64),
     /// See [`Quotas::idempotency_window_ms`].
     IdempotencyWindowMs(u64),
+    /// See [`Quotas::storage_bytes`].
+    StorageBytes(Option<u64>),
 }
 
 impl ClusterQuota {
@@ -35,13 +37,15 @@ impl ClusterQuota {
             Self::ProducerMaxInFlight(_) => "producer-max-in-flight",
             Self::ProducerIdleMs(_) => "producer-idle-timeout",
             Self::IdempotencyWindowMs(_) => "idempotency-window",
+            Self::StorageBytes(_) => "storage-bytes",
         }
     }
 
     /// The value as its flag accepts it.
     pub fn flag_value(self) -> String {
         match self {
-            Self::InboxMessages(None) => "none".to_owned(),
+            Self::StorageBytes(Some(bytes)) => bytes.to_string(),
+            Self::InboxMessages(None) | Self::StorageBytes(None) => "none".to_owned(),
             Self::InboxBytes(count) | Self::InboxMessages(Some(count)) | Self::Clients(count) => count.to_string(),
             Self::ProducersPerClient(count) | Self::ProducerMaxInFlight(count) => count.to_string(),
             Self::ProducerIdleMs(ms) | Self::IdempotencyWindowMs(ms) => format!("{ms}ms"),
@@ -58,7 +62,7 @@ impl ClusterQuota {
                 let text = format!("{} must be at most {}", self.flag(), limits::PRODUCER_IN_FLIGHT_MAX);
                 return Err(ErrorCode::InvalidSetting(text));
             }
-            Self::InboxMessages(count) => count,
+            Self::InboxMessages(count) | Self::StorageBytes(count) => count,
             Self::ProducersPerClient(count) | Self::ProducerMaxInFlight(count) => Some(count.into()),
             Self::InboxBytes(value)
             | Self::Clients(value)
@@ -75,7 +79,7 @@ impl ClusterQuota {
 
 impl Quotas {
     /// Every quota with its value.
-    pub fn all(&self) -> [ClusterQuota; 7] {
+    pub fn all(&self) -> [ClusterQuota; 8] {
         [
             ClusterQuota::InboxBytes(self.inbox_bytes),
             ClusterQuota::InboxMessages(self.inbox().max_messages),
@@ -84,6 +88,7 @@ impl Quotas {
             ClusterQuota::ProducerMaxInFlight(self.producer_max_in_flight),
             ClusterQuota::ProducerIdleMs(self.producer_idle_ms),
             ClusterQuota::IdempotencyWindowMs(self.idempotency_window_ms),
+            ClusterQuota::StorageBytes(self.storage_bytes),
         ]
     }
 
@@ -99,6 +104,7 @@ impl Quotas {
                 ClusterQuota::ProducerMaxInFlight(count) => self.producer_max_in_flight = count,
                 ClusterQuota::ProducerIdleMs(ms) => self.producer_idle_ms = ms,
                 ClusterQuota::IdempotencyWindowMs(ms) => self.idempotency_window_ms = ms,
+                ClusterQuota::StorageBytes(bytes) => self.storage_bytes = bytes,
             }
         }
         self

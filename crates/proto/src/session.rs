@@ -10,7 +10,11 @@
 //! [`ConsumerSource::Session`]: crate::consumer::ConsumerSource::Session
 
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_128;
 
+use crate::auth::Subject;
+use crate::internal::escape_segment;
+use crate::queue::kept_prefix;
 use crate::sharing::{LastValue, WhenFull};
 use crate::topic::{Levels, Spelling, matches_filter};
 use crate::types::{BadName, ConsumerId, Epoch, Name, Offset, ProducerId, RegistrationId, Tag};
@@ -19,9 +23,51 @@ use crate::types::{BadName, ConsumerId, Epoch, Name, Offset, ProducerId, Registr
 pub const ASSIGNED_PREFIX: &str = "$auto-";
 
 /// Whether `name` is reserved for servers to assign. Any user may open a new session under such a name, if the session
-/// ends with its connection.
+/// ends with its connection and the name is not [private](private_name) to another user.
 pub fn is_assigned_name(name: &str) -> bool {
     name.starts_with(ASSIGNED_PREFIX)
+}
+
+/// The name of the session of a `user` who has no permission on its `client_id`: `$auto-user/USER/ID`, or
+/// `$auto-jwt/USER/ID` for a user of an identity provider. A part of more than 120 bytes is replaced by its hash.
+pub fn private_name(user: &Subject, client_id: &Name) -> Name {
+    Name::new(&(private_prefix(user) + &short_segment(client_id))).expect("two short segments fit into a name")
+}
+
+/// Whether `name` is reserved for the [private names](private_name) of users.
+pub fn is_private_name(name: &str) -> bool {
+    is_assigned_name(name) && name.contains('/')
+}
+
+/// Whether `name` is one of the [private names](private_name) of `user`.
+pub fn is_private_to(name: &str, user: &Subject) -> bool {
+    is_private_name(name) && name.starts_with(&private_prefix(user))
+}
+
+fn private_prefix(user: &Subject) -> String {
+    format!("{ASSIGNED_PREFIX}{}/{}/", if user.is_external() { "jwt" } else { "user" }, short_segment(&user.name))
+}
+
+fn short_segment(name: &str) -> String {
+    let segment = escape_segment(name);
+    // No escaped segment starts with `$`.
+    if segment.len() <= 120 { segment } else { format!("${:032x}", xxh3_128(name.as_bytes())) }
+}
+
+/// The filter that feeds `queue`, if that is the queue of a [group](Source::Group) or one of its default dead-letter
+/// queues. It is `>` if the name starts with `$share/` but does not hold a complete filter.
+pub fn group_filter(queue: &str) -> Option<String> {
+    let group_and_filter = queue.strip_prefix("$share/")?.trim_end_matches(".dlq");
+    let is_shortened = queue.ends_with(".dlq") && kept_prefix(queue.trim_end_matches(".dlq")).is_some();
+    let levels = group_and_filter.split_once('/').filter(|_| !is_shortened).and_then(|(_, filter)| {
+        let unmarked = filter.strip_suffix('#').filter(|filter| has_reserved_suffix(filter));
+        Levels::parse(unmarked.unwrap_or(filter), Spelling::Mqtt).ok()
+    });
+    Some(levels.map_or_else(|| ">".to_owned(), |levels| levels.spell(Spelling::Native)))
+}
+
+fn has_reserved_suffix(filter: &str) -> bool {
+    filter.ends_with(".dlq") || filter.ends_with(".inbox")
 }
 
 /// What a session subscribes to. Filters are in the native spelling.
@@ -51,7 +97,8 @@ impl Source {
     }
 
     /// The queue to consume from, unless the source feeds the inbox. That of a group is called `$share/GROUP/FILTER`,
-    /// with the filter in the MQTT spelling.
+    /// with the filter in the MQTT spelling. A filter that ends in `.dlq` or `.inbox` is followed by `#`, so that the name
+    /// cannot be confused with that of a dead-letter queue.
     ///
     /// # Errors
     /// [`BadName`] if the filter is invalid or the queue's name would be too long.
@@ -60,7 +107,8 @@ impl Source {
             Self::Topics(_) => Ok(None),
             Self::Group { name, filter } => {
                 let filter = Levels::parse(filter, Spelling::Native)?.spell(Spelling::Mqtt);
-                Name::new(&format!("$share/{name}/{filter}")).map(Some)
+                let mark = if has_reserved_suffix(&filter) { "#" } else { "" };
+                Name::new(&format!("$share/{name}/{filter}{mark}")).map(Some)
             }
             Self::Queue(name) => Ok(Some(name.clone())),
         }
@@ -218,6 +266,31 @@ mod tests {
         assert!(matches_subscription("a", "a.>", true) && matches_subscription("a.b", "a.>", true));
         assert!(!matches_subscription("a", "a.>", false) && !matches_subscription("b", "a.>", true));
         assert_eq!(plain_filters(".>", true).collect::<Vec<_>>(), [".>"], "no topic is empty");
+    }
+
+    #[test]
+    fn filter_of_a_group_follows_from_its_queues() {
+        for filter in ["a", "a.>", ">", "*.a/b", "a%2Edlq", "a%2Edlq#", "a%2Einbox"] {
+            let group = Source::Group { name: Name::new("g").unwrap(), filter: Name::new(filter).unwrap() };
+            let queue = group.queue().unwrap().unwrap();
+            assert_eq!(group_filter(&queue).as_deref(), Some(filter));
+            assert_eq!(group_filter(&format!("{queue}.dlq")).as_deref(), Some(filter));
+        }
+    }
+
+    #[test]
+    fn private_names_of_users_do_not_overlap() {
+        let long = Name::new(&"/".repeat(255)).unwrap();
+        let users = ["a", "a/b", long.as_str()].map(|name| Subject {
+            namespace: crate::NamespaceId::DEFAULT,
+            name: Name::new(name).unwrap(),
+            kind: crate::auth::UserKind::Stored(1),
+        });
+        for owner in &users {
+            for name in [&Name::new("b/c").unwrap(), &long].map(|id| private_name(owner, id)) {
+                assert!(users.iter().all(|user| is_private_to(&name, user) == (user == owner)), "{name}");
+            }
+        }
     }
 
     #[test]

@@ -400,7 +400,7 @@ pub struct InboxSettings {
     /// How long to retain a message after its ack, in milliseconds. 0 means no time limit.
     pub retain_ms: u64,
     /// Maximum size of the pending messages in bytes, or `None` for the cluster's quota. Each message counts 256 bytes
-    /// more than its content. Lowering it removes no pending message by itself.
+    /// more than its content. An inbox that drops its oldest messages shrinks to a lowered limit at once.
     pub max_bytes: Option<u64>,
 }
 

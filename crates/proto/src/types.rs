@@ -13,6 +13,7 @@ use super::queue::LeaseStatus;
 use super::sharing::Unreached;
 use super::time::Timestamp;
 use super::version::{FeatureLevel, VersionRange};
+use crate::usage::ShareExceeded;
 use crate::{limits, topic};
 
 /// The name of a client, queue, topic or server: 1 to 255 bytes of UTF-8 without control characters. Cheap to clone.
@@ -370,6 +371,8 @@ pub struct Quotas {
     pub producer_idle_ms: u64,
     /// Time for which an idempotency key deduplicates, in milliseconds.
     pub idempotency_window_ms: u64,
+    /// Maximum number of bytes that all namespaces together may store, if there is one.
+    pub storage_bytes: Option<u64>,
 }
 
 /// The part of the cluster's quotas that limits an inbox.
@@ -401,6 +404,7 @@ impl Default for Quotas {
             clients: limits::CLIENTS_DEFAULT,
             producer_idle_ms: limits::PRODUCER_IDLE_MS_DEFAULT,
             idempotency_window_ms: limits::IDEMPOTENCY_WINDOW_MS_DEFAULT,
+            storage_bytes: None,
         }
     }
 }
@@ -503,7 +507,7 @@ pub enum SendRejection {
     PermissionDenied,
     /// The namespace has reached its storage quota.
     #[error(
-        "the namespace has reached its storage quota of {limit} bytes; consume or purge messages, or raise it with \
+        "the namespace has reached its storage quota of {limit} bytes; free some with `restante usage`, or raise it with \
          `restante namespace set`"
     )]
     StorageQuota {
@@ -516,6 +520,9 @@ pub enum SendRejection {
         /// The limit.
         limit: u64,
     },
+    /// The cluster, the namespace or a user has too little left of a shared limit.
+    #[error(transparent)]
+    ShareExceeded(#[from] ShareExceeded),
 }
 
 /// Why a request or a connection was rejected. Sends use [`SendRejection`].
@@ -562,7 +569,7 @@ pub enum ErrorCode {
     NoLeader,
     /// The server has no disk space for new messages. Reads still work.
     #[error(
-        "the disk is full: sends are rejected until messages are consumed or space is added; accepted messages are safe"
+        "the disk is full: sends and new objects are rejected until messages are consumed or space is added; accepted messages are safe"
     )]
     DiskFull,
     /// The server's connection limit is reached.
@@ -812,8 +819,11 @@ pub enum ErrorCode {
     /// The user has lost a permission, so the server closes the connection. A new one gets the remaining permissions.
     #[error("the user's permissions have changed; reconnect")]
     PermissionsChanged,
-    /// The cursor or reply inbox was made by another user.
-    #[error("that name belongs to another user; choose another one")]
+    /// The cursor, MQTT session or reply inbox was made by another user.
+    #[error(
+        "that name belongs to another user; choose another one, or have an administrator find and delete it with \
+         `restante usage`"
+    )]
     NotOwner,
     /// The user, role, token or namespace does not exist.
     #[error("the {kind} {name} does not exist")]
@@ -859,6 +869,9 @@ pub enum ErrorCode {
         /// The code's index on the wire.
         code: u32,
     },
+    /// The cluster, the namespace or a user has too little left of a shared limit.
+    #[error(transparent)]
+    ShareExceeded(#[from] ShareExceeded),
 }
 
 /// The kinds of object that access control consists of.

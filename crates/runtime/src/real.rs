@@ -22,6 +22,7 @@ pub(crate) struct RealRuntime;
 mod os {
     use std::collections::BTreeMap;
     use std::net::SocketAddr;
+    use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
     use std::time::Duration;
 
     use futures::future::{FutureExt as _, Shared};
@@ -200,14 +201,23 @@ mod os {
         }
     }
 
+    /// The mode of new files. Data and backups hold messages in the clear, so only their owner may read them.
+    const FILE_MODE: u32 = 0o600;
+
+    fn create_private_directory(path: &Path) -> io::Result<()> {
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
+    }
+
     impl RealDisk {
-        /// Opens the directory at `path`, creating it if needed.
+        /// Opens the directory at `path`, creating it if needed. An existing directory keeps its mode.
         ///
         /// # Errors
         /// The OS error, with the path in its message.
         pub fn new(path: impl Into<PathBuf>) -> io::Result<Self> {
             let root = path.into();
-            std::fs::create_dir_all(&root)
+            // Missing parents get the default mode, so that the directory can be handed to another user.
+            (root.parent().map_or(Ok(()), std::fs::create_dir_all))
+                .and_then(|()| create_private_directory(&root))
                 .map_err(|e| with_context(e, "cannot create", &root.display().to_string()))?;
             Ok(Self { root, read_only: false })
         }
@@ -250,7 +260,7 @@ mod os {
         fn open(&self, path: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
             let at = self.full_path(path);
             let mut options = std::fs::OpenOptions::new();
-            options.read(true).write(!self.read_only);
+            options.read(true).write(!self.read_only).mode(FILE_MODE);
             match mode {
                 OpenMode::Existing => {}
                 OpenMode::CreateNew => drop(options.create_new(true)),
@@ -277,7 +287,7 @@ mod os {
 
         fn create_directory(&self, path: &str) -> io::Result<()> {
             let at = self.writable_path(path)?;
-            std::fs::create_dir_all(&at).map_err(|e| path_error(e, "create", &at))
+            create_private_directory(&at).map_err(|e| path_error(e, "create", &at))
         }
 
         fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -313,7 +323,7 @@ mod os {
             let at = self.full_path("lock");
             let mut options = std::fs::OpenOptions::new();
             options.read(self.read_only).write(!self.read_only).create(!self.read_only).truncate(false);
-            let file = match options.open(&at) {
+            let file = match options.mode(FILE_MODE).open(&at) {
                 // A quarantined directory has no lock file, and no server uses it.
                 Err(e) if self.read_only && e.kind() == io::ErrorKind::NotFound => return Ok(Box::new(())),
                 opened => opened.map_err(|e| path_error(e, "open", &at))?,
@@ -383,7 +393,7 @@ fn connection(stream: TcpStream, peer: String) -> io::Result<Connection> {
     Ok(Connection { reader: Box::new(reader), writer: Box::new(writer), peer, tls: None })
 }
 
-/// A directory in the local file system.
+/// A directory in the local file system. The files and directories that it creates are accessible to their owner only.
 #[derive(Debug)]
 pub struct RealDisk {
     root: PathBuf,

@@ -14,11 +14,10 @@ use restante_runtime as runtime;
 use restante_runtime::tls::{self, ServerTls, TlsError};
 use restante_runtime::{BoxFuture, Connection, Event, Listener, TlsInfo, WatchReceiver};
 
-use crate::budget;
 use crate::eviction::evictable;
 use crate::native::handshake::serve_client;
-use crate::proxy_protocol;
 use crate::rejection::{Rejection, RejectionLog};
+use crate::{budget, proxy_protocol};
 
 /// How long a connection may take to send its first four bytes.
 const DETECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -95,7 +94,7 @@ impl Accepted {
                 tracing::debug!(%peer, "closed a connection that did not authenticate in time");
             }
         }
-        drop(self);
+        self.permit.close();
         runtime::observe(|| {
             let usage = broker.usage();
             Event::ConnectionClosed {

@@ -51,6 +51,7 @@ pub use entry::unsupported::Unsupported;
 pub use entry::validate::{MalformedCommand, check_command};
 pub use index::records::{BadRecord, RECORDS_VERSION, content_key, last_catalog_key};
 pub use index::store::{MemoryStore, RecordStore, RecordVisitor};
+pub use machine::access::CredentialCounts;
 pub use machine::state::{ApplyError, StateMachine};
 pub use read::overview::{CursorSummary, Oldest, Summary};
 pub use read::views::{

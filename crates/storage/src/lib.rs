@@ -19,6 +19,7 @@ pub use checkpoint::{
     BLOCK_BYTES, Checkpoint, CheckpointCursor, CheckpointSettings, CheckpointUsage, Chunk, ChunkRecords,
     SealedSnapshot, SnapshotReader, SnapshotWriter, StorageError, is_message_segment,
 };
-pub use directory::{ADMIN_TOKEN_FILE, Addresses, DataDirectory, Identity, OpenError, RestoreGuard, RestoreInfo};
-pub use wal::{MetaKey, ScrubCursor, Wal, WalEntry, WalError, WalSettings};
-pub use wal::{is_full, salvage};
+pub use directory::{
+    ADMIN_TOKEN_FILE, Addresses, DataDirectory, Identity, OpenError, RestoreGuard, RestoreInfo, is_secured, set_secured,
+};
+pub use wal::{MetaKey, ScrubCursor, Wal, WalEntry, WalError, WalSettings, is_full, salvage};

@@ -157,6 +157,7 @@ fn valid_backup() -> &'static [Vec<u8>] {
             created_unix_ms: 0,
             records_version: 1,
             software: String::new(),
+            is_secured: false,
         };
         let (mut encoder, first) = Encoder::begin(&header);
         let reader = checkpoint.snapshot().expect("whole");

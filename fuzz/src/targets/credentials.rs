@@ -64,8 +64,11 @@ fn permission(text: &str) {
     assert_eq!(permission.to_string(), text);
     for user in ["alice", "*", "a.>"] {
         let (namespace, name) = (NamespaceId::DEFAULT, Name::new(user).expect("a name"));
-        let subject = Arc::new(Subject { namespace, name, claimed_roles: None });
+        let subject = Arc::new(Subject { namespace, name, kind: restante_proto::auth::UserKind::Stored(1) });
         assert!(!Grants::new(namespace, subject.clone(), []).includes(&permission));
-        assert!(Grants::new(namespace, subject, [&permission]).includes(&permission));
+        // The queue of a shared subscription also needs its topics.
+        let topics: Permission = "subscribe topic:>".parse().expect("a permission");
+        let needed = text.contains("queue:$share/").then_some(&topics).into_iter().chain([&permission]);
+        assert!(Grants::new(namespace, subject, needed).includes(&permission));
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use restante_model::Model;
 use restante_proto::auth::Actor;
-use restante_proto::{Epoch, Id, IdBase, Timestamp};
+use restante_proto::{Epoch, Id, IdBase, NamespaceId, Timestamp};
 
 use super::links::{self, Link};
 use super::log::{Log, Logged};
@@ -65,7 +65,7 @@ pub(crate) struct Record<'a> {
     pub process: &'a Process,
     pub connection: CallId,
     pub connect: &'a Connect,
-    /// Whom its credentials ever stand for. A namespace that is created again has another id.
+    /// Whom its credentials ever stand for. A namespace or a user that is created again has another id.
     pub actors: Vec<Actor>,
     pub start: Moment,
     /// Its return, or else the end of its process or of the run.
@@ -151,7 +151,13 @@ impl<'a> Record<'a> {
 
     /// Whom it acts for in `state`, whether or not its login is valid there.
     pub(super) fn actor(&self, state: &Model) -> Option<&Actor> {
-        self.actors.iter().find(|actor| state.namespaces.contains_key(&actor.namespace))
+        let actors = self.actors.iter().filter(|actor| state.namespaces.contains_key(&actor.namespace));
+        actors.min_by_key(|actor| state.is_deleted(actor))
+    }
+
+    /// The namespace that it acts in, unless that was created several times.
+    pub(super) fn namespace(&self) -> Option<NamespaceId> {
+        self.actors.first().map(|first| first.namespace).filter(|id| self.actors.iter().all(|it| it.namespace == *id))
     }
 
     /// A violation of `rule` by this call.

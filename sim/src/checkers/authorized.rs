@@ -8,8 +8,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use restante_model::{Cause, Event, Model, Need, needs};
-use restante_proto::access::NamespaceQuotas;
-use restante_proto::access::{AccessChange, TokenKind};
+use restante_proto::access::{AccessChange, NamespaceQuotas, TokenKind};
 use restante_proto::auth::{Actor, Credentials, split_login_name};
 use restante_proto::command::{Command, encode_content};
 use restante_proto::operation::Operation;
@@ -191,12 +190,32 @@ pub(super) fn may_be_reached(audit: &Audit<'_>, quotas: &NamespaceQuotas, by: Du
     may_reach(quotas.connections, &sockets) || may_reach(quotas.messages_per_second, &messages)
 }
 
+/// For each socket that another user of the namespace of `actor` may have opened by a time, that user. A user shares the
+/// namespace's quotas with these.
+pub(super) fn rivals(audit: &Audit<'_>, actor: &Actor, by: Duration) -> Vec<Actor> {
+    let sockets = audit.calls().filter(|it| it.start.at <= by && (it.is_http() || it.id == it.connection));
+    sockets.flat_map(|it| &it.actors).filter(|it| it.namespace == actor.namespace && *it != actor).cloned().collect()
+}
+
+/// The number of users that may owe messages to the rate quota of the namespace of `actor`.
+fn count_users(audit: &Audit<'_>, actor: &Actor, by: Duration) -> u64 {
+    let rivals = rivals(audit, actor, by);
+    1 + rivals.iter().enumerate().filter(|(index, it)| !rivals[..*index].contains(it)).count() as u64
+}
+
+/// The most messages that `users` can owe together. Each can owe a run, and borrow half a second's worth if it has a rival.
+fn debt_max(users: u64, rate: u64, run: u64) -> u64 {
+    if users > 1 { users.saturating_mul(run.saturating_add(rate.div_ceil(2))) } else { run }
+}
+
 /// Whether the namespace of a call may have sent as many messages just before as it takes to empty a server's bucket.
 pub(super) fn may_reach_rate(audit: &Audit<'_>, record: &Record<'_>) -> bool {
     let rates = quotas(audit, record, audit.moment(Duration::ZERO), record.end).into_iter();
     let Some(rate) = rates.filter_map(|quotas| quotas.messages_per_second).min() else { return false };
     // A run or a batch is admitted whole, and leaves a debt.
     let debt = audit.calls().map(|it| outgoing(it).len() as u64).fold(audit.log.longest_run, u64::max);
+    let users = record.actors.iter().map(|actor| count_users(audit, actor, record.end.at)).max();
+    let debt = debt_max(users.unwrap_or(1), rate, debt);
     let from = record.start.at.saturating_sub(Duration::from_secs(1 + debt.div_ceil(rate)));
     let is_neighbour = |actor: &Actor| record.actors.iter().any(|own| own.namespace == actor.namespace);
     let calls = audit.calls().filter(|it| it.id != record.id && it.start < record.end && it.end.at >= from);
@@ -230,9 +249,14 @@ pub(super) fn check_quotas(audit: &Audit<'_>, first: &Record<'_>) -> Checked {
     let limits = quotas(audit, first, first.start, first.start)[0];
     let Some(actor) = first.actors.first().filter(|_| limits != NamespaceQuotas::default()) else { return Ok(()) };
     let servers = audit.state(first.start.applied).servers.members.count();
+    let users = count_users(audit, actor, Duration::MAX);
+    let connections = Vec::from_iter(
+        audit
+            .calls()
+            .filter(|it| it.id == it.connection && it.actors.iter().any(|other| other.namespace == actor.namespace)),
+    );
     let (mut messages, mut largest, mut open, mut end) = (0, 0, Vec::new(), first.start);
-    let is_neighbour =
-        |it: &&Record<'_>| it.id >= first.id && matches!(&it.actors[..], [own] if own.namespace == actor.namespace);
+    let is_neighbour = |it: &&Record<'_>| it.id >= first.id && it.namespace() == Some(actor.namespace);
     for record in audit.calls().filter(is_neighbour).filter(|it| matches!(it.outcome, Some(Ok(_)))) {
         end = end.max(record.end);
         if audit.is_disturbed(record, first.start.at, end.at)
@@ -241,21 +265,34 @@ pub(super) fn check_quotas(audit: &Audit<'_>, first: &Record<'_>) -> Checked {
             break;
         }
         if let (Action::Send { .. }, Some(Ok(Reply::Sent(outcomes)))) = (record.action, record.outcome) {
-            messages += outcomes.iter().flatten().filter(|outcome| !outcome.may_be("Rejected")).count() as u64;
+            let accepted = outcomes.iter().flatten().filter(|outcome| !outcome.may_be("Rejected")).count();
+            // Clearing a last value frees space, so it does not count.
+            let clears = outgoing(record)
+                .iter()
+                .filter(|(_, it)| it.options.last_value == Some(restante_proto::sharing::LastValue::Clear))
+                .count();
+            messages += accepted.saturating_sub(clears) as u64;
             largest = audit.log.longest_run.max(outcomes.len() as u64).max(largest);
         }
         // Only the client library is known to hold one socket for as long as its connection is open.
-        let is_exempt = || audit.state(end.known).meets(&record.actors[0], &Need::ClusterAdmin);
+        let is_exempt = || record.actors.iter().any(|it| audit.state(end.known).meets(it, &Need::ClusterAdmin));
         open.extend(
             (record.id == record.connection && record.protocol() == Protocol::Library && !is_exempt())
                 .then_some(record),
         );
         open.retain(|it| it.released > end && !may_be_revoked(audit, it, it.start, end));
+        // Another user's connection may evict one, which the client library hides from the application.
+        open.retain(|it| {
+            !connections
+                .iter()
+                .any(|other| other.actors != it.actors && other.start <= end && other.released >= it.start)
+        });
         // A full bucket has the messages of one second, and a run is admitted whole.
         let seconds = 1.0 + end.at.saturating_sub(first.start.at).as_secs_f64();
         let exceeds = |used: u64, limit: Option<u64>| limit.is_some_and(|limit| used > limit.saturating_mul(servers));
-        let allowed =
-            limits.messages_per_second.map(|rate| ((rate as f64 * seconds).ceil() as u64).saturating_add(largest));
+        let allowed = limits
+            .messages_per_second
+            .map(|rate| ((rate as f64 * seconds).ceil() as u64).saturating_add(debt_max(users, rate, largest)));
         ensure(!exceeds(messages, allowed) && !exceeds(open.len() as u64, limits.connections), || {
             let used = format!("{messages} messages and {} connections since {}", open.len(), first.id);
             record.violation(Guarantee::Bounded, "a namespace exceeds its quota").answers(brief(&limits), used)

@@ -19,7 +19,7 @@ use super::authorized::{check_permitted, may_deny, needs_of};
 use super::deliveries::topics::skippable_end;
 use super::failures::{may_be_interrupted, may_change_sockets};
 use super::links::{Link, at_tag, commands_of, highest_received, is_command_of, settles_in};
-use super::log::Logged;
+use super::log::{Logged, deletes_by_account};
 use super::sends::sender_of;
 use crate::guarantee::{Guarantee, Subject, Violation};
 use crate::history::{Action, CallId, DROPPED, DeliveryId, Reply, Settle, Source};
@@ -50,7 +50,9 @@ impl<'b, 'a> Suspect<'b, 'a> {
             | Command::Confirm { producer, confirmed } => self.check_claim(producer, confirmed.0, 0),
             Command::CollectReceipts { producer, up_to } => self.check_claim(producer, 0, up_to),
             // A reply inbox is part of a request, which is checked by its result.
-            _ if names.next().is_some_and(|name| is_reply_name(name)) => Ok(()),
+            _ if names.next().is_some_and(|name| is_reply_name(name)) && !deletes_by_account(self.logged.step) => {
+                Ok(())
+            }
             Command::Operate { ref operation, .. } => self.check_operation(operation, used),
             _ if self.logged.error().is_some() => Ok(()),
             Command::Attach(_) | Command::Receive { .. } => self.check_attach(),

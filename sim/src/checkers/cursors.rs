@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 
 use bytes::BytesMut;
+use restante_proto::access::{AccessChange, NamespaceQuota};
+use restante_proto::auth::DEFAULT_NAMESPACE;
 use restante_proto::batch::{Batch, BatchHeader, encode_entry};
 use restante_proto::client::SendFailure;
 use restante_proto::command::Command;
@@ -14,6 +16,7 @@ use restante_proto::operation::{Operation, Outcome};
 use restante_proto::permission::Grants;
 use restante_proto::query::Query;
 use restante_proto::queue::{LeaseStatus, Settlement};
+use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
 use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{
@@ -51,6 +54,7 @@ pub(crate) struct Held {
 impl Held {
     /// Adds one of everything to `state`, as may happen after a backup, and collects what clients can hold.
     pub(crate) fn after_progress(state: &mut StateMachine) -> Self {
+        lift_storage_limits(state);
         apply(state, &samples::register(1 << 100, LATE, "a"));
         let mut producers = BTreeSet::new();
         if let Some(Ok(Response::Operated(Outcome::ProducerOpened { producer, .. }))) =
@@ -123,8 +127,6 @@ impl Held {
             let read = Query::Read { topic: topic.clone(), start: Start::Bookmark(*bookmark), cursor: None, limit: 1 };
             match state.answer(&Grants::unrestricted(NAMESPACE), &read, state.stamp().elapsed, usize::MAX) {
                 Err(RequestError::Rejected(ErrorCode::LogReplaced)) => {}
-                // This topic is not in the backup, and a quota may have kept it from being added again.
-                Err(RequestError::Rejected(ErrorCode::NotRetained)) if *topic == late() => continue,
                 other => return Err(format!("a bookmark of {topic} from an earlier cluster got {other:?}")),
             }
             match operate(
@@ -141,6 +143,14 @@ impl Held {
 
 fn late() -> Name {
     Name::new(LATE).expect("it is a valid name")
+}
+
+/// A restore publishes wills, so a storage limit could admit a cursor in one cluster and reject it in the next.
+fn lift_storage_limits(state: &mut StateMachine) {
+    let namespace = Name::new(DEFAULT_NAMESPACE).expect("it is a valid name");
+    let quotas = vec![NamespaceQuota::StorageBytes(None)];
+    operate(state, Operation::Access(AccessChange::UpdateNamespace { namespace, quotas }));
+    operate(state, Operation::UpdateQuotas(vec![ClusterQuota::StorageBytes(None)]));
 }
 
 /// Creates a queue, sends it a message and leases that.

@@ -18,9 +18,14 @@ fn is_first_delivery(seen: &Delivery) -> bool {
 /// An MQTT session moves the QoS 2 messages of its queues into its inbox, in the order of their leases.
 fn is_fed_by_queue(audit: &Audit<'_>, source: &Source) -> bool {
     let Source::Inbox { client, .. } = source else { return matches!(source, Source::Queue { .. }) };
+    // A private name ends in the client id, with its slashes escaped.
+    let is_id = |id: &str| {
+        id == client.as_str()
+            || (session::is_private_name(client) && client.ends_with(&format!("/{}", id.replace('/', "%2F"))))
+    };
     audit.calls().any(|it| {
         matches!(it.action, Action::Subscribe(session::Source::Queue(_) | session::Source::Group { .. }, options) if options.qos == 2)
-            && it.connect.session.as_ref().is_some_and(|session| session.client.as_ref().is_none_or(|it| it == client))
+            && it.connect.session.as_ref().is_some_and(|session| session.client.as_deref().is_none_or(is_id))
     })
 }
 
@@ -73,12 +78,12 @@ pub(super) fn check_keys(audit: &Audit<'_>) -> Checked {
     let mut settlements = BTreeMap::new();
     let mut by_key = BTreeMap::<_, Vec<_>>::new();
     for record in audit.judged() {
-        match (record.action, &record.actors[..]) {
+        match (record.action, record.namespace()) {
             (Action::Settle { delivery, .. }, _) => _ = settlements.entry(*delivery).or_insert(record),
-            (Action::Consume(Source::Queue { queue, .. }), [actor]) => {
+            (Action::Consume(Source::Queue { queue, .. }), Some(namespace)) => {
                 for (at, id, seen) in record.deliveries().filter(|(.., seen)| is_first_delivery(seen)) {
                     if let Some((_, key)) = seen.headers.iter().flatten().find(|(name, _)| name == MESSAGE_KEY) {
-                        by_key.entry((actor.namespace, queue, key)).or_default().push((
+                        by_key.entry((namespace, queue, key)).or_default().push((
                             at,
                             id,
                             seen.metadata.pattern()["offset"].as_u64(),

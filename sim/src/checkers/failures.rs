@@ -138,10 +138,25 @@ pub(super) fn has_invalid_arguments(audit: &Audit<'_>, record: &Record<'_>) -> b
     }
 }
 
+/// The errors that tell a consumer that its source was deleted.
+fn deletion_errors(source: &Source) -> Vec<ErrorCode> {
+    match source {
+        Source::Inbox { .. } => vec![ErrorCode::NotRegistered, ErrorCode::RegistrationEnded],
+        Source::Queue { .. } => vec![ErrorCode::NoSuchQueue, ErrorCode::ConsumerEnded],
+        Source::Topic { .. } => vec![ErrorCode::NotRetained],
+        Source::Presence => Vec::new(),
+    }
+}
+
 /// Why the consumer that `record` opens cannot attach, or has ended, in the state with this number.
 pub(super) fn consumer_errors(audit: &Audit<'_>, record: &Record<'_>, number: usize) -> Vec<ErrorCode> {
     let state = audit.state(number);
-    let Some((source, actor)) = record.source().zip(record.actor(state)) else { return Vec::new() };
+    let Some(source) = record.source() else { return Vec::new() };
+    let Some(actor) = record.actor(state) else {
+        // A consumer may learn that its source is gone before its login ends with the namespace.
+        let had_namespace = audit.states(record.start.everywhere..=number).any(|it| record.actor(it).is_some());
+        return if had_namespace { deletion_errors(source) } else { Vec::new() };
+    };
     let address = match source {
         Source::Inbox { client, .. } => Address::Inbox(client.clone()),
         Source::Queue { queue, .. } => Address::Queue(queue.clone()),
@@ -150,6 +165,7 @@ pub(super) fn consumer_errors(audit: &Audit<'_>, record: &Record<'_>, number: us
     };
     let found = state.resolve(actor.namespace, &address);
     let mut errors = Vec::from_iter(found.as_ref().err().cloned());
+    errors.extend(found.as_ref().ok().and_then(|it| state.usable_inbox(actor, it).err()));
     if let (Source::Topic { topic, start, .. }, Ok(log)) = (source, found) {
         errors.extend(log.position(*start).err().filter(|_| number <= record.opened().known));
         let earlier = audit.state(record.start.applied).find(actor.namespace, Role::Topic, topic);
@@ -159,6 +175,10 @@ pub(super) fn consumer_errors(audit: &Audit<'_>, record: &Record<'_>, number: us
         Source::Inbox { .. } => match state.destinations.get(&link.id).map(|it| &it.inbox) {
             None => Some(ErrorCode::RegistrationEnded),
             Some(inbox) if inbox.epoch != link.epoch => Some(ErrorCode::EpochMismatch { current: inbox.epoch }),
+            // A user that was created again does not inherit the consumer.
+            Some(inbox) if inbox.consumer.is_some() && inbox.attached_by != Owner::of(actor) => {
+                Some(ErrorCode::EpochMismatch { current: inbox.epoch })
+            }
             Some(inbox) => inbox.consumer.is_none().then_some(ErrorCode::ConsumerEnded),
         },
         Source::Topic { topic, cursor: Some(name), .. } => {
@@ -333,7 +353,17 @@ impl Case<'_, '_> {
             )
         });
         let of_producer = [ErrorCode::RegistrationEnded, ErrorCode::NotRegistered];
-        of_consumer.chain(of_producer.into_iter().filter(|_| self.has_lost_producer()))
+        of_consumer.chain(of_producer.into_iter().filter(|_| self.has_lost_producer() || self.has_lost_reply_inbox()))
+    }
+
+    /// Whether an administrator has deleted a reply inbox that the call may use.
+    fn has_lost_reply_inbox(&self) -> bool {
+        let Self { audit, record, handle, end } = *self;
+        let Action::Request { from, .. } = record.action else { return false };
+        audit.log.deletions_between(handle.start.applied, end.known).filter_map(Event::place).any(|place| {
+            place.address.name().is_some_and(|name| requester_of(name) == Some(from.as_str()))
+                && record.actors.iter().any(|actor| actor.namespace == place.namespace)
+        })
     }
 
     /// Whether the cluster has closed a producer of the call's user and sender.
@@ -432,7 +462,7 @@ impl Case<'_, '_> {
             (Action::Settle { delivery: DeliveryId::Offset { .. }, .. } | Action::Close(..), _) => {
                 self.endings().next().is_some()
             }
-            _ => self.has_lost_producer(),
+            _ => self.has_lost_producer() || self.has_lost_reply_inbox(),
         }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use restante_model::{Cause, Event, Response, Step, Stored};
+use restante_proto::access::AccessChange;
 use restante_proto::auth::Actor;
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, Attached, ConsumerSource};
@@ -17,6 +18,17 @@ use crate::history::{Action, History, Observation};
 
 /// The request ids of an MQTT connection count up from a random one, by less than this.
 const SESSION_REQUEST_IDS: u128 = 1 << 32;
+
+/// Whether `step` deletes objects by their account, which ends them without a call of their owner.
+pub(super) fn deletes_by_account(step: &Step) -> bool {
+    let Cause::Command(applied) = &step.cause else { return false };
+    let Command::Operate { operation, .. } = applied.command().0 else { return false };
+    matches!(
+        operation,
+        Operation::DeleteObjects { .. }
+            | Operation::Access(AccessChange::DeleteUser { .. } | AccessChange::DeleteNamespace { .. })
+    )
+}
 
 /// A command in the log.
 pub(super) struct Logged<'a> {
@@ -153,6 +165,11 @@ impl<'a> Log<'a> {
     pub fn events_between(&self, from: usize, to: usize) -> &[(usize, &'a Event)] {
         let count = |state| self.events.partition_point(|(of, _)| *of <= state);
         &self.events[count(from)..count(to.max(from))]
+    }
+
+    /// Those of these events that [delete by account](deletes_by_account).
+    pub fn deletions_between(&self, from: usize, to: usize) -> impl Iterator<Item = &'a Event> {
+        self.between(from, to).iter().filter(|it| deletes_by_account(it.step)).flat_map(|it| &it.step.events)
     }
 
     /// The events of an inbox, a queue or a retained topic.

@@ -43,6 +43,7 @@ mod results;
 mod sends;
 mod stable_leader;
 pub(crate) mod storage;
+mod tenants;
 mod tolerance;
 
 use self::audit::Audit;
@@ -55,7 +56,9 @@ use crate::plan::Plan;
 pub fn check(history: &History, plan: &Plan) -> Vec<Violation> {
     let audit = &Audit::new(history, plan);
     let mut violations = [sends::check, causes::check, deliveries::check_waits].map(|check| check(audit)).concat();
-    for check in [authorized::check_success, authorized::check_quotas, results::check, deliveries::check] {
+    for check in
+        [authorized::check_success, authorized::check_quotas, results::check, deliveries::check, tenants::check]
+    {
         violations.extend(audit.judged().filter_map(|record| check(audit, record).err()));
     }
     for check in

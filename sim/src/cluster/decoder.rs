@@ -500,6 +500,7 @@ fn describe_bootstrap_reply(reply: &BootstrapReply) -> String {
             None => "Member of a cluster".to_owned(),
         },
         BootstrapReply::Joined { replica_id, .. } => format!("Joined as replica {replica_id}"),
+        BootstrapReply::AuthenticationRequired => "Authentication is required".to_owned(),
         BootstrapReply::Retired => "Replica is retired".to_owned(),
         BootstrapReply::Rejected(why) => format!("Rejected: {why}"),
     }

@@ -136,7 +136,7 @@ fn bootstrap_cluster(directory: &mut DataDirectory, settings: &Settings) -> std:
     let name = settings.name.clone();
     let server = ServerAddress { name: name.clone(), address: settings.address().to_owned() };
     let members = vec![BootstrapMember { server, replica_id: 1, disk: directory.disk_id() }];
-    let bootstrap = BootstrapRecord { members, settings: Default::default() };
+    let bootstrap = BootstrapRecord { members, settings: Default::default(), created_at: Default::default() };
     let (cluster, bootstrap) = (ClusterId(runtime::rng().random()), Some(bootstrap));
     let identity = Identity { cluster, name, replica_id: 1, bootstrap };
     directory.set_identity(identity.clone())?;

@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use restante_model::{Event, Removal};
-use restante_proto::NamespaceId;
 use restante_proto::access::AccessChange;
 use restante_proto::operation::Operation;
 use restante_proto::queue::QueueSetting;
-use restante_proto::session;
 use restante_proto::sharing::{Address, Recipients};
+use restante_proto::{ErrorCode, NamespaceId, session};
 
 use crate::history::{Action, Call, Closing, Failure, History, Observation, Reply, Settle};
-use crate::plan::Feature;
+use crate::plan::{Feature, GREEDY};
 
 /// A consumer is slow if it takes this long to ask for its next message.
 const SLOW: Duration = Duration::from_millis(100);
 
 /// Whether `feature` took effect in `history`, whose successful calls are `succeeded`.
 pub(super) fn has_occurred(feature: Feature, history: &History, succeeded: &[&Call]) -> bool {
-    let event =
-        |is: fn(&Event) -> bool| history.ledger.iter().flat_map(|it| &it.steps).flat_map(|it| &it.events).any(is);
+    let (before, with_tenants) =
+        history.ledger.split_at(history.ledger.iter().take_while(|it| it.state.namespace_id(GREEDY).is_none()).count());
+    let event = |is: fn(&Event) -> bool| before.iter().flat_map(|it| &it.steps).flat_map(|it| &it.events).any(is);
     let seen = |is: fn(&Observation) -> bool| history.entries.iter().any(|entry| is(&entry.observation));
     let call = |is: fn(&Action) -> bool| succeeded.iter().any(|call| is(&call.action));
     // The setup and the final stages use some features even if they are off.
@@ -65,6 +65,11 @@ pub(super) fn has_occurred(feature: Feature, history: &History, succeeded: &[&Ca
         Feature::StaleHandles => {
             seen(|it| matches!(it, Observation::Returned(_, Ok(Reply::DeliveryEnded(_)) | Err(Failure::Closed(_)))))
         }
+        Feature::GreedyTenant => with_tenants
+            .iter()
+            .flat_map(|it| &it.steps)
+            .flat_map(|it| &it.events)
+            .any(|it| matches!(it, Event::Responded { result: Err(ErrorCode::ShareExceeded(_)), .. })),
         Feature::SlowConsumers => has_slow_consumer(history),
         Feature::Churn => seen(
             |it| matches!(it, Observation::Called(call) if matches!(call.action, Action::Close(_, Closing::Abrupt))),
@@ -73,8 +78,16 @@ pub(super) fn has_occurred(feature: Feature, history: &History, succeeded: &[&Ca
 }
 
 fn deletes(operation: &Operation) -> bool {
-    use Operation::{DeleteMessage, DeleteQueue, DeleteTopic, Deregister, Purge};
-    matches!(operation, Deregister { .. } | DeleteQueue { .. } | DeleteTopic { .. } | DeleteMessage { .. } | Purge(_))
+    use Operation::{DeleteMessage, DeleteObjects, DeleteQueue, DeleteTopic, Deregister, Purge};
+    matches!(
+        operation,
+        Deregister { .. }
+            | DeleteQueue { .. }
+            | DeleteTopic { .. }
+            | DeleteMessage { .. }
+            | DeleteObjects { .. }
+            | Purge(_)
+    )
 }
 
 fn sets_limit(operation: &Operation) -> bool {

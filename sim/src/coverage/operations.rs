@@ -6,6 +6,7 @@ use restante_proto::query::Query as Q;
 use restante_proto::queue::Nack;
 use restante_proto::session;
 use restante_proto::sharing::Recipients;
+use restante_proto::usage::UsageQuery;
 use serde_json::Value;
 
 use self::Class::{Denied, Rejected, Succeeded};
@@ -29,7 +30,6 @@ pub(super) type Impossible = (&'static [Class], &'static str);
 const FOR_ANYONE: Impossible = (&[Denied], "it needs no permission");
 const FILTERED: Impossible = (&[Denied], "it leaves out what the user may not see");
 const INFALLIBLE: Impossible = (&[Rejected], "it has no argument that can be wrong");
-const WITHIN_LIMITS: Impossible = (&[Rejected], "its filter is valid, and no run reaches the limit of subscriptions");
 const FOR_OPERATOR: Impossible = (&[Succeeded], "clients name no real server; faults change the membership");
 const UNANSWERED: Impossible = (&[Succeeded, Denied], "its client records only whether it is malformed");
 
@@ -81,7 +81,7 @@ operations! {
     Action::Settle { settle: Settle::AckAndSend { .. }, .. }
     | Action::Send { to: Recipients::AckAndSend(_), .. } => "ack and send";
 
-    Action::Subscribe(session::Source::Topics(_), _) => "subscribe a session to topics", WITHIN_LIMITS;
+    Action::Subscribe(session::Source::Topics(_), _) => "subscribe a session to topics";
     Action::Subscribe(session::Source::Group { .. }, _) => "subscribe a session to a group";
     Action::Subscribe(session::Source::Queue(_), _) => "subscribe a session to a queue";
     Action::Unsubscribe(_) => "unsubscribe a session", FOR_ANYONE, INFALLIBLE;
@@ -107,6 +107,7 @@ operations! {
     Operate(Op::CommitCursor { .. }) => "commit cursor";
     Operate(Op::DeleteCursor { .. }) => "delete cursor";
     Operate(Op::CancelScheduled { .. }) => "cancel scheduled";
+    Operate(Op::DeleteObjects { .. }) => "delete objects";
     Operate(Op::UpdateQuotas(_)) => "update quotas";
     Operate(Op::ReadClock) => "read clock", FOR_ANYONE, INFALLIBLE;
     Operate(Op::Membership(_)) => "membership", FOR_OPERATOR;
@@ -141,6 +142,10 @@ operations! {
     Query { query: Q::Scheduled { .. }, .. } => "query scheduled";
     Query { query: Q::Overview(_), .. } => "query overview", FILTERED, INFALLIBLE;
     Query { query: Q::History { .. }, .. } => "query history";
+    Query { query: Q::Usage(UsageQuery::Namespace), .. } => "query usage", FOR_ANYONE, INFALLIBLE;
+    Query { query: Q::Usage(UsageQuery::Accounts { .. }), .. } => "query accounts", FILTERED, INFALLIBLE;
+    Query { query: Q::Usage(UsageQuery::Objects { .. }), .. } => "query objects", FILTERED, INFALLIBLE;
+    Query { query: Q::NamespaceStatus, .. } => "query namespace status", FOR_ANYONE, INFALLIBLE;
     Query { query: Q::Totals, .. } => "query totals", INFALLIBLE;
     Query { query: Q::Quotas, .. } => "query quotas", INFALLIBLE;
 

@@ -161,6 +161,14 @@ pub struct SessionOptions {
     pub max_packet_bytes: Option<u32>,
 }
 
+impl SessionOptions {
+    /// Resumes or starts the session of `client`, without a will or any limit.
+    pub fn plain(client: Name, expiry_s: u32) -> Self {
+        let (is_clean, will, keep_alive_s, receive_maximum, max_packet_bytes) = Default::default();
+        Self { client: Some(client), is_clean, expiry_s, will, keep_alive_s, receive_maximum, max_packet_bytes }
+    }
+}
+
 /// The options of one filter in an MQTT SUBSCRIBE packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SubscribeOptions {

@@ -2,6 +2,11 @@
 
 use strum::{Display, EnumString, VariantArray};
 
+/// The name of the namespace, and of the user, that takes all it can in [`Feature::GreedyTenant`].
+pub(crate) const GREEDY: &str = "greedy";
+/// The name of the namespace or user whose service must go on beside it.
+pub(crate) const MODEST: &str = "modest";
+
 /// A group of operations, options or client behaviours that the workload draws only if it is on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Display, EnumString, VariantArray)]
 #[strum(serialize_all = "kebab-case")]
@@ -58,6 +63,8 @@ pub enum Feature {
     SlowConsumers,
     /// Connections, producers and consumers that are closed or dropped with calls in flight.
     Churn,
+    /// After the faults, a tenant that takes all it can under small limits, beside one whose service must go on.
+    GreedyTenant,
 }
 
 /// How a client talks to the cluster.

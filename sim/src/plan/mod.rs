@@ -44,6 +44,7 @@ pub use self::fault::{
     NetworkFault, Operation, Rate, Selector,
 };
 pub use self::features::{Feature, Protocol};
+pub(crate) use self::features::{GREEDY, MODEST};
 pub use self::mix::Mix;
 pub use self::parse::ParsePlanError;
 
@@ -210,6 +211,7 @@ impl Plan {
             clients: mix.max_clients,
             producer_idle_ms: mix.producer_idle_ms,
             idempotency_window_ms: mix.idempotency_window_ms,
+            storage_bytes: None,
         }
     }
 

@@ -174,6 +174,7 @@ pub const PROBES: &[Probe] = &[
     // Authentication, permissions and namespaces.
     inferred("LoginRejected", "client.returned", "Unauthenticated"),
     inferred("NamespaceQuotaReached", "client.returned", "QuotaExceeded"),
+    inferred("ShareExceeded", "client.returned", "ShareExceeded"),
     // Environment faults.
     inferred("ProcessKilled", "host.killed", ""),
     inferred("PowerCut", "host.power_cut", ""),

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
 use restante_proto::auth::Actor;
+use restante_proto::session::private_name;
 use restante_proto::{Name, NamespaceId};
 use restante_runtime::BoxFuture;
 
@@ -105,6 +106,13 @@ impl Task {
             Arc::new(Connection { id, connect, actor, slot, transport, producers, consumers, settling, has_ended });
         self.client.connections.lock().push(connection.clone());
         if let Reply::Session { client, .. } = reply {
+            // A session that ends with its connection may have a private name instead of its client id.
+            let is_temporary = connection.connect.session.iter().any(|session| session.expiry_s == 0);
+            let private =
+                connection.actor.subject.as_ref().zip(client.as_ref()).map(|(user, id)| private_name(user, id));
+            let client = private
+                .filter(|it| is_temporary && self.model().inbox(connection.namespace(), it).is_some())
+                .or(client);
             self.start_consumer(&connection, id, client.map(|client| Source::Inbox { client, prefetch: 0 }));
         }
         Some(connection)
@@ -145,7 +153,7 @@ impl Task {
     }
 
     /// How to connect in a slot. An MQTT client mostly returns to the session of its `previous` connection.
-    fn draw_login(&mut self, slot: &Slot, previous: Option<&Connection>) -> Connect {
+    pub fn draw_login(&mut self, slot: &Slot, previous: Option<&Connection>) -> Connect {
         match (slot, previous.and_then(|it| Some((it, it.connect.session.as_ref()?.client.clone())))) {
             (Slot::Admin(namespace), _) => {
                 let plan = &self.client.ctx.plan;

@@ -16,6 +16,7 @@ use restante_runtime as runtime;
 use super::connection::{Connection, Slot};
 use super::name;
 use super::task::{Task, until};
+use super::tenants::PIPELINE;
 use crate::history::{
     Action, CallId, Closing, Delivery, DeliveryId, Label, Observation, Received, Reply, Settle, Source,
 };
@@ -141,7 +142,10 @@ impl Task {
         id: DeliveryId,
         delivery: Delivery,
     ) {
-        let mut next = self.answer(&connection, &delivery).await;
+        let mut next = match &consumer.source {
+            Some(Source::Inbox { client, .. }) if client.as_str() == PIPELINE => Some(self.pipeline_step()),
+            _ => self.answer(&connection, &delivery).await,
+        };
         if matches!(consumer.source, Some(Source::Topic { cursor: None, .. })) {
             return;
         }

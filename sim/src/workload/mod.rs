@@ -16,6 +16,7 @@ mod setup;
 mod stages;
 mod swarm;
 mod task;
+mod tenants;
 
 use std::time::Duration;
 

@@ -132,7 +132,18 @@ impl Task {
         to: Name,
         message: Message,
     ) -> Option<Outcome> {
-        let (to, messages) = (Recipients::Client(to), vec![message]);
+        self.send_to(connection, from, Recipients::Client(to), message).await
+    }
+
+    /// Like [`Self::send`], to any recipients.
+    pub async fn send_to(
+        &mut self,
+        connection: &Arc<Connection>,
+        from: Name,
+        to: Recipients,
+        message: Message,
+    ) -> Option<Outcome> {
+        let messages = vec![message];
         let from = self.sender(connection, from, &to, &messages).await?;
         self.call(connection, Action::Send { from, to, messages }).await
     }

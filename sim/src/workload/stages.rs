@@ -11,6 +11,7 @@ use restante_proto::auth::{Credentials, DEFAULT_NAMESPACE};
 use restante_proto::operation::Operation;
 use restante_proto::query::Query;
 use restante_proto::retention::Start;
+use restante_proto::usage::UsageQuery;
 use restante_proto::{Name, NamespaceId, Offset, Quotas, limits};
 use restante_runtime as runtime;
 
@@ -50,7 +51,7 @@ impl Task {
     }
 
     /// Waits until all calls have returned and the model has nothing more for any consumer.
-    async fn catch_up(&mut self) {
+    pub async fn catch_up(&mut self) {
         let has_work = |connection: &Connection, model: &Model| {
             connection.consumers.lock().iter().any(|it| it.has_work(model, connection.namespace()))
         };
@@ -93,14 +94,14 @@ impl Task {
         self.catch_up().await;
     }
 
-    async fn close_all(&mut self) {
+    pub async fn close_all(&mut self) {
         let connections = std::mem::take(&mut *self.client.connections.lock());
         connections.into_iter().for_each(|connection| self.spawn(|task| task.close(connection)));
         until(|| self.is_idle()).await;
     }
 
     /// A library connection of the administrator.
-    async fn admin(&mut self, namespace: &str) -> Arc<Connection> {
+    pub async fn admin(&mut self, namespace: &str) -> Arc<Connection> {
         loop {
             match self.connect(admin_login(self.plan(), Protocol::Library, namespace), None).await {
                 Some(connection) => return connection,
@@ -165,15 +166,7 @@ impl Task {
     async fn send_to_self(&mut self, admin: &Arc<Connection>, protocol: Protocol, inbox: &Name) -> Option<()> {
         self.register(admin, inbox).await;
         let mut login = admin_login(self.plan(), protocol, DEFAULT_NAMESPACE);
-        login.session = is_mqtt(protocol).then(|| SessionOptions {
-            client: Some(inbox.clone()),
-            is_clean: false,
-            expiry_s: 0,
-            will: None,
-            keep_alive_s: 0,
-            receive_maximum: None,
-            max_packet_bytes: None,
-        });
+        login.session = is_mqtt(protocol).then(|| SessionOptions::plain(inbox.clone(), 0));
         let connection = self.connect(login, None).await?;
         self.call(&connection, Action::Consume(Source::Inbox { client: inbox.clone(), prefetch: 16 })).await;
         let (consumer, message) = (connection.consumers.lock().first()?.clone(), self.bare_message(&[]));
@@ -197,9 +190,14 @@ impl Task {
         self.catch_up().await;
         let namespaces: Vec<_> = self.model().namespaces.values().skip(1).map(|it| it.name.clone()).collect();
         for namespace in namespaces.into_iter().filter(|_| deletes) {
-            self.insist(&admin, Action::Operate(Operation::Access(AccessChange::DeleteNamespace { namespace }))).await;
+            let delete = AccessChange::DeleteNamespace { namespace, with_contents: self.rng.random() };
+            self.insist(&admin, Action::Operate(Operation::Access(delete))).await;
         }
         self.close_all().await;
+        if self.plan().has(Feature::GreedyTenant) {
+            self.run_tenants().await;
+            self.close_all().await;
+        }
     }
 
     fn finished_clients(&self) -> usize {
@@ -209,6 +207,8 @@ impl Task {
 
     async fn read_namespace(mut self, namespace: Name, deletes: bool) {
         let (admin, model) = (self.admin(&namespace).await, self.model());
+        let accounts = Query::Usage(UsageQuery::Accounts { after: None, limit: limits::QUERY_RESULTS_MAX as u32 });
+        self.start_call(&admin, Action::Query { query: accounts, wait_ms: 0 });
         for destination in model.destinations.values().filter(|it| it.namespace == admin.namespace()) {
             self.spawn(|task| task.read_destination(admin.clone(), destination.clone(), deletes));
         }

@@ -16,7 +16,7 @@ use crate::rng::{SeededRng, seeded_rng};
 const CLIENTS: [&str; 6] = ["ann", "bob", "ann/1", "annex", "jobs", "a b+c%2F?é#"];
 const QUEUES: [&str; 5] = ["jobs", "jobs.eu", "ann", "bob/1", "x y&z%41é"];
 const TOPICS: [&str; 7] = ["jobs", "jobs.eu", "jobs.ann.new", "jobs.a%2En.new", "ann", "jobs..a/b+ é", "$sys.eu"];
-const USERS: [&str; 4] = ["ann", "bob", "an", "a.n"];
+const USERS: [&str; 5] = ["ann", "bob", "an", "a.n", "jobs.dlq"];
 
 /// The time that bootstrap and the setup usually take, in milliseconds.
 const SETUP_MS: u64 = 1000;

@@ -185,3 +185,19 @@ fn due_timer_and_pending_message_are_not_left_waiting() {
         );
     }
 }
+
+#[test]
+fn limits_spare_the_modest_tenant_and_whatever_frees_space() {
+    for features in ["", "users"] {
+        let text =
+            format!("servers a\ntick 5ms\nduration 1s\noperations 0\nfeatures greedy-tenant ack-and-send {features}");
+        let (plan, mut history) = (text.parse().expect("a plan"), passes(&text).history);
+        for result in history.entries.iter_mut().filter_map(|entry| outcome(&mut entry.observation)) {
+            *result = rejection("ShareExceeded");
+        }
+        let violations = check(&history, &plan);
+        for rule in ["a greedy tenant has used up", "a full tenant cannot free", "a full tenant cannot be deleted"] {
+            assert!(violations.iter().any(|it| it.text.starts_with(rule)), "no checker reports that {rule}");
+        }
+    }
+}

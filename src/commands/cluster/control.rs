@@ -69,6 +69,7 @@ impl Control {
             _ => {}
         }
         let listener = UnixListener::bind(&path)?;
+        std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
         let task = runtime::spawn(async move {
             loop {
                 match listener.accept().await {

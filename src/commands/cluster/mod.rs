@@ -87,7 +87,7 @@ impl Cluster {
         let (mut interrupt, hangup) = (Interrupt::new()?, Hangup::new()?);
         process::check_ports(&self.ports, "cluster").await?;
         control::ensure_unused(&self.data).await?;
-        files::create(&self.data)?;
+        files::create_for_data(&self.data)?;
         let servers = process::servers(&self.ports, &self.data)?;
         let (supervisor, ended) = Supervisor::new(servers, logging, config);
         for index in 0..supervisor.servers.len() {

@@ -50,6 +50,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("memory-limit", "\"1GiB\""),
     ("inbox-messages", "1000000"),
     ("inbox-bytes", "\"10GiB\""),
+    ("storage-bytes", "\"100GiB\""),
     ("clients", "10000000"),
     ("producers-per-client", "1024"),
     ("producer-max-in-flight", "4096"),

@@ -133,7 +133,7 @@ async fn send_jobs(client: &Client) -> Result<(), Failure> {
 }
 
 fn start_worker(servers: &Servers, addresses: &[String]) -> Result<Child, Failure> {
-    let log = files::open_log(&servers.all()[0].data.with_file_name("workers.log"))?;
+    let log = files::open_private_log(&servers.all()[0].data.with_file_name("workers.log"))?;
     let mut command = Command::new(files::current_executable()?);
     command.args(["work", "jobs", "--servers", &addresses.join(","), "--concurrency", "4", "--send-to", "results"]);
     command.args(["--", "sh", "-c", PROGRAM]).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);

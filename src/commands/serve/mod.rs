@@ -20,7 +20,7 @@ use restante_broker::{ServerError, Settings};
 use restante_proto::{FeatureLevel, Quotas, limits};
 use restante_runtime::{Disk as _, Host, RealDisk, RealNetwork};
 use restante_server::Server;
-use restante_storage::OpenError;
+use restante_storage::{OpenError, is_secured, set_secured};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::authentication::AuthArgs;
@@ -32,8 +32,8 @@ use self::reload::Reloader;
 use self::transport::TransportArgs;
 use crate::common::failure::{Exit, Failure, with_causes};
 use crate::common::interrupt::{Hangup, Interrupt};
-use crate::common::memory;
 use crate::common::values::{self, Size};
+use crate::common::{files, memory};
 use crate::local::parent;
 
 /// Run a server, alone or as one of a cluster.
@@ -193,14 +193,34 @@ impl Serve {
             tracing::warn!("without --peer-ca, anyone who can reach the port for other servers needs no credentials");
         }
         let disk = Arc::new(RealDisk::new(&self.location.data).map_err(failed)?);
+        if settings.auth.is_none() && is_secured(&*disk).map_err(failed)? {
+            let data = self.location.data.display();
+            let text = format!("the data directory {data} requires authentication, but --auth is not set");
+            return Err(Failure::new(Exit::Usage, text).hint(format!(
+                "It holds the data of a secured cluster. Start the server with its --config, or with --auth.\n\
+                 To give everyone full access to all namespaces instead, run `restante auth disable --data {data}`."
+            )));
+        }
         if self.quotas.inbox_bytes.is_none()
             && let Ok(free) = disk.free_bytes()
         {
             settings.quotas.inbox_bytes = (free / limits::INBOX_DISK_DIVISOR).max(1);
         }
+        if self.quotas.storage_bytes.is_none()
+            && settings.auth.is_some()
+            && let Ok(free) = disk.free_bytes()
+        {
+            // A disk that is already full gives no useful quota, and one of a few bytes would outlast the shortage.
+            settings.quotas.storage_bytes = free.checked_sub(settings.disk_reserve_bytes).filter(|bytes| *bytes > 0);
+        }
         let host = Host { network: Arc::new(RealNetwork), disk: Some(disk.clone()) };
         let server = Server::bind(settings, host).await.map_err(|error| to_failure(&error))?;
         let (stored, settings) = (self.location.stored(), server.broker().settings());
+        // Only now is the directory locked, and known to be a data directory of this version.
+        files::make_private(&self.location.data);
+        if settings.auth.is_some() {
+            set_secured(&*disk, true).map_err(failed)?;
+        }
         let mut recorder = Recorder::new(disk, stored.addresses);
         if !stored.has_cluster_data {
             // A single server bootstraps at once, and can be restarted from then on only if this is recorded.
@@ -279,7 +299,7 @@ impl Serve {
 /// Maps a fatal server error to a message and an exit code.
 fn to_failure(error: &ServerError) -> Failure {
     let exit = match error {
-        ServerError::Settings(_) => Exit::Usage,
+        ServerError::Settings(_) | ServerError::AuthenticationRequired { .. } => Exit::Usage,
         ServerError::Io(error) if error.kind() == io::ErrorKind::AddrInUse => {
             return Failure::new(Exit::AddressInUse, error.to_string())
                 .hint("Stop the process using it, or choose another address.");
@@ -336,8 +356,7 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::cli::Arguments;
-    use crate::cli::Command;
+    use crate::cli::{Arguments, Command};
 
     #[test]
     fn defaults_match_the_library() {

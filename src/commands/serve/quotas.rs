@@ -4,7 +4,7 @@ use clap::Args;
 use restante_proto::limits;
 use restante_proto::quota::ClusterQuota;
 
-use crate::common::settings;
+use crate::common::settings::{self, Optional};
 use crate::common::values::Size;
 
 const HEADING: &str = "Quotas of a new cluster (`restante quota set` changes them later)";
@@ -37,6 +37,11 @@ pub struct QuotaArgs {
     #[arg(long, value_name = "DURATION", env = "RESTANTE_IDEMPOTENCY_WINDOW", help_heading = HEADING,
           value_parser = settings::millis)]
     idempotency_window: Option<u64>,
+    /// Maximum size of what all namespaces store together, or `none` [default: with authentication, the free disk space
+    /// less --disk-reserve; otherwise none]
+    #[arg(long, value_name = "SIZE", env = "RESTANTE_STORAGE_BYTES", help_heading = HEADING,
+          value_parser = settings::size_or_none)]
+    pub storage_bytes: Option<Optional<u64>>,
 }
 
 impl QuotaArgs {
@@ -50,6 +55,7 @@ impl QuotaArgs {
             self.producer_max_in_flight.map(ClusterQuota::ProducerMaxInFlight),
             self.producer_idle_timeout.map(ClusterQuota::ProducerIdleMs),
             self.idempotency_window.map(ClusterQuota::IdempotencyWindowMs),
+            self.storage_bytes.map(|size| ClusterQuota::StorageBytes(size.0)),
         ];
         given.into_iter().flatten().collect()
     }

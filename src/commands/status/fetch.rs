@@ -1,11 +1,13 @@
-//! Asks a server for its view of the cluster.
+//! Asks a server for its view of the cluster, or of a namespace.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use restante_client::Admin;
-use restante_client::cluster::ClusterView;
+use restante_client::cluster::{ClusterView, Health, NamespaceStatus, Problem};
+use restante_proto::auth::DEFAULT_NAMESPACE;
 use restante_runtime as runtime;
 
 use crate::common::connection::Connection;
@@ -17,6 +19,66 @@ const STATUS_ROUND_TRIPS: u32 = 4;
 /// How long an address may take before the next is tried as well. Asking all at once would count this command among the
 /// clients of every server.
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
+
+/// As much of the status as the user may see.
+#[derive(Debug, Clone)]
+pub enum View {
+    Cluster(Box<ClusterView>),
+    Namespace(NamespaceStatus),
+}
+
+impl View {
+    /// The health, and the sentence that explains it.
+    pub fn verdict(&self) -> (Health, &str) {
+        match self {
+            Self::Cluster(view) => (view.health, &view.headline),
+            Self::Namespace(status) => (status.health, &status.headline),
+        }
+    }
+
+    pub fn problems(&self) -> &[Problem] {
+        match self {
+            Self::Cluster(view) => &view.problems,
+            Self::Namespace(status) => &status.problems,
+        }
+    }
+
+    pub fn cluster(&self) -> Option<&ClusterView> {
+        if let Self::Cluster(view) = self { Some(view) } else { None }
+    }
+}
+
+/// Fetches successive views. A user outside the default namespace can never monitor the cluster, and gets the status of
+/// its namespace instead.
+pub struct Viewer<'a> {
+    connection: &'a Connection,
+    /// Set after the first denial, so that the audit log does not get one for each refresh.
+    is_tenant: Cell<bool>,
+}
+
+impl<'a> Viewer<'a> {
+    pub fn new(connection: &'a Connection) -> Self {
+        Self { connection, is_tenant: Cell::new(false) }
+    }
+
+    /// # Errors
+    /// As for [`fetch_view`]. The status of a namespace also needs a leader.
+    pub async fn fetch(&self, digest: bool) -> Result<View, Failure> {
+        let mut denial = None;
+        if !self.is_tenant.get() {
+            match fetch_view(self.connection, digest).await {
+                Err(failure) if failure.exit == Exit::PermissionDenied && !digest => denial = Some(failure),
+                view => return Ok(View::Cluster(Box::new(view?))),
+            }
+        }
+        let status = self.connection.with_client(async |client| Ok(client.namespace_status().await?)).await?;
+        if let Some(denial) = denial.filter(|_| status.namespace.as_str() == DEFAULT_NAMESPACE) {
+            return Err(denial);
+        }
+        self.is_tenant.set(true);
+        Ok(View::Namespace(status))
+    }
+}
 
 /// Returns the view of the cluster, with each server's digest if `digest` is set.
 ///

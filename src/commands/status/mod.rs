@@ -7,7 +7,7 @@ mod watch;
 use std::time::Duration;
 
 use clap::Args;
-use restante_client::cluster::{ClusterView, Health};
+use restante_client::cluster::Health;
 use restante_http::json;
 
 use self::text::Layout;
@@ -15,14 +15,14 @@ use crate::common::connection::Connection;
 use crate::common::failure::{Exit, Failure};
 use crate::common::output::{self, Output};
 
-pub use self::fetch::fetch_view;
+pub use self::fetch::{View, Viewer, fetch_view};
 pub use self::text::{role, state};
 
 /// Show the cluster's health, its servers, and each problem with what to do about it.
 ///
 /// One server asks the others, so one reachable address is enough, such as that of a load balancer. The cluster is
 /// healthy, degraded (something needs attention) or unavailable (no server accepts sends). The command exits with 4 if
-/// it is unavailable.
+/// it is unavailable. A user of another namespace than `default` sees only the problems of that namespace.
 #[derive(Debug, Args)]
 #[command(after_long_help = "\
 Columns:
@@ -61,22 +61,27 @@ pub struct Status {
 impl Status {
     /// Prints the status. Fails if no server is reachable, or none accepts sends.
     pub async fn run(&self, connection: &Connection) -> Result<(), Failure> {
-        let fetch = || fetch_view(connection, self.digest);
+        let viewer = Viewer::new(connection);
+        let fetch = || viewer.fetch(self.digest);
         if self.watch {
             return watch::watch(self.output, self.interval, fetch, |view| self.render(view)).await;
         }
         let view = fetch().await?;
         output::print(&self.render(&view))?;
-        match view.health {
-            Health::Unavailable => Err(Failure::new(Exit::Unavailable, view.headline)),
-            Health::Healthy | Health::Degraded => Ok(()),
+        match view.verdict() {
+            (Health::Unavailable, headline) => Err(Failure::new(Exit::Unavailable, headline)),
+            (Health::Healthy | Health::Degraded, _) => Ok(()),
         }
     }
 
-    fn render(&self, view: &ClusterView) -> String {
-        match self.output.json {
-            true => output::json(&json::Cluster::from(view)) + "\n",
-            false => text::text(view, Layout { is_wide: self.wide, lists_all_events: self.events }),
+    fn render(&self, view: &View) -> String {
+        match (view, self.output.json) {
+            (View::Cluster(view), true) => output::json(&json::Cluster::from(&**view)) + "\n",
+            (View::Cluster(view), false) => {
+                text::text(view, Layout { is_wide: self.wide, lists_all_events: self.events })
+            }
+            (View::Namespace(status), true) => output::json(&json::NamespaceStatus::from(status)) + "\n",
+            (View::Namespace(status), false) => text::namespace_text(status),
         }
     }
 }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use restante_client::cluster::{ClusterView, Health, Impairment, ServerDetails, ServerState, ServerView};
+use restante_client::cluster::{
+    ClusterView, Health, Impairment, NamespaceStatus, Problem, ServerDetails, ServerState, ServerView,
+};
 
 use crate::common::output::{counted, grouped, human_duration, human_size, printable, timestamp};
 use crate::common::table::{Align, render_columns};
@@ -29,6 +31,19 @@ pub fn text(view: &ClusterView, layout: Layout) -> String {
     for (title, lines) in sections.iter().filter(|(_, lines)| !lines.is_empty()) {
         text.push_str(&format!("\n{title}\n"));
         lines.iter().for_each(|line| text.push_str(&format!("  {}\n", printable(line))));
+    }
+    text
+}
+
+/// Formats the verdict on a namespace, what it stores, and any problems.
+pub fn namespace_text(status: &NamespaceStatus) -> String {
+    let verdict = format!("{}: {}", status.health.name().to_uppercase(), printable(&status.headline));
+    let mut text = format!("{verdict}\nnamespace {} stores {}\n", status.namespace, human_size(status.stored_bytes));
+    if !status.problems.is_empty() {
+        text.push_str("\nProblems:\n");
+    }
+    for line in status.problems.iter().flat_map(|problem| describe(problem, "")) {
+        text.push_str(&format!("  {}\n", printable(&line)));
     }
     text
 }
@@ -117,16 +132,18 @@ pub fn state(server: &ServerView) -> String {
     if server.drained && server.state != ServerState::Drained { format!("drained, {state}") } else { state }
 }
 
+/// A problem's message, followed by `remark`, and its action.
+fn describe(problem: &Problem, remark: &str) -> [String; 2] {
+    [format!("{:8}  {}{remark}", problem.severity.name(), problem.message), format!("{:8}  {}", "", problem.action)]
+}
+
 fn problem_lines(view: &ClusterView) -> Vec<String> {
     let lines = view.problems.iter().flat_map(|problem| {
         let server = problem.server.as_ref().and_then(|name| view.server(name));
         let last_seen = server.and_then(|server| timestamp(server.last_seen?.0));
         let last_seen = last_seen.filter(|_| problem.code == "server_unreachable");
         let last_seen = last_seen.map_or_else(String::new, |time| format!("; last seen {time}"));
-        [
-            format!("{:8}  {}{last_seen}", problem.severity.name(), problem.message),
-            format!("{:8}  {}", "", problem.action),
-        ]
+        describe(problem, &last_seen)
     });
     lines.collect()
 }

@@ -4,8 +4,7 @@ use std::future::Future;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use restante_client::cluster::ClusterView;
-
+use super::fetch::View;
 use crate::common::failure::Failure;
 use crate::common::interrupt::Interrupt;
 use crate::common::output::{self, Output};
@@ -17,11 +16,11 @@ const ENTER_ALTERNATE_SCREEN: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE_ALTERNATE_SCREEN: &str = "\x1b[?25h\x1b[?1049l";
 
 /// Fetches and shows the status every `interval` until Ctrl-C.
-pub async fn watch<L: Future<Output = Result<ClusterView, Failure>>>(
+pub async fn watch<L: Future<Output = Result<View, Failure>>>(
     output: Output,
     interval: Duration,
     fetch: impl Fn() -> L,
-    render: impl Fn(&ClusterView) -> String,
+    render: impl Fn(&View) -> String,
 ) -> Result<(), Failure> {
     let mut interrupt = Interrupt::new()?;
     let in_place = io::stdout().is_terminal() && !output.json;
@@ -40,11 +39,11 @@ pub async fn watch<L: Future<Output = Result<ClusterView, Failure>>>(
     }
 }
 
-async fn refresh<L: Future<Output = Result<ClusterView, Failure>>>(
+async fn refresh<L: Future<Output = Result<View, Failure>>>(
     output: Output,
     interval: Duration,
     fetch: &impl Fn() -> L,
-    render: &impl Fn(&ClusterView) -> String,
+    render: &impl Fn(&View) -> String,
     screen: Option<&Screen>,
     last: &mut Option<String>,
 ) -> Result<(), Failure> {
@@ -73,8 +72,9 @@ async fn refresh<L: Future<Output = Result<ClusterView, Failure>>>(
 }
 
 /// Clears the values that change with time alone, which do not make a status new.
-fn without_clocks(mut view: ClusterView) -> ClusterView {
-    for server in &mut view.servers {
+fn without_clocks(mut view: View) -> View {
+    let View::Cluster(cluster) = &mut view else { return view };
+    for server in &mut cluster.servers {
         (server.last_seen, server.clock_skew_ms) = (None, None);
         if let Some(details) = &mut server.details {
             details.uptime_ms = 0;

@@ -10,7 +10,7 @@ use restante_client::overview::{Details, Item, QueueDetails};
 
 use super::fetch::{Snapshot, Traffic};
 use super::layout::{line, share, shorten, table};
-use crate::commands::status;
+use crate::commands::status::{self, View};
 use crate::common::output::{grouped, human_duration, human_size, printable};
 use crate::common::stats::{age, per_second};
 use crate::common::table::Align::{Left, Right};
@@ -26,24 +26,27 @@ type Lines = Vec<Line<'static>>;
 
 /// The lines of a screen of this size. None is wider than `width`.
 pub fn screen(snapshot: &Snapshot, width: usize, height: usize) -> Lines {
-    let Snapshot { cluster, traffic } = snapshot;
-    let mut lines = vec![headline(cluster, width)];
+    let Snapshot { view, traffic } = snapshot;
+    let cluster = view.cluster();
+    let mut lines = vec![headline(view, width)];
     let empty = Traffic::default();
     let known = traffic.as_ref().unwrap_or(&empty);
     lines.extend(totals(cluster, known, width));
     lines.push(match traffic {
+        Ok(traffic) if traffic.history.is_empty() => Line::default(),
         Ok(traffic) => graph(&traffic.history, width),
         Err(why) => line([text(&format!("rates and queues are unknown: {why}")).yellow()], width),
     });
     let queues = |queues: &[Item]| if traffic.is_ok() { queues.len().max(1) } else { 0 };
-    let wanted = [cluster.problems.len(), queues(&known.stuck), queues(&known.busiest), cluster.servers.len()];
+    let server_count = cluster.map_or(0, |cluster| cluster.servers.len());
+    let wanted = [view.problems().len(), queues(&known.stuck), queues(&known.busiest), server_count];
     // Each section has an empty line before it, and each but the problems has a heading.
     let frame = 2 * wanted.iter().filter(|rows| **rows > 0).count() - usize::from(wanted[0] > 0);
     let [problem_rows, stuck_rows, busiest_rows, server_rows] =
         share(height.saturating_sub(lines.len() + frame), wanted);
     for (rows, section) in [
-        (problem_rows, problems(cluster, problem_rows, width)),
-        (server_rows, servers(cluster, server_rows, width)),
+        (problem_rows, problems(view, problem_rows, width)),
+        (server_rows, cluster.map_or_else(Vec::new, |cluster| servers(cluster, server_rows, width))),
         (stuck_rows, stuck(&known.stuck, stuck_rows, width)),
         (busiest_rows, busiest(&known.busiest, busiest_rows, width)),
     ] {
@@ -92,30 +95,38 @@ fn or_dash(cell: Option<impl Into<Span<'static>>>) -> Span<'static> {
     cell.map_or_else(|| Span::from("-"), Into::into)
 }
 
-fn headline(cluster: &ClusterView, width: usize) -> Line<'static> {
-    let color = match cluster.health {
+fn headline(view: &View, width: usize) -> Line<'static> {
+    let (health, headline) = view.verdict();
+    let color = match health {
         Health::Healthy => Color::Green,
         Health::Degraded => Color::Yellow,
         Health::Unavailable => Color::Red,
     };
-    line([title(), Span::from(cluster.health.name()).fg(color).bold(), ": ".into(), text(&cluster.headline)], width)
+    line([title(), Span::from(health.name()).fg(color).bold(), ": ".into(), text(headline)], width)
 }
 
-fn totals(cluster: &ClusterView, traffic: &Traffic, width: usize) -> Lines {
+fn totals(cluster: Option<&ClusterView>, traffic: &Traffic, width: usize) -> Lines {
     let latency = traffic.history.iter().rev().take(LATENCY_POINTS).find_map(|point| point.latency);
     let millis = |micros: u64| match micros {
         0..100_000 => format!("{:.1} ms", micros as f64 / 1000.0),
         _ => human_duration(Duration::from_micros(micros)),
     };
+    let [backlog, queues, clients] = match (cluster, traffic.contents) {
+        (Some(cluster), _) => {
+            [Some(cluster.backlog), cluster.totals.map(|totals| totals.queues), Some(cluster.clients)]
+        }
+        (None, Some(contents)) => [contents.backlog, contents.queues, contents.clients].map(Some),
+        (None, None) => [None; 3],
+    };
     let figures = [
-        ("BACKLOG", count(cluster.backlog)),
+        ("BACKLOG", or_dash(backlog.map(count))),
         ("IN/S", or_dash(traffic.rates.map(|rates| rate(rates.received)))),
         ("ACKED/S", or_dash(traffic.rates.map(|rates| rate(rates.acked)))),
-        ("FAILED/S", or_dash(traffic.rates.map(|rates| rate(rates.failed)))),
+        ("FAILED/S", or_dash(traffic.rates.and_then(|rates| rates.failed).map(rate))),
         ("SEND P50", or_dash(latency.map(|latency| millis(latency.p50_us)))),
         ("SEND P99", or_dash(latency.map(|latency| millis(latency.p99_us)))),
-        ("QUEUES", or_dash(cluster.totals.map(|totals| count(totals.queues)))),
-        ("CLIENTS", count(cluster.clients)),
+        ("QUEUES", or_dash(queues.map(count))),
+        ("CLIENTS", or_dash(clients.map(count))),
     ];
     let (columns, row): (Vec<_>, Vec<_>) =
         figures.into_iter().map(|(title, value)| ((title, Left), value.bold())).unzip();
@@ -136,14 +147,14 @@ fn graph(history: &[Point], width: usize) -> Line<'static> {
     line([Span::from(bars).fg(ACCENT), Span::from(caption).dim()], width)
 }
 
-fn problems(cluster: &ClusterView, rows: usize, width: usize) -> Lines {
-    let lines = cluster.problems.iter().take(rows).enumerate().map(|(index, problem)| {
+fn problems(view: &View, rows: usize, width: usize) -> Lines {
+    let lines = view.problems().iter().take(rows).enumerate().map(|(index, problem)| {
         let severity = Span::from(format!("{:8}  ", problem.severity.name())).fg(match problem.severity {
             Severity::Critical => Color::Red,
             Severity::Warning => Color::Yellow,
             Severity::Info => Color::Reset,
         });
-        let hidden = cluster.problems.len() - rows;
+        let hidden = view.problems().len() - rows;
         let more =
             Span::from(if hidden > 0 && index + 1 == rows { format!(" (+{hidden} more)") } else { String::new() });
         let message = shorten(text(&problem.message), width.saturating_sub(severity.width() + more.width()), 0);
@@ -333,8 +344,11 @@ mod tests {
         let counts = Some(Counts { received: n as u32, ..Counts::default() });
         let point = Point { counts, backlog: Some(n), latency: Some(Latency { p50_us: n, p99_us: n }) };
         let history = [vec![Point::default(); 340], vec![point; 20]].concat();
-        let rates = Some(Rates { received: n, acked: n, failed: n });
-        Snapshot { cluster, traffic: Ok(Traffic { rates, history, busiest: queues.clone(), stuck: queues }) }
+        let rates = Some(Rates { received: n, acked: n, failed: Some(n) });
+        Snapshot {
+            view: View::Cluster(Box::new(cluster)),
+            traffic: Ok(Traffic { contents: None, rates, history, busiest: queues.clone(), stuck: queues }),
+        }
     }
 
     fn rows(snapshot: &Snapshot, width: usize, height: usize) -> Vec<String> {

@@ -1,14 +1,13 @@
 //! Gathers what `restante top` shows, through any one address.
 
-use restante_client::cluster::ClusterView;
-use restante_client::history::{POINTS_MAX, Point, Subject};
+use restante_client::history::{INTERVAL_MS, POINTS_MAX, Point, Subject};
 use restante_client::overview::{Item, Listing, OverviewQuery, Sort};
 use restante_client::{Client, Error};
 use restante_proto::query::Counters;
 use restante_runtime as runtime;
 use restante_runtime::Instant;
 
-use crate::commands::status::fetch_view;
+use crate::commands::status::{View, Viewer};
 use crate::common::connection::Connection;
 use crate::common::failure::Failure;
 
@@ -22,7 +21,7 @@ const TRAFFIC_ROUND_TRIPS: u32 = 8;
 /// Everything on the screen.
 #[derive(Debug)]
 pub struct Snapshot {
-    pub cluster: ClusterView,
+    pub view: View,
     /// The traffic, or why it is unknown.
     pub traffic: Result<Traffic, String>,
 }
@@ -30,9 +29,11 @@ pub struct Snapshot {
 /// What is known only while the cluster has a leader.
 #[derive(Debug, Default)]
 pub struct Traffic {
-    /// The cluster's rates since the previous snapshot.
+    /// What the namespace holds, if the view is not that of the cluster.
+    pub contents: Option<Contents>,
+    /// The cluster's rates since the previous snapshot, or the namespace's recent ones.
     pub rates: Option<Rates>,
-    /// The cluster's history, oldest first.
+    /// The history of the cluster or the namespace, oldest first.
     pub history: Vec<Point>,
     /// The queues with traffic, busiest first.
     pub busiest: Vec<Item>,
@@ -40,13 +41,21 @@ pub struct Traffic {
     pub stuck: Vec<Item>,
 }
 
+/// The queues and clients of a namespace that the user may monitor, and their messages.
+#[derive(Debug, Clone, Copy)]
+pub struct Contents {
+    pub backlog: u64,
+    pub queues: u64,
+    pub clients: u64,
+}
+
 /// Messages per minute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rates {
     pub received: u64,
     pub acked: u64,
-    /// Dead-lettered, expired, dropped or skipped.
-    pub failed: u64,
+    /// Dead-lettered, expired, dropped or skipped, if that is known.
+    pub failed: Option<u64>,
 }
 
 impl Rates {
@@ -57,9 +66,9 @@ impl Rates {
         Self {
             received: per_minute(|counters| counters.received),
             acked: per_minute(|counters| counters.acked),
-            failed: per_minute(|it| {
+            failed: Some(per_minute(|it| {
                 [it.expired, it.dropped, it.skipped].into_iter().fold(it.dead_lettered, u64::saturating_add)
-            }),
+            })),
         }
     }
 }
@@ -67,6 +76,7 @@ impl Rates {
 /// Takes successive snapshots.
 pub struct Source<'a> {
     connection: &'a Connection,
+    viewer: Viewer<'a>,
     client: Option<Client>,
     /// The cluster's counters in the previous snapshot, and when they arrived.
     previous: Option<(Counters, Instant)>,
@@ -74,24 +84,26 @@ pub struct Source<'a> {
 
 impl<'a> Source<'a> {
     pub fn new(connection: &'a Connection) -> Self {
-        Self { connection, client: None, previous: None }
+        Self { connection, viewer: Viewer::new(connection), client: None, previous: None }
     }
 
     /// # Errors
     /// No server is reachable, or those that are deny access.
     pub async fn snapshot(&mut self) -> Result<Snapshot, Failure> {
-        let cluster = fetch_view(self.connection, false).await?;
-        let traffic = match cluster.leader {
-            None => Err("there is no leader".to_owned()),
-            Some(_) => {
+        let view = self.viewer.fetch(false).await?;
+        let traffic = match view.cluster() {
+            Some(cluster) if cluster.leader.is_none() => Err("there is no leader".to_owned()),
+            cluster => {
                 let timeout = self.connection.round_trips(TRAFFIC_ROUND_TRIPS);
-                runtime::timeout(timeout, self.traffic()).await.unwrap_or_else(|_| Err("timed out".to_owned()))
+                runtime::timeout(timeout, self.traffic(cluster.is_some()))
+                    .await
+                    .unwrap_or_else(|_| Err("timed out".to_owned()))
             }
         };
-        Ok(Snapshot { cluster, traffic })
+        Ok(Snapshot { view, traffic })
     }
 
-    async fn traffic(&mut self) -> Result<Traffic, String> {
+    async fn traffic(&mut self, is_of_cluster: bool) -> Result<Traffic, String> {
         let client = match self.client.take() {
             Some(client) => client,
             None => self.connection.connect(None).await.map_err(|failure| failure.text)?,
@@ -102,22 +114,56 @@ impl<'a> Source<'a> {
             client.overview(OverviewQuery { has_backlog, is_dead_letter_queue, limit: QUEUES_MAX, ..all })
         };
         let answers = futures::try_join!(
-            async { Ok::<_, Error>((client.totals().await?.counters, runtime::now())) },
-            client.history(Subject::Cluster, POINTS_MAX),
+            async {
+                if is_of_cluster { self.cluster_figures(&client).await } else { namespace_figures(&client).await }
+            },
             queues(Sort::Rate, None),
             queues(Sort::Age, Some(false)),
             queues(Sort::Depth, Some(true)),
         );
-        let ((counters, now), history, busiest, oldest, dead) = answers.map_err(|error| error.to_string())?;
+        let (figures, busiest, oldest, dead) = answers.map_err(|error| error.to_string())?;
         // After a failure the next snapshot connects again, possibly to another server.
         self.client = Some(client);
+        let busiest = busiest.items.into_iter().filter(|queue| queue.stats.rates != Default::default()).collect();
+        let stuck = oldest.items.into_iter().filter(|queue| queue.stats.oldest_age_ms >= Some(STUCK_AGE_MS));
+        Ok(Traffic { busiest, stuck: stuck.chain(dead.items).collect(), ..figures })
+    }
+
+    /// The traffic of the cluster, without queues.
+    async fn cluster_figures(&mut self, client: &Client) -> Result<Traffic, Error> {
+        let totals = async { Ok::<_, Error>((client.totals().await?.counters, runtime::now())) };
+        let ((counters, now), history) = futures::try_join!(totals, client.history(Subject::Cluster, POINTS_MAX))?;
         let rates = self.previous.replace((counters, now)).map(|(before, at)| {
             Rates::between(&before, &counters, now.saturating_duration_since(at).as_millis() as u64)
         });
-        let busiest = busiest.items.into_iter().filter(|queue| queue.stats.rates != Default::default()).collect();
-        let stuck = oldest.items.into_iter().filter(|queue| queue.stats.oldest_age_ms >= Some(STUCK_AGE_MS));
-        Ok(Traffic { rates, history: history.points, busiest, stuck: stuck.chain(dead.items).collect() })
+        Ok(Traffic { rates, history: history.points, ..Traffic::default() })
     }
+}
+
+/// The traffic of the namespace, without queues. Only a user who may monitor all of it gets its history.
+async fn namespace_figures(client: &Client) -> Result<Traffic, Error> {
+    let sums = |listing| client.overview(OverviewQuery { limit: 1, ..OverviewQuery::new(listing, Sort::Name) });
+    let access = client.access();
+    let (queues, clients, sees_queues, sees_clients) = futures::try_join!(
+        sums(Listing::Queues),
+        sums(Listing::Clients),
+        access.can("monitor queue:*"),
+        access.can("monitor client:*"),
+    )?;
+    let history = match sees_queues && sees_clients {
+        true => client.history(Subject::Namespace, POINTS_MAX).await?.points,
+        false => Vec::new(),
+    };
+    let last = history.last().and_then(|point| point.counts);
+    let failed = last.map(|it| u64::from(it.dead_lettered) + u64::from(it.expired) + u64::from(it.dropped));
+    let rates = Rates {
+        received: queues.rates.received_per_minute.saturating_add(clients.rates.received_per_minute),
+        acked: queues.rates.acked_per_minute.saturating_add(clients.rates.acked_per_minute),
+        failed: failed.map(|count| count * 60_000 / INTERVAL_MS),
+    };
+    let backlog = queues.depth.saturating_add(clients.depth);
+    let contents = Contents { backlog, queues: queues.total, clients: clients.total };
+    Ok(Traffic { contents: Some(contents), rates: Some(rates), history, ..Traffic::default() })
 }
 
 #[cfg(test)]
@@ -128,6 +174,6 @@ mod tests {
     fn rates_are_not_negative_after_a_restore() {
         let before = Counters { received: 100, acked: 90, expired: 1, ..Counters::default() };
         let after = Counters { received: 150, acked: 10, expired: 2, dead_lettered: 1, ..before };
-        assert_eq!(Rates::between(&before, &after, 2000), Rates { received: 1500, acked: 0, failed: 60 });
+        assert_eq!(Rates::between(&before, &after, 2000), Rates { received: 1500, acked: 0, failed: Some(60) });
     }
 }

@@ -236,7 +236,7 @@ test("a restricted user sees only what it may, until it is disabled", async () =
   await ann.logIn({ User: "ann", Password: PASSWORD });
   await ann.see("consume queue:audit");
   const links = await ann.page.getByRole("navigation", { name: "Main" }).getByRole("link").allTextContents();
-  assert.deepEqual(links, ["Overview", "Queues", "Topics", "Clients", "Quotas", "API reference"]);
+  assert.deepEqual(links, ["Overview", "Queues", "Topics", "Clients", "Usage", "Quotas", "API reference"]);
   await ann.go("quotas", "Quotas");
   await ann.row("default").waitFor();
   await ann.go("queues", "Queues");
@@ -278,6 +278,11 @@ test("quotas are changed, and another namespace is selected", async () => {
   await page.getByLabel("Namespace").selectOption("shop");
   await page.waitForURL(`${BASE}?namespace=shop#/queues`);
   await eventually(() => page.locator("tbody .name > a").allTextContents(), ["baskets"]);
+
+  await admin.go("usage", "Usage");
+  await page.getByRole("table", { name: "Accounts" }).getByRole("link", { name: "Queues" }).click();
+  await admin.act("Delete baskets", "Delete");
+  await admin.see("No queues");
   await admin.load(BASE, verdict());
 });
 
@@ -292,6 +297,7 @@ test("no page is wider than a phone, whatever the names are", async () => {
     ["topics", "Topics"],
     ["clients", "Clients"],
     ["servers", "Servers"],
+    ["usage", "Usage"],
     ["quotas", "Quotas"],
     ["account", "admin"],
     ["access/users", "Access"],

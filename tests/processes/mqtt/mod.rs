@@ -3,6 +3,7 @@
 //! To show that a message does not arrive, a test sends a later one and expects that first.
 
 pub mod client;
+mod names;
 
 use mqtt_proto::v5::{self, ConnectReasonCode, DisconnectReasonCode as Code, Packet, SubscribeReasonCode};
 use mqtt_proto::{QoS, QosPid};
@@ -422,7 +423,8 @@ fn users_have_the_same_permissions_as_elsewhere() {
     for (connect, code) in [
         (clean(""), ConnectReasonCode::NotAuthorized),
         (login(clean(""), Some("sensor"), "wrong password"), ConnectReasonCode::BadUserNameOrPassword),
-        (login(clean("admin-console"), Some("sensor"), PASSWORD), ConnectReasonCode::NotAuthorized),
+        (login(clean(""), Some("sensor"), ""), ConnectReasonCode::BadUserNameOrPassword),
+        (login(persistent("admin-console"), Some("sensor"), PASSWORD), ConnectReasonCode::NotAuthorized),
         (login(with_will(clean(""), "forged", 0), None, &token), ConnectReasonCode::NotAuthorized),
     ] {
         assert_eq!(Client::try_connect(&address, &connect).1.reason_code, code, "{connect:?}");
@@ -451,4 +453,31 @@ fn users_have_the_same_permissions_as_elsewhere() {
 
     admin.expect("DELETE", &format!("/v1/tokens/{token_id}"), serde_json::Value::Null, 204);
     client.expect_disconnect(Code::NotAuthorized);
+}
+
+#[test]
+fn full_disk_admits_clearing_retained_messages_and_bounds_new_wills() {
+    let (mut cluster, address) = single();
+    let mut camera = Client::connect(&address, &persistent("camera"), false);
+    ["t/1", "t/2"].into_iter().for_each(|topic| camera.publish_packet(retained(topic, "picture")));
+    cluster.kill_all();
+    // An impossible reserve makes the disk count as full.
+    cluster.set_arguments(&["--disk-reserve", "100000000GiB"]);
+    cluster.start_all();
+    cluster.wait_until("a full disk", |status| status["headline"].as_str().is_some_and(|it| it.contains("disk space")));
+    let mut watcher = Client::connect(&address, &clean("watcher"), false);
+    watcher.subscribe("t/1", QoS::Level1);
+    assert_eq!(watcher.take(), "t/1 picture");
+
+    let connect_with_will = |number| {
+        let mut client = Client::open(&address);
+        client.send(with_will(clean(&format!("greedy{number}")), &"x".repeat(50_000), 0));
+        client.try_next().map(|_| client)
+    };
+    let greedy: Vec<_> = (0..100).map_while(connect_with_will).collect();
+    assert!((1..100).contains(&greedy.len()), "{}", greedy.len());
+
+    Client::connect(&address, &with_will(persistent("camera"), "gone", 0), true).publish_packet(retained("t/2", ""));
+    Client::connect(&address, &clean("cleaner"), false).publish_packet(retained("t/1", ""));
+    assert_eq!(watcher.take(), "t/1 ");
 }

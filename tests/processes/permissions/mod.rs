@@ -129,7 +129,9 @@ fn violations(server: &Server, fixture: &Fixture, rule: &Rule, attempt: Attempt<
     let is_about_cluster =
         rule.lists.is_none() && needs.iter().any(|need| need == CLUSTER_ADMIN || need == "monitor cluster");
     expect("in another namespace", by(Who::with(&server.tenant_token)), &|outcome| match outcome {
-        Outcome::Denied(permission) => is_about_cluster && permission.ends_with("(in the default namespace)"),
+        Outcome::Denied(permission) => {
+            is_about_cluster && permission.ends_with("(only for users of the default namespace)")
+        }
         Outcome::Done(_) | Outcome::Failed(_) => !is_about_cluster && reveals_nothing(outcome),
         other => rule.is_internal && *other == Outcome::NotForClients,
     });

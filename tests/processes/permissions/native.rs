@@ -21,6 +21,7 @@ use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source
 use restante_proto::sharing::{
     AckAndSend, Address, Delivered, InboxSettings, ResultHeader, SendOptions, Target, WhenFull,
 };
+use restante_proto::usage::{Resource, UsageQuery};
 use restante_proto::{
     CLIENT_MAGIC, CLIENT_VERSIONS, Epoch, ErrorCode, FeatureLevel, Id, Name, Offset, RequestId, SendOutcome, Sequence,
     Tag, Time, samples,
@@ -196,6 +197,7 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (Operation::CancelScheduled { to: Address::Queue(queue()), id: None }, manage()),
         (Operation::CancelScheduled { to: Address::Broadcast, id: None }, needs("manage client:*")),
         (Operation::UpdateQuotas(vec![ClusterQuota::IdempotencyWindowMs(60_000)]), cluster_admin()),
+        (Operation::DeleteObjects { user: None, resource: Resource::Queues, key: None }, admin()),
     ];
     let changes = [
         (AccessChange::CreateUser { user: new(), roles: Vec::new() }, admin()),
@@ -207,7 +209,7 @@ fn operations<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rul
         (AccessChange::RevokeToken { token: fixture.token_id.parse().expect("an id") }, admin()),
         (AccessChange::CreateNamespace { namespace: new(), quotas: Vec::new() }, cluster_admin()),
         (AccessChange::UpdateNamespace { namespace: namespace(), quotas: vec![NamespaceQuota::Connections(Some(1))] }, cluster_admin()),
-        (AccessChange::DeleteNamespace { namespace: namespace() }, cluster_admin()),
+        (AccessChange::DeleteNamespace { namespace: namespace(), with_contents: true }, cluster_admin()),
         (AccessChange::SetPasswordHash { user: user(), hash: Some("x".to_owned()) }, internal()),
         (AccessChange::AddToken { hash, kind: TokenKind::Api { user: user(), description: String::new() }, expires_at: None }, internal()),
         (AccessChange::InstallAdminToken { hash }, internal()),
@@ -263,6 +265,10 @@ fn requests<'a>(fixture: &'a Fixture, names: &'a Names) -> Vec<(Input<'a>, Rule)
         (Query::Scheduled { to: Some(Address::Queue(queue())), after: None, limit }, needs("consume queue:{queue}")),
         (Query::Totals, monitor()),
         (Query::Quotas, monitor()),
+        (Query::NamespaceStatus, needs("")),
+        (Query::Usage(UsageQuery::Namespace), needs("")),
+        (Query::Usage(UsageQuery::Accounts { after: None, limit }), needs("")),
+        (Query::Usage(UsageQuery::Objects { user: None, resource: Resource::Roles, after: None, limit }), admin().lists("{role}")),
     ];
     let access = [
         (AccessQuery::Users { after: None, limit }, admin()),

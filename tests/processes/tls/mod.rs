@@ -83,6 +83,15 @@ async fn init_sets_up_a_working_cluster() {
             .ok()
             .contains("ann")
     );
+    let whoami = format!("auth whoami --ca restante-cluster/server-ca.pem {as_ann}");
+    cluster.run("user delete ann --yes").ok();
+    cluster.run("user create ann").ok();
+    // A server accepts a credential from its own copy of the state, which may lag.
+    wait_for("the old certificate to be rejected", || {
+        cluster.run_as_stranger(&whoami).stderr.contains("deleted user").then_some(())
+    });
+    cluster.run("cert issue client ann").ok();
+    cluster.run_as_stranger(&whoami).ok();
     let audit: Vec<Value> =
         cluster.read("audit.jsonl").lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert!(audit.iter().any(|event| event.to_string().contains("ann")), "{audit:#?}");
@@ -319,6 +328,25 @@ fn lost_admin_credential_is_recovered_through_a_disk() {
     assert_ne!(token, cluster.admin_token());
     run(cluster.command("user create ann").env("RESTANTE_TOKEN", &token)).ok();
     assert!(!cluster.log("b").contains(&token));
+}
+
+#[test]
+fn restore_revokes_certificates_that_were_issued_even_after_the_backup() {
+    let mut cluster = SecureCluster::start(1, "");
+    for line in
+        ["user create ann", "backup file", "cert issue client ann", "restore file --data new --revoke-credentials"]
+    {
+        cluster.run(line).ok();
+    }
+    let whoami = "auth whoami --ca restante-cluster/server-ca.pem --cert restante-cluster/clients/ann.pem \
+                  --cert-key restante-cluster/clients/ann.key";
+    cluster.run_as_stranger(whoami).ok();
+    cluster.kill("a");
+    cluster.start_server("a", "--data new");
+    let rejected = cluster.run_as_stranger(whoami);
+    assert!(rejected.stderr.contains("revoked by a restore"), "{rejected:#?}");
+    cluster.run("cert issue client ann").ok();
+    cluster.run_as_stranger(whoami).ok();
 }
 
 #[test]

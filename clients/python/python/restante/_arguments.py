@@ -91,7 +91,9 @@ def settings(
         raise invalid("a client certificate needs both cert and key")
     credentials: object = token if user is None else (user, password)
     if credentials is None and not (security and security.cert):
-        credentials = os.environ.get("RESTANTE_TOKEN") or None
+        credentials = os.environ.get("RESTANTE_TOKEN")
+        if credentials == "":
+            raise invalid("RESTANTE_TOKEN is empty; set it to a token, or unset it")
     if isinstance(credentials, str):
         # A token that was read from a file usually ends in a newline.
         credentials = credentials.strip()

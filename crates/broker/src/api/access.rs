@@ -10,7 +10,7 @@ use restante_proto::consumer::{Attach, ConsumerSource};
 use restante_proto::history::Subject;
 use restante_proto::permission::{Action, Authorizer, Kind, Need, check_subscription, not_for_clients, on_address};
 use restante_proto::query::Query;
-use restante_proto::session::{SessionChange, Source, is_assigned_name, plain_filters};
+use restante_proto::session::{SessionChange, Source, is_assigned_name, is_private_name, plain_filters};
 use restante_proto::sharing::{Delivered, Recipients, Target};
 use restante_proto::{ErrorCode, Name};
 
@@ -122,8 +122,9 @@ fn check_attach(checker: &mut Checker<'_>, attach: &Attach<'_>, content: &[u8]) 
         ConsumerSource::Queue { .. } => checker.require(Need::On(Action::Consume, Kind::Queue, name)),
         ConsumerSource::Cursor { .. } => checker.require(Need::On(Action::Subscribe, Kind::Topic, name)),
         ConsumerSource::Session { expiry_ms, will, .. } => {
-            // Such a session is new and ends with its connection, so it gives access to nothing that others own.
-            if !(is_assigned_name(name) && attach.expected.0 == 0 && *expiry_ms == Some(0)) {
+            // A session that is new or private, and ends with its connection, gives access to nothing that others own.
+            let is_new = is_assigned_name(name) && !is_private_name(name) && attach.expected.0 == 0;
+            if !(*expiry_ms == Some(0) && (is_new || checker.is_own_private_name(name))) {
                 checker.require(Need::On(Action::Manage, Kind::Client, name))?;
                 checker.require(Need::On(Action::Consume, Kind::Client, name))?;
             }
@@ -150,7 +151,7 @@ fn check_session_change(checker: &mut Checker<'_>, change: &SessionChange) -> Re
     }
 }
 
-/// Checks the destinations and the `reply-to` headers of one send.
+/// Checks the destinations and the reply addresses of one send.
 fn check_send(checker: &mut Checker<'_>, to: &Target<'_>, content: &[u8]) -> Result<(), ErrorCode> {
     match to {
         Target::Client(name) => checker.require(Need::On(Action::Send, Kind::Client, name))?,
@@ -181,6 +182,8 @@ fn check_query(checker: &mut Checker<'_>, query: &Query) -> Result<(), ErrorCode
         | Query::Presence { .. }
         | Query::Queues { .. }
         | Query::Scheduled { to: None, .. }
+        | Query::Usage(_)
+        | Query::NamespaceStatus
         | Query::Overview(_) => return Ok(()),
         Query::Queue(queue) | Query::Consumers { queue, .. } => Need::On(Action::Monitor, Kind::Queue, queue),
         Query::Peek { queue, .. } => Need::On(Action::Consume, Kind::Queue, queue),

@@ -446,8 +446,8 @@ async fn presence_traces_and_metrics_show_only_what_the_caller_may_monitor() {
     assert!(!watcher.render_metrics().await.unwrap().contains("queue=\""));
     assert!(server.caller.render_metrics().await.unwrap().contains("{namespace=\"tenant\",queue=\"theirs\"}"));
     let tenant_admin = user(&elsewhere, "root", &["admin", "monitor cluster"]).await;
-    assert_eq!(missing(tenant_admin.events_after(0)), "monitor cluster (in the default namespace)");
-    assert_eq!(missing(session(&tenant_admin).start_backup().await), "admin (in the default namespace)");
+    assert_eq!(missing(tenant_admin.events_after(0)), "monitor cluster (only for users of the default namespace)");
+    assert_eq!(missing(session(&tenant_admin).start_backup().await), "admin (only for users of the default namespace)");
 }
 
 #[tokio::test(start_paused = true)]
@@ -463,6 +463,9 @@ async fn connection_quota_follows_changes_and_spares_the_administrator_of_the_cl
     change(&admin, AccessChange::UpdateNamespace { namespace: name("tenant"), quotas }).await;
     assert!(bob.count_connection().is_ok());
     assert_eq!(server.broker.metrics().limits.hits(Limit::NamespaceConnections), 1);
+    let problems = server.caller.cluster(false).await.unwrap().problems;
+    let expected = "namespace tenant reached the limit namespace_connections";
+    assert!(problems.iter().any(|it| it.message.starts_with(expected)), "{problems:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -15,6 +15,9 @@ use crate::api::broker::Broker;
 use crate::metrics::limits::Limit;
 use crate::pool::PoolPermit;
 
+/// Connections beyond the limit that one user who monitors or administers the cluster may have.
+const EXTRA_CONNECTIONS_PER_OPERATOR: u64 = 4;
+
 /// The slot that one connection holds.
 pub(crate) struct Admission {
     /// `None` once the connection has closed.
@@ -72,13 +75,20 @@ impl Broker {
     }
 
     /// Gives this handle's connection a client's slot, after it has presented valid credentials.
-    pub(crate) fn mark_authenticated(&self) -> Result<(), ErrorCode> {
-        // A connection beyond the limit gets one answer at most, so it keeps the slot and the budget that it has.
-        let waiting = self.2.as_ref().filter(|admission| !admission.is_admitted() && !admission.over_limit);
-        if waiting.is_none_or(|admission| admission.admit(|| self.0.connection_slots.try_acquire_slot(self.holder()))) {
+    /// If there is none, a user who `is_operator` gets one of those that are reserved for monitoring.
+    pub(crate) fn mark_authenticated(&self, is_operator: bool) -> Result<(), ErrorCode> {
+        let (holder, extra) = (self.holder(), &self.0.extra_slots);
+        let reserved = || {
+            let has_share = extra.used_by(holder.account()?) < EXTRA_CONNECTIONS_PER_OPERATOR;
+            (is_operator && has_share && self.accepts_monitoring()).then(|| extra.try_acquire_slot(holder))?
+        };
+        let waiting = self.2.as_ref().filter(|admission| !admission.is_admitted());
+        if waiting.is_none_or(|admission| {
+            admission.admit(|| self.0.connection_slots.try_acquire_slot(holder).or_else(reserved))
+        }) {
             return Ok(());
         }
-        self.metrics().hit(Limit::Connections);
+        self.hit(Limit::Connections);
         Err(ErrorCode::TooManyConnections { limit: self.max_connections() as u64 })
     }
 }

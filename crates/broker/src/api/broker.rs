@@ -11,6 +11,7 @@ use restante_runtime::{Instant, WatchReceiver};
 
 use crate::api::admission::Admission;
 use crate::api::quotas::NamespaceUsage;
+use crate::api::space::DiskAllowance;
 use crate::auth::Authenticator;
 use crate::config::proxy::AllowLists;
 use crate::config::settings::Settings;
@@ -19,7 +20,7 @@ use crate::lifecycle::process::Process;
 use crate::metrics::Metrics;
 use crate::monitoring::health::{readiness, serving};
 use crate::monitoring::usage::Usage;
-use crate::pool::{FairPool, Holder};
+use crate::pool::{FairPool, Holder, Turns};
 
 /// Connections allowed beyond the limit, for peers and for clients that only get an error. Any more are closed
 /// immediately.
@@ -69,7 +70,10 @@ pub(crate) struct Shared {
     /// Memory for large incoming native frames, in bytes.
     pub frame_pool: FairPool,
     /// The connections and the message rate of each namespace.
-    pub namespaces: Arc<NamespaceUsage>,
+    pub namespaces: NamespaceUsage,
+    pub disk_allowance: DiskAllowance,
+    /// Admits one new password per namespace to the queue for hashing, which logins need too.
+    pub password_turns: Turns,
 }
 
 impl Shared {
@@ -105,7 +109,9 @@ impl Broker {
             request_pool: FairPool::new(pools.request_bytes),
             response_pool: FairPool::new(pools.response_bytes),
             frame_pool: FairPool::new(pools.frame_bytes),
-            namespaces: Arc::default(),
+            namespaces: NamespaceUsage::default(),
+            disk_allowance: DiskAllowance::default(),
+            password_turns: Turns::default(),
         };
         Self(Arc::new(shared), Holder::default(), None)
     }

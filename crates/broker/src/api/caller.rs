@@ -19,7 +19,7 @@ use crate::api::broker::Broker;
 use crate::api::checker::Checker;
 use crate::api::quotas::NamespacePermit;
 use crate::auth::audit::{Audit, Who};
-use crate::auth::{Presented, catch_up};
+use crate::auth::{Presented, catch_up, renew_claims};
 use crate::lifecycle::node::Node;
 use crate::metrics::limits::Limit;
 use crate::registry::author::Author;
@@ -111,12 +111,19 @@ impl Broker {
             }
             None => return Err(RequestError::Unavailable(ErrorCode::NoLeader)),
         };
-        self.mark_authenticated().map_err(RequestError::Unavailable)?;
+        let author = Author::new(current.standing.grants.actor());
+        if login.is_some() {
+            self.holder().set_account(author.account());
+        }
+        self.mark_authenticated(current.standing.grants.monitors_cluster()).map_err(RequestError::Unavailable)?;
+        if let Some(node) = node.as_ref().filter(|_| login.as_ref().is_some_and(|login| login.subject.is_external())) {
+            Box::pin(renew_claims(node, current.standing.grants.actor())).await;
+        }
         Ok(Caller(Arc::new(Inner {
             broker: self.clone(),
             login,
             token_use: presented.token_use,
-            author: Author::new(current.standing.grants.actor()),
+            author,
             who,
             current: Mutex::new(current),
             checked: Mutex::default(),
@@ -167,6 +174,15 @@ impl Caller {
         self.latest().grants
     }
 
+    /// Like [`Self::grants`], including every permission whose grant was acked before the call.
+    ///
+    /// # Errors
+    /// [`RequestError::Unavailable`] if this server cannot catch up with a leader.
+    pub async fn current_grants(&self) -> Result<Arc<Grants>, RequestError> {
+        let node = self.broker().0.process.node().ok_or(RequestError::Unavailable(ErrorCode::NoLeader))?;
+        catch_up(&node).await.map(|()| self.grants())
+    }
+
     /// Resolves within a second after this server learns that the login has ended ([`ErrorCode::Unauthenticated`]) or
     /// has lost a permission ([`ErrorCode::PermissionsChanged`]). Every long-lived connection and long poll must end
     /// then. Cancel-safe.
@@ -193,7 +209,7 @@ impl Caller {
     }
 
     /// Counts a connection against the quota of the caller's namespace. An administrator of the cluster is counted but
-    /// never turned away, so that it can always raise the quota.
+    /// never turned away or evicted, so that it can always raise the quota.
     ///
     /// # Errors
     /// [`RequestError::Rejected`] with [`ErrorCode::QuotaExceeded`].
@@ -202,8 +218,15 @@ impl Caller {
         // While authentication is off, anyone who acts in the default namespace stands for that administrator.
         let is_exempt = grants.is_cluster_admin() && (self.login().is_some() || !self.is_revocable());
         let limit = quotas.connections.filter(|_| !is_exempt);
-        self.broker().0.namespaces.try_connect(grants.namespace(), limit).ok_or_else(|| {
-            self.broker().metrics().hit(Limit::NamespaceConnections);
+        let permit = self.broker().0.namespaces.try_connect(
+            self.broker().holder(),
+            self.author().account(),
+            limit,
+            grants.is_admin(),
+        );
+        permit.iter().filter(|_| is_exempt).for_each(NamespacePermit::pin);
+        permit.ok_or_else(|| {
+            self.broker().metrics().limits.hit_in(Limit::NamespaceConnections, Some(grants.namespace()));
             RequestError::Rejected(ErrorCode::QuotaExceeded(ExceededQuota::Connections(limit.unwrap_or_default())))
         })
     }

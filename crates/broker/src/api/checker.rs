@@ -6,10 +6,12 @@
 use std::sync::Arc;
 
 use restante_proto::auth::{Proof, Subject};
-use restante_proto::command::REPLY_TO;
+use restante_proto::command::{REPLY_TO, RESPONSE_TOPIC};
 use restante_proto::internal::{ANONYMOUS, is_reply_name, requester_of};
+use restante_proto::mqtt_topic::address_of;
 use restante_proto::permission::{Action, Authorizer, Grants, Kind, Need, Permission};
-use restante_proto::session::is_assigned_name;
+use restante_proto::session::{is_assigned_name, is_private_to};
+use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, frame};
 use restante_state::StateMachine;
 
@@ -53,7 +55,11 @@ impl Authorizer for Checker<'_> {
             Need::Producer(id) => {
                 let principal = self.caller.author().principal();
                 let name = |state: &StateMachine| Some(state.producer(id).filter(|it| it.principal == principal)?.name);
-                self.require_on_id(id, name, |name| unless_assigned(name, || self.require_sender(name)))?;
+                let is_of_session = || self.read(|state| state.is_session_producer(id)) != Some(false);
+                let check = |name: &str| {
+                    if is_assigned_name(name) && is_of_session() { Ok(()) } else { self.require_sender(name) }
+                };
+                self.require_on_id(id, name, check)?;
                 self.last_producer = Some(id);
                 Ok(())
             }
@@ -103,8 +109,8 @@ impl<'a> Checker<'a> {
         Self { caller, grants, node, is_current, last_producer: None }
     }
 
-    /// Checks the `reply-to` headers of the messages in `contents`, which have these `sizes` and are well formed. A
-    /// responder sends to whatever that header names, so it must be a reply inbox or a client that the sender can reach.
+    /// Checks the reply addresses of the messages in `contents`, which have these `sizes` and are well formed. A responder
+    /// sends to whatever a request names, so the sender needs a permission on that destination.
     #[inline]
     pub fn check_reply_addresses(&self, sizes: impl Iterator<Item = u32>, contents: &[u8]) -> Result<(), ErrorCode> {
         if self.grants.is_admin() {
@@ -114,15 +120,36 @@ impl<'a> Checker<'a> {
         for size in sizes {
             // Most messages have no headers, which is encoded as one zero byte.
             if contents.get(start).is_some_and(|count| *count != 0) {
-                reply_addresses(&contents[start..]).try_for_each(|name| self.require_reply_address(name))?;
+                headers(&contents[start..]).try_for_each(|(name, value)| self.check_header(name, value))?;
             }
             start += size as usize;
         }
         Ok(())
     }
 
+    /// Whether `name` is a [private name](restante_proto::session::private_name) of the caller.
+    pub fn is_own_private_name(&self, name: &str) -> bool {
+        self.subject().is_some_and(|user| is_private_to(name, user))
+    }
+
+    /// The case of `name` is ignored, as an HTTP library would.
+    fn check_header(&self, name: &str, value: &str) -> Result<(), ErrorCode> {
+        if name.eq_ignore_ascii_case(REPLY_TO) {
+            return self.require_reply_address(value);
+        }
+        // No responder can publish to a Response Topic that does not resolve.
+        match name.eq_ignore_ascii_case(RESPONSE_TOPIC).then(|| address_of(value)) {
+            Some(Ok(Address::Inbox(client))) => self.require_reply_address(&client),
+            Some(Ok(Address::Queue(queue))) => self.grants.require(Action::Send, Kind::Queue, &queue),
+            Some(Ok(Address::Topic(topic))) if !self.grants.allows(Action::Publish, Kind::Topic, &topic) => {
+                self.grants.require(Action::Subscribe, Kind::Topic, &topic)
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn require_reply_address(&self, name: &str) -> Result<(), ErrorCode> {
-        if self.grants.allows(Action::Manage, Kind::Client, name) {
+        if self.grants.allows(Action::Manage, Kind::Client, name) || self.is_own_private_name(name) {
             return Ok(());
         }
         // A header can be much longer than a name, and the denial quotes it.
@@ -174,7 +201,7 @@ impl<'a> Checker<'a> {
 
     /// Whether the caller is the stored user `name`. A user of an identity provider is not, even with the same name.
     fn is_user(&self, name: &Name) -> bool {
-        self.subject().is_some_and(|subject| subject.name == *name && subject.claimed_roles.is_none())
+        self.subject().is_some_and(|subject| subject.name == *name && !subject.is_external())
     }
 
     /// The credential that the caller has presented itself. A ticket only stands for one.
@@ -191,26 +218,25 @@ impl<'a> Checker<'a> {
         match self.subject() {
             Some(subject) if subject.namespace != NamespaceId::DEFAULT => ErrorCode::PermissionDenied {
                 user: subject.name.to_string(),
-                permission: format!("{permission} (in the default namespace)"),
+                permission: format!("{permission} (only for users of the default namespace)"),
             },
             _ => self.grants.denial(permission),
         }
     }
 }
 
-/// Skips `check` for a client with an assigned name. The state machine keeps its producer and its acks to the user who
+/// Skips `check` for a client with an assigned name. The state machine keeps its acks to the user who
 /// has opened its session.
 fn unless_assigned(name: &str, check: impl FnOnce() -> Result<(), ErrorCode>) -> Result<(), ErrorCode> {
     if is_assigned_name(name) { Ok(()) } else { check() }
 }
 
-/// The values of all `reply-to` headers at the front of `content`. Case is ignored, as an HTTP library would.
-fn reply_addresses(content: &[u8]) -> impl Iterator<Item = &str> {
+/// The names and values of the headers at the front of `content`.
+fn headers(content: &[u8]) -> impl Iterator<Item = (&str, &str)> {
     let (count, mut rest) = frame::take::<u32>(content).unwrap_or_default();
-    let headers = (0..count).map_while(move |_| {
+    (0..count).map_while(move |_| {
         let header;
         (header, rest) = frame::take::<(&str, &str)>(rest).ok()?;
         Some(header)
-    });
-    headers.filter_map(|(name, value)| name.eq_ignore_ascii_case(REPLY_TO).then_some(value))
+    })
 }

@@ -68,6 +68,14 @@ impl ConnectionPermit {
         self.admission.over_limit
     }
 
+    /// Releases the permit of a connection that has ended, and records its eviction, if any.
+    pub fn close(self) {
+        if self.broker.holder().is_evicted() {
+            let limit = if self.admission.is_admitted() { Limit::FairShare } else { Limit::Unauthenticated };
+            self.broker.hit(limit);
+        }
+    }
+
     /// Also counts the connection as an HTTP connection.
     pub fn mark_http(&mut self) {
         if !std::mem::replace(&mut self.is_http, true) {
@@ -79,10 +87,6 @@ impl ConnectionPermit {
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.broker.0.http_connections.fetch_sub(usize::from(self.is_http), Ordering::Relaxed);
-        if self.broker.holder().is_evicted() {
-            let limit = if self.admission.is_admitted() { Limit::FairShare } else { Limit::Unauthenticated };
-            self.broker.metrics().hit(limit);
-        }
         self.admission.release();
     }
 }
@@ -129,8 +133,8 @@ impl Broker {
                 Port::Clients | Port::Mqtt => &shared.unauthenticated_slots,
                 Port::Peers => &shared.unauthenticated_peer_slots,
             };
-            let over_limit = port != Port::Peers && !shared.connection_slots.has_slot_for(&holder);
-            pool.displace_oldest(&holder).map(|slot| Admission::new(slot, over_limit, false))
+            // Whether there is a slot for the connection depends on its user, which is not known yet.
+            pool.displace_oldest(&holder).map(|slot| Admission::new(slot, false, false))
         } else {
             let slot = shared.connection_slots.try_acquire_slot(&holder);
             let over_limit = slot.is_none();
@@ -138,7 +142,7 @@ impl Broker {
             slot.map(|slot| Admission::new(slot, over_limit, true))
         };
         let Some(admission) = admission.map(Arc::new) else {
-            self.metrics().hit(Limit::Connections);
+            self.hit(Limit::Connections);
             return None;
         };
         runtime::observe(|| Event::ConnectionAccepted { counted: shared.connections() });
@@ -164,7 +168,7 @@ impl Broker {
     pub async fn reserve_request_body(&self, bytes: usize) -> Option<PoolPermit> {
         let acquired = self.0.request_pool.acquire(self.holder(), bytes);
         let permit = runtime::timeout(limits::HTTP_PERMIT_TIMEOUT, acquired).await;
-        permit.inspect_err(|_| self.metrics().hit(Limit::HttpBodies)).ok()
+        permit.inspect_err(|_| self.hit(Limit::HttpBodies)).ok()
     }
 
     /// Reserves memory for an incoming native frame of `bytes`.
@@ -172,8 +176,13 @@ impl Broker {
         if let Some(permit) = self.0.frame_pool.try_acquire(self.holder(), bytes) {
             return permit;
         }
-        self.metrics().hit(Limit::Pending);
+        self.hit(Limit::Pending);
         self.0.frame_pool.acquire(self.holder(), bytes).await
+    }
+
+    /// Counts a hit of `limit` by this handle's connection.
+    pub(super) fn hit(&self, limit: Limit) {
+        self.metrics().limits.hit_in(limit, self.holder().account().map(|account| account.namespace));
     }
 
     /// The connection limit.
@@ -187,20 +196,20 @@ impl Broker {
     }
 
     /// Reserves a slot for a native read of a retained topic, which may wait for a message. Returns `None` unless one is
-    /// free or another address holds more than its share.
+    /// free or another client holds more than its share.
     pub fn try_start_read(&self) -> Option<PoolPermit> {
         let permit = self.0.read_slots.try_acquire_slot(self.holder());
         if permit.is_none() {
-            self.metrics().hit(Limit::TopicReads);
+            self.hit(Limit::TopicReads);
         }
         permit
     }
 
-    /// Reserves a slot for an SSE or WebSocket connection, if one is free or another address holds more than its share.
+    /// Reserves a slot for an SSE or WebSocket connection, if one is free or another client holds more than its share.
     pub fn try_open_push_connection(&self) -> Option<PushPermit> {
         let permit = self.0.push_slots.try_acquire_slot(self.holder());
         if permit.is_none() {
-            self.metrics().hit(Limit::PushConnections);
+            self.hit(Limit::PushConnections);
         }
         permit
     }

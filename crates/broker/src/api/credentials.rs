@@ -29,7 +29,11 @@ impl Session {
     ) -> Result<(), RequestError> {
         self.authorize(Request::SetPassword(user)).await?;
         let hash = match &password {
-            Some(password) => Some(self.broker().0.authenticator.hash_password(password).await?),
+            Some(password) => {
+                let turn = self.broker().0.password_turns.take(self.author().account());
+                let _turn = self.with_deadline(turn).await.map_err(|_| RequestError::Busy)?;
+                Some(self.broker().0.authenticator.hash_password(password).await?)
+            }
             None => None,
         };
         // The hash may have waited for its turn, during which the caller may have been revoked.

@@ -2,7 +2,7 @@
 //!
 //! An operation from any protocol is validated, then authorized by the rules in [`access`](super::access), and then
 //! admitted: sends are rejected on a full disk and held to their namespace's rate, and commands wait while too many bytes
-//! are pending. Commands that release resources have a reserve of their own.
+//! are pending. None of these holds back a command that frees [`space`](super::space).
 //!
 //! Permissions are checked against the local state. Before it denies an operation, the gate waits for a read barrier and
 //! checks again, so a permission can be used through any server as soon as it was granted. A command that was admitted
@@ -73,14 +73,6 @@ fn validate_encoded<'a>(encoded: &'a [u8], this_server: &str) -> Result<(Command
     }
 }
 
-/// How many messages a command counts against the rate quota. An ack-and-send without results is only an ack.
-fn message_count(command: &Command<'_>) -> u64 {
-    match command {
-        Command::SendWithOptions { to: Target::AckAndSend(operation), .. } => operation.results.len() as u64,
-        _ => first_send(command).map_or(0, |_| command.id_count().into()),
-    }
-}
-
 /// Encodes each message of a run as a run of its own. Returns `None` for any other command, and for a single message.
 fn split_run(command: &Command<'_>, mut contents: &[u8]) -> Option<Vec<Vec<u8>>> {
     let &Command::SendBatch { producer, sequence, confirmed, ref to, ref sizes } = command else { return None };
@@ -109,6 +101,16 @@ fn flow_sample(command: &Command<'_>) -> Option<(ProducerId, String)> {
         }
         _ => None,
     }
+}
+
+/// Rejects a command for lack of disk space. That says nothing about an earlier copy of it.
+fn disk_full_reply(command: &Command<'_>) -> Reply {
+    let Some((producer, sequence)) = first_send(command) else {
+        return Reply::Rejected { request_id: command.request_id(), error_code: ErrorCode::DiskFull };
+    };
+    runtime::probe(Probe::DiskFullRejectedSend);
+    // A run fails as a whole, so only its first sequence is reported.
+    Reply::SendFailed { producer, sequence, reason: SendFailure::Unavailable(ErrorCode::DiskFull) }
 }
 
 /// Whether a repeated command returns the result of its first copy.
@@ -197,12 +199,16 @@ impl Session {
         author: &Author,
         command: &Command<'_>,
     ) -> Result<Response, RequestError> {
-        if !self.node.registry.lock().fits_reserve(command) {
-            self.wait_for_capacity().await?;
+        let encoded = frame::encode(command);
+        let may_use_reserve = self.may_skip_backpressure(command, encoded.len());
+        self.wait_for_capacity(|| may_use_reserve).await?;
+        if self.lacks_space() && !self.admit_on_full_disk(command, encoded.len()) {
+            return Err(RequestError::Unavailable(ErrorCode::DiskFull));
         }
         let mut retried = false;
         loop {
-            let answered = self.with_deadline(self.node.registry.propose(author, command).response()).await;
+            let (results, _) = self.node.registry.propose_encoded(author, command, &encoded, may_use_reserve);
+            let answered = self.with_deadline(results.response()).await;
             match answered {
                 // The command expired on its way to the log, and did nothing.
                 Ok(Some(Response::Rejected(ErrorCode::NoLeader))) if self.is_expired() => {
@@ -251,9 +257,10 @@ impl Session {
     /// Counts checked messages against the rate quota of their namespace.
     pub(crate) fn charge_rate(&self, messages: &[OutgoingMessage]) -> Result<(), RequestError> {
         let Some(rate) = self.rate_quota() else { return Ok(()) };
-        let count = messages.iter().map(|message| message_count(&unnumbered(message))).sum();
+        let count =
+            messages.iter().map(|message| self.rated_messages(&unnumbered(message), message.content.len())).sum();
         self.try_send(rate, count).map_err(|_| {
-            self.metrics().hit(Limit::NamespaceRate);
+            self.metrics().limits.hit_in(Limit::NamespaceRate, Some(self.namespace()));
             RequestError::Rejected(ErrorCode::QuotaExceeded(ExceededQuota::MessagesPerSecond(rate)))
         })
     }
@@ -266,21 +273,20 @@ impl Session {
     fn try_send(&self, rate: u64, messages: u64) -> Result<(), Duration> {
         match messages {
             0 => Ok(()),
-            _ => self.broker().0.namespaces.try_send(self.namespace(), rate, messages, runtime::now()),
+            _ => self.broker().0.namespaces.try_send(self.author().account(), rate, messages, runtime::now()),
         }
     }
 
-    /// Admits the checked messages of one command. Only sends are rejected on a full disk, because consuming and
-    /// acking free space.
+    /// Admits the checked messages of one command.
     pub(crate) async fn admit_sends(&self, messages: &[OutgoingMessage]) -> Result<(), RequestError> {
-        let is_rejected = self.node.replica.rejects_sends()
-            && !messages.iter().all(|message| self.is_admitted_on_full_disk(&unnumbered(message)));
-        if is_rejected {
+        if self.lacks_space() && !messages.iter().all(|it| self.admit_on_full_disk(&unnumbered(it), it.content.len())) {
             runtime::probe(Probe::DiskFullRejectedHttpSend);
-            self.metrics().hit(Limit::Disk);
             return Err(RequestError::Unavailable(ErrorCode::DiskFull));
         }
-        self.wait_for_capacity().await
+        self.wait_for_capacity(|| {
+            messages.iter().all(|it| self.may_skip_backpressure(&unnumbered(it), it.content.len()))
+        })
+        .await
     }
 
     /// Batches the command that sends admitted `messages`. Returns its results and its batch.
@@ -290,7 +296,9 @@ impl Session {
             [&head[..]].into_iter().chain(messages.iter().map(|message| &message.content[..])).collect();
         trace::received(send);
         self.sample(send, messages.first().map_or(0, |message| message.content.len()));
-        self.node.registry.propose_encoded(self.author(), send, &parts.concat())
+        let encoded = parts.concat();
+        let may_use_reserve = self.may_skip_backpressure(send, encoded.len() - head.len());
+        self.node.registry.propose_encoded(self.author(), send, &encoded, may_use_reserve)
     }
 
     /// Offers a send whose first message has about `bytes` bytes to the flow sampler.
@@ -301,16 +309,6 @@ impl Session {
         {
             sampler.record(self.namespace(), (self.author().principal(), producer), &to, bytes);
         }
-    }
-
-    /// Whether a send may use the disk's reserve. A worker that forwards its results atomically has no other way to
-    /// ack, so rejecting it would keep the backlog that fills the disk. Results can be larger than what they free, so
-    /// they stop while the WAL still has half a segment for plain acks.
-    fn is_admitted_on_full_disk(&self, send: &Command<'_>) -> bool {
-        let Command::SendWithOptions { to: Target::AckAndSend(operation), .. } = send else { return false };
-        let replica = &self.node.replica;
-        operation.results.is_empty()
-            || (replica.wal.has_space_for(replica.settings.segment_bytes / 2) && !replica.store.is_waiting_for_space())
     }
 
     /// Checks a run of encoded commands from the pipeline `id`, and batches them in order as capacity allows.
@@ -445,10 +443,12 @@ impl Session {
         loop {
             let standing = self.caller.standing(Some(&self.node)).map_err(|reason| self.close_revoked(id, reason))?;
             let Some(rate) = standing.quotas.messages_per_second else { return Ok(commands.len()) };
-            let mut results = commands.iter().map(|(command, _)| self.try_send(rate, message_count(command)));
+            let mut results = commands
+                .iter()
+                .map(|(command, encoded)| self.try_send(rate, self.rated_messages(command, encoded.len())));
             let Some(Err(wait)) = results.next() else { return Ok(1 + results.take_while(Result::is_ok).count()) };
             if !std::mem::replace(&mut has_waited, true) {
-                self.metrics().hit(Limit::NamespaceRate);
+                self.metrics().limits.hit_in(Limit::NamespaceRate, Some(self.namespace()));
             }
             runtime::sleep(wait.min(RATE_POLL_INTERVAL)).await;
         }
@@ -474,12 +474,14 @@ impl Session {
     async fn admit_commands(&self, id: SessionId, mut rest: &[EncodedCommand<'_>]) -> Result<(), SubmitError> {
         while !rest.is_empty() {
             if !self.node.registry.has_capacity() {
-                if self.node.registry.submit_to_reserve(id, self.author(), &rest[0]) {
+                if self.may_skip_backpressure(&rest[0].0, rest[0].1.len())
+                    && self.node.registry.submit_to_reserve(id, self.author(), &rest[0])
+                {
                     rest = &rest[1..];
                     continue;
                 }
                 self.metrics().hit(Limit::Pending);
-                self.node.registry.wait_for_capacity().await;
+                self.node.registry.wait_for_capacity(self.author().account()).await;
             }
             rest = &rest[self.batch_commands(id, rest)?..];
         }
@@ -494,6 +496,7 @@ impl Session {
                 let is_allowed =
                     self.checker(false).and_then(|mut checker| self.check_encoded(&mut checker, encoded)).is_ok();
                 let submitted = is_allowed
+                    && self.may_skip_backpressure(&command, encoded.len())
                     && registry.is_keeping_up(id)
                     && registry.submit_to_reserve(id, self.author(), &(command, encoded));
                 if submitted { Overtake::Submitted } else { Overtake::Blocks }
@@ -517,10 +520,13 @@ impl Session {
     /// limit. Returns how many it took, which is at least one.
     fn batch_commands(&self, id: SessionId, commands: &[EncodedCommand<'_>]) -> Result<usize, SubmitError> {
         let (replica, metrics, author) = (&self.node.replica, self.metrics(), self.author());
-        // Decided before the registry is locked. Empty unless the disk is full.
-        let on_full_disk = if replica.rejects_sends() { commands } else { &[] };
-        let is_admitted: Vec<_> =
-            on_full_disk.iter().map(|(command, _)| self.is_admitted_on_full_disk(command)).collect();
+        // On a full disk, commands are judged one at a time and before the registry is locked, which charges each once.
+        let (commands, is_rejected) = match commands {
+            [(first, encoded), ..] if self.lacks_space() => {
+                (&commands[..1], !self.admit_on_full_disk(first, encoded.len()))
+            }
+            _ => (commands, false),
+        };
         let mut registry = self.node.registry.lock();
         if registry.session(id).is_none_or(|outbox| outbox.ending) {
             return Err(SubmitError::Closed);
@@ -529,14 +535,8 @@ impl Session {
         let (mut taken, mut replies, mut routed) = (0, 0, None);
         for entry @ (command, encoded) in commands {
             taken += 1;
-            if is_admitted.get(taken - 1) == Some(&false)
-                && let Some((producer, sequence)) = first_send(command)
-            {
-                runtime::probe(Probe::DiskFullRejectedSend);
-                metrics.hit(Limit::Disk);
-                // A run fails as a whole, so only its first sequence is reported.
-                let reason = SendFailure::Unavailable(ErrorCode::DiskFull);
-                registry.reply(id, Reply::SendFailed { producer, sequence, reason });
+            if is_rejected {
+                registry.reply(id, disk_full_reply(command));
                 continue;
             }
             trace::received(command);
@@ -565,13 +565,17 @@ impl Session {
         Ok(taken)
     }
 
-    /// Waits until the pending commands are below their byte limit.
-    async fn wait_for_capacity(&self) -> Result<(), RequestError> {
-        if self.node.registry.has_capacity() {
+    /// Waits until the pending commands are below their byte limit, unless the command can use the reserve.
+    async fn wait_for_capacity(&self, may_use_reserve: impl FnOnce() -> bool) -> Result<(), RequestError> {
+        if self.node.registry.has_capacity()
+            || (may_use_reserve() && self.node.registry.lock().batcher.fits_reserve(self.author().account()))
+        {
             return Ok(());
         }
         self.metrics().hit(Limit::Pending);
-        self.with_deadline(self.node.registry.wait_for_capacity()).await.map_err(|_| RequestError::Busy)
+        self.with_deadline(self.node.registry.wait_for_capacity(self.author().account()))
+            .await
+            .map_err(|_| RequestError::Busy)
     }
 }
 

@@ -8,6 +8,7 @@ use restante_proto::client::Delivery;
 use restante_proto::command::Command;
 use restante_proto::consumer::{Attach, Attached, ConsumerSource, Transport};
 use restante_proto::internal::is_reply_name;
+use restante_proto::permission::Grants;
 use restante_proto::retention::Start;
 use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, RequestId, limits};
 use restante_runtime as runtime;
@@ -94,7 +95,9 @@ impl Session {
             let changed = wake.notified();
             let mut changed = std::pin::pin!(changed);
             changed.as_mut().enable();
-            let Some(page) = self.read_state(|state| self.read_page(state, registration, options)).await? else {
+            let grants = self.caller.grants();
+            let Some(page) = self.read_state(|state| self.read_page(state, &grants, registration, options)).await?
+            else {
                 continue;
             };
             let (page, mut pending, seen_up_to) = page?;
@@ -213,11 +216,16 @@ impl Session {
     fn read_page(
         &self,
         state_machine: &StateMachine,
+        grants: &Grants,
         registration: RegistrationId,
         options: PeekOptions,
     ) -> io::Result<Result<UnloadedPage, RequestError>> {
         let rejected = |code| Ok(Err(RequestError::Rejected(code)));
         let Some(state) = state_machine.consumer(registration) else { return rejected(ErrorCode::RegistrationEnded) };
+        // Checked for each page, because another user may open a session during a long poll.
+        if let Err(code) = state_machine.check_inbox_reader(grants, &state.name) {
+            return rejected(code);
+        }
         let before = state_machine.unacked(registration, Offset(1), options.after)?;
         let mut max = limits::HTTP_INBOX_MESSAGES_MAX;
         if let Some((expected, epoch)) = options.consumer {

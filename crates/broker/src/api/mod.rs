@@ -27,6 +27,7 @@ pub(crate) mod quotas;
 pub(crate) mod request_reply;
 pub(crate) mod send;
 pub(crate) mod session;
+pub(crate) mod space;
 pub(crate) mod streams;
 pub(crate) mod supervisor;
 #[cfg(test)]

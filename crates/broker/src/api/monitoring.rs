@@ -29,7 +29,7 @@ impl Broker {
             return None;
         }
         // A server that is at its connection limit must still be scraped. It closes the connection afterwards.
-        self.mark_authenticated().ok();
+        self.mark_authenticated(false).ok();
         Some(self.metrics_page(&Grants::unrestricted(NamespaceId::DEFAULT)).await)
     }
 

@@ -11,7 +11,7 @@ use restante_state::{Oldest, StateMachine, Summary};
 
 use crate::api::session::Session;
 use crate::delivery::failure::ReadFailure;
-use crate::monitoring::scan::{READ_PER_STEP, Smallest, scan_all};
+use crate::monitoring::scan::{READ_PER_STEP, Smallest, scan_all, scan_step};
 use crate::request_error::RequestError;
 
 /// An item whose age must still be read, with the last timestamp that is known of it.
@@ -128,13 +128,14 @@ impl Session {
         let limit = (query.limit as usize).clamp(1, limits::QUERY_RESULTS_MAX);
         let mut ranking = Ranking::new(query, offset + limit, now);
         let mut visit = |item: Summary<'_>| ranking.add(&item);
-        match &query.name {
-            Some(name) => drop(self.state().scan(grants, listing, Bound::Included(name), 1, now, &mut visit)),
+        let scanned = match &query.name {
+            Some(name) => scan_step(replica, grants, listing, Bound::Included(name), 1, now, &mut visit).map(drop),
             None => {
                 let scan = scan_all(replica, grants, listing, now, &mut visit);
-                self.with_deadline(scan).await.map_err(|_| RequestError::Busy)?;
+                self.with_deadline(scan).await.map_err(|_| RequestError::Busy)?
             }
-        }
+        };
+        self.pause_after_failure(scanned).await?.ok_or(RequestError::Busy)?;
         let (mut overview, mut first, to_read) = ranking.finish();
         let read = self.read_each(&to_read, |state, (_, name)| state.read_oldest(grants.namespace(), listing, name));
         for (time, (_, name)) in read.await?.into_iter().zip(&to_read) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use restante_proto::access::AccessQuery;
+use restante_proto::auth::AuthFailure;
 use restante_proto::client::{Delivery, DeliveryRun};
 use restante_proto::command::Command;
 use restante_proto::operation::{Operation, Outcome};
@@ -222,6 +223,11 @@ impl Session {
         match query {
             Query::Overview(query) => {
                 return Ok(without_messages(Answer::Overview(self.overview(&grants, query).await?), reply_permit));
+            }
+            Query::NamespaceStatus => {
+                let status = self.broker().0.process.account_scans.namespace_status(replica, &grants).await;
+                let status = status.ok_or(RequestError::Rejected(ErrorCode::Unauthenticated(AuthFailure::Revoked)))?;
+                return Ok(without_messages(Answer::NamespaceStatus(status), reply_permit));
             }
             Query::History { subject, points } => {
                 let history = read_history(replica, grants.namespace(), subject, *points);

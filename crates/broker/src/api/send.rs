@@ -321,20 +321,24 @@ impl Session {
     }
 
     /// Whether a poll for the delivery receipts after `collected` can stay out of the log: there is none to discard or
-    /// resend, and the producer, which a logged poll keeps open, has over half of its idle timeout left.
+    /// resend, and the producer, which a logged poll keeps open, was used recently.
     pub(super) fn is_empty_poll(&self, producer: ProducerId, collected: u64) -> bool {
+        self.was_used_recently(producer) && self.state().are_receipts_collected(producer, collected)
+    }
+
+    /// Whether the caller has used a producer within a quarter of the idle timeout.
+    fn was_used_recently(&self, producer: ProducerId) -> bool {
         // Take the later of two estimates, because a needless entry is harmless.
         let now = self.node.replica.estimated_time().max(self.node.replica.clock.recent_time());
         let (state, principal) = (self.state(), self.author().principal());
-        let half_timeout = state.quotas().producer_idle_ms / 2;
-        state.are_receipts_collected(producer, collected)
-            && state.producer(producer).is_some_and(|open| {
-                open.principal == principal && now.0.saturating_sub(open.last_used.0) < half_timeout
-            })
+        let recent_ms = state.quotas().producer_idle_ms / 4;
+        state
+            .producer(producer)
+            .is_some_and(|open| open.principal == principal && now.0.saturating_sub(open.last_used.0) < recent_ms)
     }
 
     /// Discards a producer's delivery receipts up to `collected` and returns the later ones, waiting up to `wait` for
-    /// the first.
+    /// the first. The producer is not idle meanwhile.
     pub async fn collect_receipts(
         &self,
         producer: ProducerId,
@@ -360,11 +364,14 @@ impl Session {
             let max = limits::HTTP_INBOX_MESSAGES_MAX;
             let receipts = self.state().delivery_receipts(producer, collected, max);
             let receipts = receipts.ok_or(RequestError::Producer(SendFailure::ProducerClosed))?;
+            if !self.was_used_recently(producer) {
+                self.propose_and_forget(&Command::CollectReceipts { producer, up_to: 0 });
+            }
             let remaining = deadline.saturating_duration_since(runtime::now());
             if !receipts.is_empty() || remaining.is_zero() || self.node.registry.lock().unavailable.is_some() {
                 return Ok(receipts);
             }
-            let _ = runtime::timeout(remaining, changed).await;
+            let _ = runtime::timeout(remaining.min(limits::RECEIPT_POLL_INTERVAL), changed).await;
         }
     }
 }

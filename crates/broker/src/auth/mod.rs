@@ -16,7 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use restante_proto::auth::{AuthFailure, Credentials, Login, Secret, TokenHash};
+use restante_proto::auth::{Actor, AuthFailure, Credentials, Login, Secret, TokenHash};
+use restante_proto::operation::Operation;
 use restante_proto::{ErrorCode, Name, Timestamp};
 use restante_runtime as runtime;
 use restante_runtime::VerifiedCertificate;
@@ -33,6 +34,8 @@ use crate::lifecycle::node::Node;
 use crate::maintenance::admin_token::install_admin_token;
 use crate::metrics::Metrics;
 use crate::metrics::logins::LoginMethod;
+use crate::random::new_request_id;
+use crate::registry::author::Author;
 use crate::request_error::RequestError;
 
 /// How long a login waits for this server to catch up with the leader.
@@ -154,9 +157,10 @@ impl Authenticator {
                 "a server's certificate does not identify a user; give a token or a client certificate".to_owned(),
             ))),
             (None, Some(certificate)) => {
-                let expires_at = Timestamp(certificate.expires_at_ms);
+                let (issued_at, expires_at) =
+                    (Timestamp(certificate.issued_at_ms), Timestamp(certificate.expires_at_ms));
                 look_up(node?, |state, now| {
-                    current(state, state.login_with_certificate(&certificate.common_name, expires_at)?, now)
+                    current(state, state.login_with_certificate(&certificate.common_name, issued_at, expires_at)?, now)
                 })
                 .await
             }
@@ -194,6 +198,15 @@ impl Authenticator {
 /// [`RequestError::Unavailable`] if it is not serving clients, or cannot reach a leader in time.
 pub(crate) async fn catch_up(node: &Node) -> Result<(), RequestError> {
     wait_for_leader(node, node.read_index.wait()).await
+}
+
+/// Gives the stored objects of a user of an identity provider the roles and the expiry of its newest JWT. Any command
+/// does that, but a user who only reads sends none. Without a leader, its next login tries again.
+pub(crate) async fn renew_claims(node: &Node, actor: &Actor) {
+    if node.replica.store.state_machine.lock().has_outdated_claims(actor) {
+        let (author, command) = (Author::new(actor), Operation::ReadClock.command(new_request_id()));
+        _ = wait_for_leader(node, async { _ = node.registry.propose(&author, &command).response().await }).await;
+    }
 }
 
 async fn wait_for_leader(node: &Node, step: impl Future<Output = ()>) -> Result<(), RequestError> {

@@ -224,7 +224,11 @@ mod tests {
     }
 
     fn stored(password: &str, generation: u64) -> Option<(String, Login)> {
-        let subject = Subject { namespace: NamespaceId::DEFAULT, name: Name::new("a").unwrap(), claimed_roles: None };
+        let subject = Subject {
+            namespace: NamespaceId::DEFAULT,
+            name: Name::new("a").unwrap(),
+            kind: restante_proto::auth::UserKind::Stored(1),
+        };
         let login = Login { subject: Arc::new(subject), proof: Proof::Password { generation }, expires_at: None };
         Some((hash(PasswordCost::MIN, &Secret::new(password), &new_salt()).unwrap(), login))
     }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::InvalidBackup;
 use super::format::{Parser, Part, Summary};
 use restante_runtime::File;
-use restante_state::{StateMachine, Totals};
+use restante_state::{CredentialCounts, StateMachine, Totals};
 
 /// Size of each read from the file.
 const READ_BYTES: usize = 256 << 10;
@@ -19,6 +19,8 @@ pub struct Contents {
     pub summary: Summary,
     /// Counts of clients, messages and other objects in the state.
     pub totals: Totals,
+    /// The credentials that a restore makes valid.
+    pub credentials: CredentialCounts,
     /// The state's digest. It equals the one that `status` shows for a server at the same log index.
     pub state_digest: u64,
 }
@@ -47,7 +49,12 @@ pub fn check(file: &dyn File) -> Result<Contents, InvalidBackup> {
         let reason = "the header's log index is older than the records".to_owned();
         return Err(InvalidBackup::Damaged { at: 0, why: reason });
     }
-    Ok(Contents { summary, totals: state.visible_totals(), state_digest: state.digest() })
+    Ok(Contents {
+        summary,
+        totals: state.visible_totals(),
+        credentials: state.credential_counts(),
+        state_digest: state.digest(),
+    })
 }
 
 struct Records<'a, 'b> {

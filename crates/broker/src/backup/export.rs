@@ -99,9 +99,10 @@ fn aborted(reason: impl Into<String>) -> ErrorCode {
 async fn open_export(replica: &Arc<Replica>, min_index: u64) -> Result<Option<Export>, ErrorCode> {
     let checkpoint = replica.store.checkpoint.clone();
     let (cluster, server, made_unix_ms) = (replica.me.cluster, replica.me.name.clone(), runtime::unix_millis());
+    let is_secured = replica.settings.auth.is_some();
     let opening = runtime::blocking(move || {
         let reader = checkpoint.snapshot()?;
-        let header = super::read_header(&reader, cluster, server, made_unix_ms)?;
+        let header = super::read_header(&reader, cluster, server, made_unix_ms, is_secured)?;
         let Some(header) = header.filter(|header| header.applied >= min_index) else { return Ok(None) };
         let size = checkpoint.bytes_on_disk()?;
         Ok::<_, StorageError>(Some((reader, checkpoint, size, header)))

@@ -17,6 +17,7 @@ pub fn read_header(
     cluster: ClusterId,
     server: Name,
     created_unix_ms: u64,
+    is_secured: bool,
 ) -> Result<Option<Header>, StorageError> {
     let meta = reader.meta()?.map(|bytes| CheckpointMeta::decode(&bytes)).transpose()?;
     let Some(applied) = meta.and_then(|meta| meta.applied) else { return Ok(None) };
@@ -30,5 +31,6 @@ pub fn read_header(
         created_unix_ms,
         records_version: u32::from(RECORDS_VERSION),
         software: env!("CARGO_PKG_VERSION").to_owned(),
+        is_secured,
     }))
 }

@@ -25,4 +25,5 @@ pub use offline::OfflineRecovery;
 use restante_proto::backup as format;
 pub use restante_proto::backup::{Header, InvalidBackup, Summary};
 pub use restante_runtime::{FileError, PartialFile};
-pub use restore::{Restored, restore};
+pub use restante_state::CredentialCounts;
+pub use restore::{Restored, restore, restore_with};

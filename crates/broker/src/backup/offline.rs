@@ -18,8 +18,7 @@ use tokio::sync::oneshot;
 
 use super::format::Encoder;
 use crate::raft::{ApplyListener, CheckpointMeta, LogId, LogStore, StateStore, TypeConfig, load};
-use restante_proto::limits;
-use restante_proto::{ClusterId, Name, ReplicaId};
+use restante_proto::{ClusterId, Name, ReplicaId, limits};
 use restante_runtime as runtime;
 use restante_runtime::{Disk, File};
 use restante_state::{Effect, StateMachine};
@@ -41,6 +40,7 @@ impl ApplyListener for NoopListener {
 /// [`CopyOnWriteDisk`](super::CopyOnWriteDisk).
 pub struct OfflineRecovery {
     store: Arc<StateStore>,
+    is_secured: bool,
 }
 
 impl OfflineRecovery {
@@ -55,13 +55,15 @@ impl OfflineRecovery {
         state_machine: StateMachine,
         log: Wal,
     ) -> io::Result<Self> {
+        let files = disk.clone();
+        let is_secured = runtime::blocking(move || restante_storage::is_secured(&*files)).await?;
         let store =
             Arc::new(StateStore::open(checkpoint, state_machine, disk, Arc::new(NoopListener), UNFLUSHED_BYTES)?);
         replay_wal(&store, log).await?;
         // Opening reads no contents. Find their damage now, while the caller can still fall back on the WAL alone.
         let checkpoint = store.checkpoint.clone();
         runtime::blocking(move || checkpoint.scan(&mut |_, _| ControlFlow::Continue(()))).await?;
-        Ok(Self { store })
+        Ok(Self { store, is_secured })
     }
 
     /// Like [`Self::open`], for a damaged or missing WAL. Replays the entries after the checkpoint up to the first
@@ -129,10 +131,10 @@ impl OfflineRecovery {
         file: Arc<dyn File>,
         mut progress: impl FnMut(u64),
     ) -> io::Result<()> {
-        let checkpoint = self.store.checkpoint.clone();
+        let (checkpoint, is_secured) = (self.store.checkpoint.clone(), self.is_secured);
         let read = runtime::blocking(move || {
             let reader = checkpoint.snapshot()?;
-            let header = crate::backup::read_header(&reader, cluster, server, runtime::unix_millis())?;
+            let header = crate::backup::read_header(&reader, cluster, server, runtime::unix_millis(), is_secured)?;
             Ok::<_, StorageError>((reader, header))
         });
         let (reader, header) = read.await?;

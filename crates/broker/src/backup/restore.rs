@@ -19,7 +19,7 @@ use crate::raft::{CheckpointMeta, restored_at};
 use restante_runtime as runtime;
 use restante_runtime::{Disk, File};
 use restante_state::{Change, restored_record};
-use restante_storage::{Checkpoint, RestoreGuard, RestoreInfo};
+use restante_storage::{Checkpoint, RestoreGuard, RestoreInfo, set_secured};
 
 /// How far a restore advances the log index. Message ids derive from it, so the gap must exceed the old cluster's
 /// progress after the backup: this is 20 days at 10,000 entries per second. It allows 8,000 restores, and ids stay
@@ -45,6 +45,15 @@ pub struct Restored {
 /// # Errors
 /// See [`RestoreError`].
 pub fn restore(file: &dyn File, disk: Arc<dyn Disk>) -> Result<Restored, RestoreError> {
+    restore_with(file, disk, false)
+}
+
+/// Like [`restore`]. If `revokes_credentials`, the new cluster accepts no token, session, password or client certificate
+/// from before its bootstrap. Servers bootstrap together only if they agree on this.
+///
+/// # Errors
+/// See [`RestoreError`].
+pub fn restore_with(file: &dyn File, disk: Arc<dyn Disk>, revokes_credentials: bool) -> Result<Restored, RestoreError> {
     let contents = check(file)?;
     let backup_index = contents.summary.header.applied;
     let applied = backup_index.saturating_add(RESTORE_INDEX_GAP);
@@ -52,12 +61,14 @@ pub fn restore(file: &dyn File, disk: Arc<dyn Disk>) -> Result<Restored, Restore
         return Err(RestoreError::IndexExhausted { applied: backup_index });
     }
     let restoring = RestoreGuard::begin(disk.clone())?;
+    set_secured(&*disk, contents.summary.header.is_secured).map_err(|error| RestoreError::Disk(error.into()))?;
     write_state(file, &contents, disk, applied)?;
     let info = RestoreInfo {
         backup: contents.summary.digest,
         from: contents.summary.header.cluster,
         applied,
         restored_unix_ms: runtime::unix_millis(),
+        revokes_credentials,
     };
     restoring.finish(info).map_err(|error| RestoreError::Disk(error.into()))?;
     Ok(Restored { contents, applied })

@@ -105,6 +105,7 @@ fn header(applied: u64) -> Header {
         created_unix_ms: 1_700_000_000_000,
         records_version: 1,
         software: "0.1.0".to_owned(),
+        is_secured: false,
     }
 }
 

@@ -90,7 +90,11 @@ fn is_cloned_disk(replica: &Replica, registry: &SessionRegistry) -> bool {
 /// may have an empty disk, and know only an earlier address of this one.
 async fn announce(replica: Arc<Replica>) {
     let others = replica.servers().into_iter().filter(|row| !row.reachable && row.server.name != replica.me.name);
-    let probe = Bootstrap::Probe { disk: replica.disk.id, servers: replica.settings.servers() };
+    let probe = Bootstrap::Probe {
+        disk: replica.disk.id,
+        servers: replica.settings.servers(),
+        is_secured: replica.settings.auth.is_some(),
+    };
     let send = |other: ServerAddress| {
         let (replica, probe) = (&replica, &probe);
         async move { call_peer(&replica.host, &replica.me.name, &other, probe, ANNOUNCE_INTERVAL).await }

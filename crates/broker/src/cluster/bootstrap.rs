@@ -21,7 +21,7 @@ use restante_proto as proto;
 use restante_proto::peer::{
     Bootstrap, BootstrapMember, BootstrapRecord, BootstrapReply, Hello, InitialSettings, Purpose,
 };
-use restante_proto::{ClusterId, Name, RequestId, ServerAddress, peer};
+use restante_proto::{ClusterId, Name, RequestId, ServerAddress, Timestamp, peer};
 use restante_runtime as runtime;
 use restante_runtime::{Host, Probe};
 use restante_storage::{DataDirectory, Identity, RestoreInfo};
@@ -133,7 +133,7 @@ pub(crate) async fn find_identity(
         let known: Vec<_> =
             server.known_servers.lock().iter().filter(|known| !others.contains(known)).cloned().collect();
         others.extend(known);
-        let probe = Bootstrap::Probe { disk, servers: servers.clone() };
+        let probe = Bootstrap::Probe { disk, servers: servers.clone(), is_secured: server.settings.auth.is_some() };
         let probe = &probe;
         let probes = others.iter().enumerate().map(|(at, other)| async move {
             let answer = call_peer(&server.host, name, other, probe, server.settings.request_timeout()).await;
@@ -141,6 +141,10 @@ pub(crate) async fn find_identity(
             counts.then_some((other, answer))
         });
         let answers: Vec<_> = futures::future::join_all(probes).await.into_iter().flatten().collect();
+        let secured = answers.iter().find(|(_, answer)| matches!(answer, Ok(BootstrapReply::AuthenticationRequired)));
+        if let Some((other, _)) = secured {
+            return Err(ServerError::AuthenticationRequired { peer: other.name.to_string() });
+        }
         let mut problems = Vec::new();
         let decided = decide(name, &me, &servers, &answers, rounds, &mut problems);
         if !matches!(decided, Decision::Bootstrap(_)) {
@@ -153,8 +157,11 @@ pub(crate) async fn find_identity(
             Decision::Bootstrap(members) => {
                 let cluster = ClusterId(rand::RngExt::random(&mut runtime::rng()));
                 let replica_id = members.iter().find(|f| f.server.name == *name).map_or(0, |f| f.replica_id);
-                let bootstrap_record =
-                    BootstrapRecord { members, settings: initial_settings(&server.settings, &answers) };
+                let bootstrap_record = BootstrapRecord {
+                    members,
+                    settings: initial_settings(&server.settings, &answers),
+                    created_at: Timestamp(runtime::unix_millis()),
+                };
                 runtime::probe(Probe::ClusterBootstrapped);
                 match directory.restore_info() {
                     None => tracing::info!(%cluster, "all listed servers are empty; bootstrapping a cluster"),
@@ -308,7 +315,7 @@ fn decide(
                 other.name
             )),
             Ok(BootstrapReply::Rejected(reason)) => problems.push(format!("{}: {reason}", other.name)),
-            Ok(BootstrapReply::Joined { .. } | BootstrapReply::Retired) => {
+            Ok(BootstrapReply::Joined { .. } | BootstrapReply::Retired | BootstrapReply::AuthenticationRequired) => {
                 problems.push(format!("{} sent an unexpected reply to a probe", other.name))
             }
             Err(error) => problems.push(format!("cannot reach {} at {}: {error}", other.name, other.address)),
@@ -366,7 +373,8 @@ fn describe_backup_mismatch(theirs: Option<u128>, mine: Option<u128>) -> String 
     match (theirs, mine) {
         (Some(theirs), Some(mine)) => format!(
             "was restored from a different backup ({theirs:032x}; this server has {mine:032x}): \
-                 restore the same file on all servers, using the same version"
+                 restore the same file on all servers, using the same version, and with --revoke-credentials on \
+                 all or none"
         ),
         (Some(_), None) => {
             "was restored from a backup, but this server was not: restore the same backup here".to_owned()
@@ -469,7 +477,11 @@ mod tests {
         }
         let member = |disk| {
             let initial_member = BootstrapMember { server: servers()[0].clone(), replica_id: 1, disk };
-            let bootstrap_record = BootstrapRecord { members: vec![initial_member], settings: Default::default() };
+            let bootstrap_record = BootstrapRecord {
+                members: vec![initial_member],
+                settings: Default::default(),
+                created_at: Default::default(),
+            };
             Ok(BootstrapReply::Member { cluster: ClusterId(1), bootstrap: Some(bootstrap_record) })
         };
         assert!(matches!(decide(Some(5), vec![restored(8, 5), member(7)]).0, Decision::Adopt(_)));
@@ -498,7 +510,8 @@ mod tests {
         let initial_member =
             |(server, disk): (ServerAddress, RequestId)| BootstrapMember { server, replica_id: 1, disk };
         let members = servers().into_iter().zip([7, 8, 9]).map(initial_member).collect();
-        let bootstrap_record = Some(BootstrapRecord { members, settings: Default::default() });
+        let bootstrap_record =
+            Some(BootstrapRecord { members, settings: Default::default(), created_at: Default::default() });
         let me = BootstrapState { disk: 17, quarantined: true, bootstrap_record, ..BootstrapState::default() };
         let (name, servers) = (Name::new("a").unwrap(), servers());
         let others = || servers.iter().filter(|s| s.name != name);
@@ -530,6 +543,7 @@ mod tests {
                 bootstrap: Some(BootstrapRecord {
                     members: vec![BootstrapMember { server, replica_id: 1, disk }],
                     settings: Default::default(),
+                    created_at: Default::default(),
                 }),
             })
         };

@@ -165,6 +165,9 @@ async fn answer_bootstrap(process: &Process, peer_name: &Name, request: Bootstra
             "both servers are named {peer_name}: check the names and addresses in --cluster"
         ));
     }
+    if process.settings.auth.is_some() && matches!(request, Bootstrap::Probe { is_secured: false, .. }) {
+        return BootstrapReply::AuthenticationRequired;
+    }
     match process.node() {
         Some(node) => answer_as_member(&node.replica, &node.registry, peer_name, request).await,
         None => process.bootstrapper.answer(peer_name, &request),

@@ -10,6 +10,7 @@ use crate::config::settings::Settings;
 use crate::lifecycle::node::Node;
 use crate::lifecycle::peer_network::PeerNetwork;
 use crate::metrics::Metrics;
+use crate::monitoring::accounts::AccountScans;
 use crate::monitoring::view::SharedSurveys;
 
 /// The parts of a server that outlive a quarantine.
@@ -24,6 +25,7 @@ pub(crate) struct Process {
     pub rejection_logged_at: Mutex<Option<Instant>>,
     pub started_at: Instant,
     pub surveys: SharedSurveys,
+    pub account_scans: AccountScans,
     node: Mutex<Option<Arc<Node>>>,
 }
 
@@ -40,6 +42,7 @@ impl Process {
             rejection_logged_at: Mutex::default(),
             started_at: restante_runtime::now(),
             surveys: SharedSurveys::default(),
+            account_scans: AccountScans::default(),
             node: Mutex::default(),
         }
     }

@@ -14,7 +14,7 @@ use restante_runtime as runtime;
 
 use crate::lifecycle::process::Process;
 use crate::monitoring::status::{member_report, startup_report};
-use crate::monitoring::view::{EVENTS_MAX, Survey};
+use crate::monitoring::view::{EVENTS_MAX, Survey, add_problems};
 use crate::raft::link::Link;
 
 /// How long a server may take to compute the digest of a large state.
@@ -23,7 +23,12 @@ const DIGEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Returns the view from a survey that starts after this call.
 pub(crate) async fn cluster_view(process: &Process, digest: bool) -> ClusterView {
     // Boxed, so that callers do not pay for the size of this future.
-    process.surveys.view(digest, Box::pin(survey(process, digest))).await
+    let mut view = process.surveys.view(digest, Box::pin(survey(process, digest))).await;
+    // The accounts are replicated, so only this server reads them.
+    if let Some(node) = process.node() {
+        add_problems(&mut view, Box::pin(process.account_scans.cluster_problems(&node.replica)).await);
+    }
+    view
 }
 
 /// This server's report, with the optional parts that `detail` selects. It has no events.

@@ -38,6 +38,14 @@ impl Counters {
 
     /// Counts one effect. Effects must be passed in order.
     pub fn effect(&self, metrics: &Metrics, effect: &Effect<'_>) {
+        if let Effect::Sent {
+            principal,
+            result: Ok(SendOutcome::Rejected(SendRejection::ShareExceeded(exceeded))),
+            ..
+        } = effect
+        {
+            metrics.limits.record_rejected_sender(*principal, *exceeded);
+        }
         match effect {
             Effect::Sent { origin, count, duplicate: true, .. } if *origin == self.origin => {
                 add(&self.duplicates, (*count).into())
@@ -72,6 +80,7 @@ impl Counters {
                     SendRejection::TooManyKeys { .. } => metrics.hit(Limit::Keys),
                     SendRejection::TooManyLastValues { .. } => metrics.hit(Limit::Topics),
                     SendRejection::StorageQuota { .. } => metrics.hit(Limit::NamespaceStorage),
+                    SendRejection::ShareExceeded(_) => metrics.hit(Limit::Share),
                     SendRejection::NoSuchClient
                     | SendRejection::PermissionDenied
                     | SendRejection::NoSuchQueue
@@ -130,6 +139,7 @@ fn limit_of(reason: &ErrorCode) -> Option<Limit> {
         ErrorCode::TooManyConsumers { .. } => Limit::Consumers,
         ErrorCode::TooManyCursors { .. } => Limit::Cursors,
         ErrorCode::QuotaExceeded(ExceededQuota::StorageBytes(_)) => Limit::NamespaceStorage,
+        ErrorCode::ShareExceeded(_) => Limit::Share,
         ErrorCode::TooMany { .. } => Limit::AccessObjects,
         ErrorCode::DiskFull => Limit::Disk,
         ErrorCode::TopicFull { .. } => Limit::Fanout,

@@ -1,9 +1,23 @@
 //! Counts how often each resource limit was hit.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
+use restante_proto::NamespaceId;
+use restante_proto::usage::ShareExceeded;
+use restante_runtime as runtime;
+use restante_runtime::Instant;
+use restante_state::Principal;
+
+/// Maximum number of senders whose last rejection is remembered.
+const REJECTED_SENDERS_MAX: usize = 1024;
+/// How long the status shows a hit.
+const RECENT: Duration = Duration::from_secs(60);
 
 /// A resource limit. Each has a default or a quota, and a typed error.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Limit {
     /// Open connections. A hit rejects a connection.
     Connections,
@@ -73,11 +87,13 @@ pub enum Limit {
     NamespaceRate,
     /// Users, roles, permissions, tokens or namespaces. A hit rejects a new one.
     AccessObjects,
+    /// The cluster's storage quota, or a namespace's or user's share of a limit. A hit rejects a send or a new object.
+    Share,
 }
 
 impl Limit {
     /// Every limit, in declaration order.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 35] = [
         Self::Connections,
         Self::Unauthenticated,
         Self::Pending,
@@ -112,7 +128,27 @@ impl Limit {
         Self::NamespaceConnections,
         Self::NamespaceRate,
         Self::AccessObjects,
+        Self::Share,
     ];
+
+    /// What to do about a limit of one server that turns clients away. `None` for the other limits.
+    pub(crate) fn advice(self) -> Option<&'static str> {
+        Some(match self {
+            Self::Connections => "Close unused connections, or raise --connections.",
+            Self::PushConnections => "Close unused event streams and WebSockets, or spread them over more servers.",
+            Self::TopicReads => "Read fewer topics at once, or spread the readers over more servers.",
+            Self::HttpBodies => "Send fewer large requests at once, or raise --memory-limit.",
+            Self::Backups => "Wait for the running backups, or raise --backups.",
+            Self::FairShare => {
+                "Connections that held more than their share were closed. Use fewer, or raise the limits."
+            }
+            Self::NamespaceConnections => {
+                "Close unused connections, or raise the quota with `restante namespace set --max-connections`."
+            }
+            Self::NamespaceRate => "Send more slowly, or raise the quota with `restante namespace set --max-rate`.",
+            _ => return None,
+        })
+    }
 
     /// Returns the value of the `limit` label.
     pub fn name(self) -> &'static str {
@@ -151,34 +187,77 @@ impl Limit {
             Self::NamespaceConnections => "namespace_connections",
             Self::NamespaceRate => "namespace_rate",
             Self::AccessObjects => "access_objects",
+            Self::Share => "share",
         }
     }
 }
 
 /// One hit counter per [`Limit`].
 #[derive(Debug)]
-pub struct Limits([Counter; Limit::ALL.len()]);
+pub struct Limits {
+    counters: [Counter; Limit::ALL.len()],
+    /// The last hit of each limit that has [advice](Limit::advice), per namespace.
+    last_hits: Mutex<BTreeMap<(Limit, Option<NamespaceId>), Instant>>,
+    /// The last send of each account that was rejected for a share, through any server.
+    rejected_senders: Mutex<BTreeMap<Principal, (ShareExceeded, Instant)>>,
+}
 
 impl Default for Limits {
     fn default() -> Self {
-        Self(std::array::from_fn(|_| Counter::default()))
+        Self {
+            counters: std::array::from_fn(|_| Counter::default()),
+            last_hits: Mutex::default(),
+            rejected_senders: Mutex::default(),
+        }
     }
 }
 
 impl Limits {
     /// Counts one hit.
     pub fn hit(&self, limit: Limit) {
-        self.0[limit as usize].inc();
+        self.hit_in(limit, None);
+    }
+
+    /// Counts one hit by a client of `namespace`, if that is known.
+    pub(crate) fn hit_in(&self, limit: Limit, namespace: Option<NamespaceId>) {
+        self.counters[limit as usize].inc();
+        if limit.advice().is_some() {
+            let (mut last_hits, now) = (self.last_hits.lock(), runtime::now());
+            if last_hits.insert((limit, namespace), now).is_none() {
+                last_hits.retain(|_, at| now < *at + RECENT);
+            }
+        }
+    }
+
+    /// The limits with [advice](Limit::advice) that were hit in the last minute, and by which namespace.
+    pub(crate) fn recent(&self) -> Vec<(Limit, Option<NamespaceId>)> {
+        let now = runtime::now();
+        self.last_hits.lock().iter().filter(|(_, at)| now < **at + RECENT).map(|(key, _)| *key).collect()
+    }
+
+    pub(crate) fn record_rejected_sender(&self, sender: Principal, exceeded: ShareExceeded) {
+        let mut senders = self.rejected_senders.lock();
+        if senders.len() == REJECTED_SENDERS_MAX {
+            senders.clear();
+        }
+        senders.insert(sender, (exceeded, runtime::now()));
+    }
+
+    /// The accounts that had a send rejected for a share in the last minute.
+    pub(crate) fn rejected_senders(&self) -> BTreeMap<Principal, ShareExceeded> {
+        let (mut senders, now) = (self.rejected_senders.lock(), runtime::now());
+        senders.retain(|_, (_, at)| now < *at + RECENT);
+        senders.iter().map(|(sender, (exceeded, _))| (*sender, *exceeded)).collect()
     }
 
     /// Counts `times` hits.
     pub fn hit_by(&self, limit: Limit, times: u64) {
-        self.0[limit as usize].inc_by(times);
+        self.counters[limit as usize].inc_by(times);
     }
 
     /// Returns the number of hits since the server started.
     pub fn hits(&self, limit: Limit) -> u64 {
-        self.0[limit as usize].get()
+        self.counters[limit as usize].get()
     }
 }
 

@@ -97,7 +97,8 @@ pub(crate) fn local_problems(replica: &Replica, servers: &[ServerInfo], disk: Op
         add(Severity::Warning, "not_serving", message, "Check the device, and what else uses it.");
     } else if replica.is_disk_full() {
         let message = format!("the disk of {name} is full: it rejects sends until {path} has more free space");
-        let action = "Consume or purge the largest backlogs, or enlarge the volume. Sends resume by themselves.";
+        let action = "Find what holds the space with `restante usage` and consume or delete it, or enlarge the volume. \
+             Sends resume by themselves.";
         add(Severity::Critical, "disk_full", message, action);
     }
     if let Some(reason) = replica.disk.damage() {

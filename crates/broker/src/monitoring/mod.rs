@@ -1,10 +1,12 @@
 //! What a server reports about itself and its cluster.
 
+pub(crate) mod accounts;
 pub(crate) mod health;
 pub(crate) mod history;
 pub(crate) mod prometheus;
 mod resources;
 pub(crate) mod scan;
+pub(crate) mod server_limits;
 pub(crate) mod status;
 pub(crate) mod usage;
 pub(crate) mod view;

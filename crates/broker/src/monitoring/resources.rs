@@ -112,7 +112,8 @@ fn scopes_of(state: &StateMachine, grants: &Grants) -> Vec<Scope> {
     all.into_iter().filter_map(|grants| Some((state.namespace(grants.namespace())?.0.clone(), grants))).collect()
 }
 
-/// Adds the series of the queues, topics and cursors that `grants` may monitor.
+/// Adds the series of the queues, topics and cursors that `grants` may monitor. Adds none if the checkpoint cannot be
+/// read, because the totals would be wrong.
 pub(crate) async fn put_resources(page: &mut MetricsPage, replica: &Replica, grants: &Grants) {
     let (now, scopes) = (replica.estimated_time(), scopes_of(&replica.store.state_machine.lock(), grants));
     let (mut queues, mut topics, mut cursors) = (Selection::new(), Selection::new(), Selection::new());
@@ -123,7 +124,7 @@ pub(crate) async fn put_resources(page: &mut MetricsPage, replica: &Replica, gra
             dead_letters = dead_letters.saturating_add(if queue.is_dead_letter_queue { queue.depth } else { 0 });
             stalled_ms = stalled_ms.max(queue.stalled_ms);
         };
-        scan_all(replica, grants, Listing::Queues, now, &mut add_queue).await;
+        let Ok(()) = scan_all(replica, grants, Listing::Queues, now, &mut add_queue).await else { return };
         let mut add_topic = |topic: Summary<'_>| {
             // The count of a topic without a log differs between servers.
             let mut importance = Importance::new(0, 0, topic.depth);
@@ -134,7 +135,7 @@ pub(crate) async fn put_resources(page: &mut MetricsPage, replica: &Replica, gra
             }
             topics.add(scope, &topic, None, importance);
         };
-        scan_all(replica, grants, Listing::Topics, now, &mut add_topic).await;
+        let Ok(()) = scan_all(replica, grants, Listing::Topics, now, &mut add_topic).await else { return };
     }
     let totals = [("queue", queues.total), ("topic", topics.total), ("cursor", cursors.total)];
     let omitted =

@@ -7,6 +7,7 @@ use restante_proto::permission::Grants;
 use restante_proto::{Name, Time};
 use restante_state::Summary;
 
+use crate::delivery::failure::ReadFailure;
 use crate::replica::Replica;
 
 /// Number of items that are examined under one hold of the lock, which takes well under a millisecond.
@@ -21,16 +22,31 @@ pub(crate) async fn scan_all(
     listing: Listing,
     now: Time,
     visit: &mut (dyn FnMut(Summary<'_>) + Send),
-) {
+) -> Result<(), ReadFailure> {
     let mut after: Option<Name> = None;
     loop {
         let from = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-        after = replica.store.state_machine.lock().scan(grants, listing, from, SCANNED_PER_STEP, now, visit);
+        after = scan_step(replica, grants, listing, from, SCANNED_PER_STEP, now, visit)?;
         if after.is_none() {
-            return;
+            return Ok(());
         }
         tokio::task::yield_now().await;
     }
+}
+
+/// Calls [`restante_state::StateMachine::scan`] once, and records a failure to read.
+pub(crate) fn scan_step(
+    replica: &Replica,
+    grants: &Grants,
+    listing: Listing,
+    from: Bound<&Name>,
+    budget: usize,
+    now: Time,
+    visit: &mut dyn FnMut(Summary<'_>),
+) -> Result<Option<Name>, ReadFailure> {
+    let state = replica.store.state_machine.lock();
+    let scanned = state.scan(grants, listing, from, budget, now, visit);
+    scanned.map_err(|error| ReadFailure::record_query(&replica.store, &state, &error))
 }
 
 /// Keeps the smallest of the values that it is given, in memory proportional to their number.

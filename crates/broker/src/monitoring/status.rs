@@ -19,6 +19,7 @@ use restante_storage::{CheckpointUsage, DataDirectory};
 use crate::cluster::bootstrap::BootstrapState;
 use crate::config::settings::Settings;
 use crate::monitoring::health::{local_problems, problem, readiness, state};
+use crate::monitoring::server_limits::reached_server_limits;
 use crate::registry::SessionRegistry;
 use crate::replica::Replica;
 use crate::replica::servers::unstarted_server;
@@ -206,7 +207,8 @@ fn cached_report(replica: &Replica, registry: &SessionRegistry, disk: Option<Dis
         RaftRole::Learner => "learner",
         RaftRole::Shutdown => "stopping",
     };
-    let local_problems = local_problems(replica, &servers, disk.as_ref());
+    let mut local_problems = local_problems(replica, &servers, disk.as_ref());
+    local_problems.extend(reached_server_limits(replica));
     let mut problems: Vec<String> = local_problems.iter().map(|p| format!("{}. {}", p.message, p.action)).collect();
     problems.extend(servers.iter().filter_map(|row| Some(format!("{}: {}", row.server.name, row.problem.as_ref()?))));
     let peers = servers.iter().filter_map(|row| peer_record(replica, row)).collect();

@@ -5,6 +5,37 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use futures::task::AtomicWaker;
+use parking_lot::Mutex;
+use restante_proto::NamespaceId;
+
+use super::shares::Account;
+
+/// Connections whose units are added up. The account is `None` without authentication.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Group {
+    Namespace(Option<NamespaceId>),
+    User(Option<Account>),
+    Address(Option<Account>, Arc<str>),
+}
+
+/// The groups of one connection, from the widest to the narrowest.
+pub(super) type Groups = [Group; 3];
+
+pub(super) fn groups_of(account: Option<Account>, address: Arc<str>) -> Groups {
+    [Group::Namespace(account.map(|it| it.namespace)), Group::User(account), Group::Address(account, address)]
+}
+
+impl Group {
+    /// The index in `groups` of the group that this one competes with: a different one within the same wider group.
+    pub fn rival_in(&self, groups: &Groups) -> Option<usize> {
+        let (level, is_sibling) = match self {
+            Self::Namespace(_) => (0, true),
+            Self::User(account) => (1, groups[0] == Self::Namespace(account.map(|it| it.namespace))),
+            Self::Address(account, _) => (2, groups[1] == Self::User(*account)),
+        };
+        (is_sibling && groups[level] != *self).then_some(level)
+    }
+}
 
 /// Identifies one connection to the pools, which may evict it. Clones refer to the same connection.
 #[derive(Debug, Clone, Default)]
@@ -13,6 +44,7 @@ pub struct Holder(Arc<Shared>);
 #[derive(Debug, Default)]
 struct Shared {
     address: Arc<str>,
+    account: Mutex<Option<Account>>,
     is_evicted: AtomicBool,
     waker: AtomicWaker,
 }
@@ -24,8 +56,18 @@ impl Holder {
         Self(Arc::new(Shared { address: address.into(), ..Shared::default() }))
     }
 
-    pub(super) fn address(&self) -> &Arc<str> {
-        &self.0.address
+    /// Charges later permits to `account`. Behind a proxy, each HTTP request may come from another user.
+    pub(crate) fn set_account(&self, account: Account) {
+        *self.0.account.lock() = Some(account);
+    }
+
+    /// The user who authenticated last on this connection.
+    pub(crate) fn account(&self) -> Option<Account> {
+        *self.0.account.lock()
+    }
+
+    pub(super) fn groups(&self) -> Groups {
+        groups_of(self.account(), self.0.address.clone())
     }
 
     /// Makes the connection close.

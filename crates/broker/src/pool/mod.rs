@@ -1,8 +1,9 @@
 //! Pools of memory or slots that all connections of a server share.
 //!
-//! An uncontended [`FairPool`] behaves like a semaphore. When it runs out, it protects the clients that hold little:
+//! An uncontended [`FairPool`] behaves like a semaphore. When it runs out, it protects the clients that hold little. It
+//! compares namespaces first, then the users of a namespace, and then the addresses of a user.
 //!
-//! - **Order.** Waiters from the address that holds least are served first. Within an address, small requests overtake
+//! - **Order.** Waiters from the group that holds least are served first. Within a group, small requests overtake
 //!   large ones, but only for as many units as the large one asks for.
 //! - **Shrinking.** A caller that can make do with less asks for at most [`FairPool::share`].
 //! - **Slow transfers.** Permits that have waited for their client for [`SLOW_TRANSFER`] may keep half of the pool.
@@ -11,8 +12,10 @@
 //! - **Slots** are held indefinitely, so no request waits for one. See [`FairPool::try_acquire_slot`].
 
 mod holder;
+mod shares;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -27,6 +30,10 @@ use restante_runtime::{Instant, Probe};
 use tokio::sync::oneshot;
 
 pub use self::holder::Holder;
+use self::holder::{Group, Groups, groups_of};
+use self::shares::subtract;
+pub(crate) use self::shares::{Account, Shares};
+pub(crate) use self::turns::Turns;
 
 /// How often waiters look for slow transfers.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -56,14 +63,15 @@ struct State {
     next_id: u64,
     held: BTreeMap<u64, Held>,
     waiters: BTreeMap<u64, Waiter>,
-    /// Units held by each address that holds any.
-    addresses: BTreeMap<Arc<str>, usize>,
+    /// Units held by each group that holds any.
+    groups: BTreeMap<Group, u64>,
     /// When a waiter last looked for slow transfers.
     checked: Option<Instant>,
 }
 
 struct Held {
     holder: Holder,
+    groups: Groups,
     units: usize,
     /// Since when the permit has been waiting for its client. `None` while the server is responsible for the delay.
     since: Option<Instant>,
@@ -71,6 +79,7 @@ struct Held {
 
 struct Waiter {
     holder: Holder,
+    groups: Groups,
     units: usize,
     /// `State::granted` at arrival, plus `units`.
     rank: u64,
@@ -97,7 +106,8 @@ impl FairPool {
     pub fn try_acquire(&self, holder: &Holder, units: usize) -> Option<PoolPermit> {
         let mut state = self.0.lock();
         let units = state.clamp(units);
-        (state.waiters.is_empty() && units <= state.free()).then(|| self.take(&mut state, holder, units))
+        (state.waiters.is_empty() && units <= state.free())
+            .then(|| self.take(&mut state, holder, holder.groups(), units))
     }
 
     /// Takes `units`, waiting and evicting slow transfers as necessary. Cancel safe. A future that is no longer polled
@@ -110,7 +120,13 @@ impl FairPool {
         let permit = {
             let mut state = self.0.lock();
             let (id, units) = (state.new_id(), state.clamp(units));
-            let waiter = Waiter { holder: holder.clone(), units, rank: state.granted + units as u64, wake };
+            let waiter = Waiter {
+                holder: holder.clone(),
+                groups: holder.groups(),
+                units,
+                rank: state.granted + units as u64,
+                wake,
+            };
             state.waiters.insert(id, waiter);
             state.evict_slow_transfers(runtime::now());
             state.serve_waiters();
@@ -122,21 +138,30 @@ impl FairPool {
         permit
     }
 
-    /// Takes one unit without waiting. If none is free, it evicts the newest holder of the address that holds most,
-    /// provided that this is at least twice what the caller's address would hold. The factor keeps similar addresses
-    /// from evicting each other in turn.
+    /// Takes one unit without waiting. If none is free, it evicts the newest holder of the group that holds most,
+    /// provided that this is at least twice what the caller's group would hold. The factor keeps similar groups from
+    /// evicting each other in turn.
     pub fn try_acquire_slot(&self, holder: &Holder) -> Option<PoolPermit> {
-        let mut state = self.0.lock();
-        if state.free() == 0 {
-            state.slot_victim(holder)?.evict();
-        }
-        Some(self.take(&mut state, holder, 1))
+        self.take_slot(&mut self.0.lock(), holder, holder.groups())
     }
 
-    /// Whether [`Self::try_acquire_slot`] would succeed now.
-    pub fn has_slot_for(&self, holder: &Holder) -> bool {
-        let state = self.0.lock();
-        state.free() > 0 || state.slot_victim(holder).is_some()
+    /// Like [`Self::try_acquire_slot`], for a quota whose `capacity` can change and that ignores addresses.
+    pub fn try_acquire_user_slot(&self, holder: &Holder, account: Account, capacity: usize) -> Option<PoolPermit> {
+        let mut state = self.0.lock();
+        state.capacity = capacity;
+        self.take_slot(&mut state, holder, groups_of(Some(account), Arc::default()))
+    }
+
+    fn take_slot(&self, state: &mut State, holder: &Holder, groups: Groups) -> Option<PoolPermit> {
+        if state.free() == 0 {
+            state.slot_victim(&groups)?.evict();
+        }
+        Some(self.take(state, holder, groups, 1))
+    }
+
+    /// The number of units that `account` holds.
+    pub fn used_by(&self, account: Account) -> u64 {
+        self.0.lock().groups.get(&Group::User(Some(account))).copied().unwrap_or(0)
     }
 
     /// Takes one unit of a pool whose slots are needed only briefly. If none is free, it evicts the oldest holder of the
@@ -147,16 +172,21 @@ impl FairPool {
             if state.used - state.capacity >= SLOTS_CLOSING_MAX {
                 return None;
             }
-            let most = state.addresses.values().copied().max()?;
-            let staying = || state.held.values().map(|held| &held.holder).filter(|holder| !holder.is_evicted());
-            staying().find(|holder| state.held_by(holder) == most).or_else(|| staying().next())?.evict();
+            let addresses = state.groups.iter().filter(|(group, _)| matches!(group, Group::Address(..)));
+            let most = addresses.map(|(_, units)| units).max();
+            let staying = || state.held.values().filter(|held| !held.holder.is_evicted());
+            staying()
+                .find(|held| state.groups.get(&held.groups[2]) == most)
+                .or_else(|| staying().next())?
+                .holder
+                .evict();
         }
-        Some(self.take(&mut state, holder, 1))
+        Some(self.take(&mut state, holder, holder.groups(), 1))
     }
 
-    fn take(&self, state: &mut State, holder: &Holder, units: usize) -> PoolPermit {
+    fn take(&self, state: &mut State, holder: &Holder, groups: Groups, units: usize) -> PoolPermit {
         let id = state.new_id();
-        state.hold(id, Held { holder: holder.clone(), units, since: Some(runtime::now()) });
+        state.hold(id, Held { holder: holder.clone(), groups, units, since: Some(runtime::now()) });
         PoolPermit { pool: self.clone(), id }
     }
 }
@@ -172,17 +202,22 @@ impl State {
         units.min(self.capacity / 2)
     }
 
-    /// The connection that would give up its slot in a full pool to `holder`.
-    fn slot_victim(&self, holder: &Holder) -> Option<&Holder> {
-        let threshold = 2 * (self.held_by(holder) + 1);
-        let is_unfair = self.addresses.values().any(|held| *held >= threshold);
-        if !is_unfair || self.used - self.capacity >= SLOTS_CLOSING_MAX {
+    /// The connection that would give up its slot in a full pool to a newcomer in `groups`.
+    fn slot_victim(&self, groups: &Groups) -> Option<&Holder> {
+        let own = self.held_by(groups);
+        let is_unfair =
+            |group: &Group, units: u64| group.rival_in(groups).is_some_and(|level| units >= 2 * (own[level] + 1));
+        if !self.groups.iter().any(|(group, units)| is_unfair(group, *units))
+            || self.held.values().filter(|held| held.holder.is_evicted()).count() >= SLOTS_CLOSING_MAX
+        {
             return None;
         }
         let candidates = self.held.values().filter(|held| held.since.is_some() && !held.holder.is_evicted());
+        let candidates = candidates.map(|held| (held, self.held_by(&held.groups)));
+        let unfair = candidates
+            .filter(|(held, units)| held.groups.iter().zip(units).any(|(group, units)| is_unfair(group, *units)));
         // Of equal elements `max_by_key` returns the last, which is the newest.
-        let victim = candidates.map(|held| &held.holder).max_by_key(|holder| self.held_by(holder));
-        victim.filter(|victim| self.held_by(victim) >= threshold)
+        unfair.max_by_key(|(_, units)| *units).map(|(held, _)| &held.holder)
     }
 
     fn new_id(&mut self) -> u64 {
@@ -190,15 +225,17 @@ impl State {
         self.next_id
     }
 
-    /// The units held by all connections from the address of `holder`.
-    fn held_by(&self, holder: &Holder) -> usize {
-        self.addresses.get(holder.address()).copied().unwrap_or(0)
+    /// The units that each of `groups` holds.
+    fn held_by(&self, groups: &Groups) -> [u64; 3] {
+        groups.each_ref().map(|group| self.groups.get(group).copied().unwrap_or(0))
     }
 
     fn hold(&mut self, id: u64, held: Held) {
         self.used += held.units;
         self.granted += held.units as u64;
-        *self.addresses.entry(held.holder.address().clone()).or_default() += held.units;
+        for group in &held.groups {
+            *self.groups.entry(group.clone()).or_default() += held.units as u64;
+        }
         self.held.insert(id, held);
     }
 
@@ -208,21 +245,16 @@ impl State {
         let freed = held.units.saturating_sub(units);
         held.units -= freed;
         self.used -= freed;
-        if let Some(total) = self.addresses.get_mut(held.holder.address()) {
-            *total -= freed;
-            if *total == 0 {
-                self.addresses.remove(held.holder.address());
-            }
-        }
+        held.groups.iter().for_each(|group| subtract(&mut self.groups, group, freed as u64));
     }
 
     fn serve_waiters(&mut self) {
         loop {
-            let next = self.waiters.iter().min_by_key(|(_, waiter)| (self.held_by(&waiter.holder), waiter.rank));
+            let next = self.waiters.iter().min_by_key(|(_, waiter)| (self.held_by(&waiter.groups), waiter.rank));
             let Some(id) = next.filter(|(_, waiter)| waiter.units <= self.free()).map(|(id, _)| *id) else { return };
-            let Some(Waiter { holder, units, wake, .. }) = self.waiters.remove(&id) else { return };
+            let Some(Waiter { holder, groups, units, wake, .. }) = self.waiters.remove(&id) else { return };
             // `checked` is recent while there are waiters. Using it keeps the clock out of `Drop`.
-            self.hold(id, Held { holder, units, since: self.checked });
+            self.hold(id, Held { holder, groups, units, since: self.checked });
             // A waiter that is being cancelled returns the units when its permit drops.
             let _ = wake.send(());
         }
@@ -239,7 +271,7 @@ impl State {
         let mut slow: Vec<&Held> =
             staying().filter(|held| held.since.is_some_and(|since| now >= since + SLOW_TRANSFER)).collect();
         let excess = slow.iter().map(|held| held.units).sum::<usize>().saturating_sub(self.capacity / 2);
-        slow.sort_by_key(|held| (Reverse(self.held_by(&held.holder)), Reverse(held.since)));
+        slow.sort_by_key(|held| (Reverse(self.held_by(&held.groups)), Reverse(held.since)));
         let mut remaining = missing.min(excess);
         for held in slow {
             if remaining == 0 {

@@ -141,7 +141,7 @@ proptest! {
             }
             drop(held);
             let state = pool.0.lock();
-            assert!(state.used == 0 && state.held.is_empty() && state.waiters.is_empty() && state.addresses.is_empty());
+            assert!(state.used == 0 && state.held.is_empty() && state.waiters.is_empty() && state.groups.is_empty());
         });
     }
 }
@@ -152,4 +152,35 @@ async fn newcomer_displaces_the_oldest_connection_of_the_busiest_address() {
     let holders = ["quiet:1", "flood:1", "flood:2", "flood:3"].map(Holder::new);
     let _slots = holders.each_ref().map(|holder| pool.displace_oldest(holder).expect("a newcomer gets a slot"));
     assert_eq!(holders.each_ref().map(Holder::is_evicted), [false, true, false, false]);
+}
+
+#[test]
+fn slots_of_one_address_are_shared_by_namespace_and_then_by_user() {
+    let pool = FairPool::new(6);
+    let connect = |namespace, user| {
+        let holder = holder("proxy");
+        holder.set_account(Account::numbered(namespace, user));
+        pool.try_acquire_slot(&holder).map(|permit| (holder, permit))
+    };
+    let mut held = Vec::from([1, 1, 2, 3, 4, 5].map(|user| connect(1, user).unwrap()));
+    held.push(connect(1, 6).expect("user 1 has more than its share"));
+    assert_eq!(evicted(&held), [1]);
+    drop(held.remove(1));
+    assert!(connect(1, 7).is_none());
+    assert!(connect(2, 8).is_some(), "more users give a namespace no larger share");
+    assert_eq!(evicted(&held), [5]);
+}
+
+#[tokio::test]
+async fn users_take_turns_however_many_tasks_they_have() {
+    let turns = Turns::default();
+    let first = turns.take(Account::numbered(1, 1)).await;
+    let [mut again, mut other] = [1, 2].map(|user| Box::pin(turns.take(Account::numbered(1, user))));
+    assert!(futures::poll!(&mut again).is_pending() && futures::poll!(&mut other).is_pending());
+    assert!(turns.take(Account::numbered(2, 3)).now_or_never().is_some());
+    drop(first);
+    assert!(futures::poll!(&mut again).is_pending());
+    drop(other.await);
+    drop(again.await);
+    assert!(turns.is_idle());
 }

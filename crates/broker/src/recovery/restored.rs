@@ -25,11 +25,16 @@ pub(crate) async fn initialize_log(log: &Wal, restore_info: &RestoreInfo) -> io:
 
 /// Writes the initial membership into a restored checkpoint, which has none. This replaces the first log entry of a
 /// normal bootstrap; the quotas come from the restored state. The same flush renews all ids, which has to wait until
-/// now because only the cluster id tells two restores of one backup apart. Idempotent and blocking.
+/// now because only the cluster id tells two restores of one backup apart. It also revokes the credentials if asked to,
+/// as of the time in the bootstrap record, on which all servers agree. Idempotent and blocking.
 ///
 /// # Errors
 /// The checkpoint is damaged, or the disk failed.
-pub(crate) fn bootstrap_restored(checkpoint: &Checkpoint, identity: &Identity) -> Result<(), StartError> {
+pub(crate) fn bootstrap_restored(
+    checkpoint: &Checkpoint,
+    identity: &Identity,
+    revokes_credentials: bool,
+) -> Result<(), StartError> {
     let (Some(bootstrap_record), Some(meta)) = (&identity.bootstrap, checkpoint.meta()?) else { return Ok(()) };
     let meta = CheckpointMeta::decode(&meta)?;
     let Some(applied) = meta.applied else { return Ok(()) };
@@ -45,6 +50,9 @@ pub(crate) fn bootstrap_restored(checkpoint: &Checkpoint, identity: &Identity) -
         .map_err(|error| StartError::Damaged(format!("the bootstrap record has an invalid membership: {error}")))?;
     let meta = CheckpointMeta { applied: Some(applied), membership: StoredMembership::new(Some(applied), membership) };
     let mut renewal = IdRenewal::new(identity.cluster.id_base());
+    if revokes_credentials {
+        renewal.revoke_credentials(bootstrap_record.created_at);
+    }
     let mut renewed = Ok(());
     checkpoint.scan_range(&[], &last_catalog_key(), &mut |key, value| {
         renewed = renewal.record(key, value);

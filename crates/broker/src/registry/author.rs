@@ -11,6 +11,8 @@ use restante_proto::command::Command;
 use restante_proto::{NamespaceId, ProducerId, RequestId};
 use restante_state::Principal;
 
+use crate::pool::Account;
+
 /// A request, and who made it.
 pub(crate) type RequestKey = (Principal, RequestId);
 /// A producer, and who claims to own it.
@@ -47,6 +49,11 @@ impl Author {
 
     pub fn namespace(&self) -> NamespaceId {
         self.0.as_ref().map_or(NamespaceId::DEFAULT, |encoded| encoded.namespace)
+    }
+
+    /// Whom the limits of this server charge.
+    pub fn account(&self) -> Account {
+        Account { namespace: self.namespace(), user: self.principal() }
     }
 
     /// Whether both stand for the same actor. Two logins with one principal may still claim different roles.

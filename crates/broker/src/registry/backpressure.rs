@@ -1,5 +1,6 @@
 //! Backpressure on incoming commands.
 
+use crate::pool::Account;
 use crate::registry::outbox::OUTBOX_PAUSE_BYTES;
 use crate::registry::{RegistryState, SessionId, SessionRegistry};
 
@@ -18,13 +19,16 @@ impl SessionRegistry {
 
     /// Whether the pending bytes are below their limit and no session is queued for capacity.
     pub fn has_capacity(&self) -> bool {
-        self.capacity_queue.try_lock().is_ok() && self.lock().has_capacity()
+        self.capacity_turns.is_idle() && self.lock().has_capacity()
     }
 
-    /// Waits for capacity in FIFO order, so that no session starves and each applied entry wakes only one of them.
+    /// Waits for capacity in turn with other namespaces and users, and in FIFO order within `account`. No session
+    /// starves, and each applied entry wakes only one of them.
     ///
     /// The future must be polled to completion or dropped, because it blocks the waiters behind it.
-    pub async fn wait_for_capacity(&self) {
+    pub async fn wait_for_capacity(&self, account: Account) {
+        // Boxed, so that idle connections do not pay for the size of this future.
+        let _turn = Box::pin(self.capacity_turns.take(account)).await;
         let _first = self.capacity_queue.lock().await;
         loop {
             let freed = self.capacity_freed.notified();
@@ -104,7 +108,7 @@ mod tests {
     #[tokio::test]
     async fn capacity_is_granted_in_fifo_order() {
         let (registry, origin) = full();
-        let [mut first, mut second] = [(); 2].map(|()| Box::pin(registry.wait_for_capacity()));
+        let [mut first, mut second] = [(); 2].map(|()| Box::pin(registry.wait_for_capacity(Author::SERVER.account())));
         assert!(futures::poll!(&mut first).is_pending());
         assert!(futures::poll!(&mut second).is_pending());
         registry.effect(&Effect::Batch { origin, sequence: 1, outcome: BatchOutcome::Applied });

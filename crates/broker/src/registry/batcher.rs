@@ -16,6 +16,7 @@ use restante_proto::{Origin, Time, command, frame, limits};
 use restante_runtime::Instant;
 use restante_state::BatchOutcome;
 
+use crate::pool::{Account, Shares};
 use crate::registry::author::Author;
 
 /// A pipeline with this many commands in flight is busy.
@@ -60,9 +61,9 @@ pub(crate) struct Batcher {
     sealed: VecDeque<Batch>,
     sealed_bytes: usize,
     applied_bytes: u64,
-    /// Batch sequence and size of each unapplied command that counts against the reserve, in order.
-    reserved: VecDeque<(u64, usize)>,
-    reserve_bytes: usize,
+    /// Batch sequence, account and size of each unapplied command that counts against the reserve, in order.
+    reserved: VecDeque<(u64, Account, u64)>,
+    reserve: Shares,
     /// The time of this server's state. See [`BatchHeader::formed_at`].
     pub time: Time,
     /// [`Self::time`] when the first command entered the open batch.
@@ -93,7 +94,7 @@ impl Batcher {
             sealed_bytes: 0,
             applied_bytes: 0,
             reserved: VecDeque::new(),
-            reserve_bytes: 0,
+            reserve: Shares::default(),
             time: Time(0),
             open_formed_at: Time(0),
             started: VecDeque::new(),
@@ -117,17 +118,19 @@ impl Batcher {
     /// Appends the frame of a command that takes `ids` ids.
     fn append(&mut self, author: &Author, ids: u32, payload: &[u8]) {
         let bytes = frame::HEADER_BYTES + payload.len();
-        let switch_bytes = if self.author.is_same_actor(author) { 0 } else { author.frame_bytes() };
+        let mut is_same_actor = self.author.is_same_actor(author);
+        let switch_bytes = if is_same_actor { 0 } else { author.frame_bytes() };
         if self.open.len() + switch_bytes + bytes > limits::BATCH_BYTES_MAX
             || (self.open_commands + ids) as usize > self.commands_max
         {
             self.seal();
+            is_same_actor = self.author.is_same_actor(author);
         }
         if self.started.len() == self.sealed.len() {
             self.open_formed_at = self.time;
             self.started.push_back(restante_runtime::now());
         }
-        if !self.author.is_same_actor(author) {
+        if !is_same_actor {
             author.put(&mut self.open);
             self.author = author.clone();
         }
@@ -273,8 +276,8 @@ impl Batcher {
             self.sealed.pop_front();
             self.started.pop_front();
         }
-        while let Some((_, bytes)) = self.reserved.pop_front_if(|(at, _)| *at <= sequence) {
-            self.reserve_bytes -= bytes;
+        while let Some((_, account, bytes)) = self.reserved.pop_front_if(|(at, ..)| *at <= sequence) {
+            self.reserve.remove(account, bytes);
         }
         self.cursor = self.cursor.max(self.first_unapplied());
     }
@@ -295,7 +298,7 @@ impl Batcher {
 
     /// Total size of the unapplied commands outside the reserve, in bytes.
     pub fn bytes(&self) -> usize {
-        self.total_bytes().saturating_sub(self.reserve_bytes)
+        self.total_bytes().saturating_sub(self.reserve.total() as usize)
     }
 
     /// Total size of the unapplied commands, in bytes.
@@ -303,16 +306,16 @@ impl Batcher {
         self.open.len() + self.sealed_bytes
     }
 
-    /// Size of the unapplied commands in the reserve, in bytes.
-    pub fn reserve_bytes(&self) -> usize {
-        self.reserve_bytes
+    /// Whether `account` has some of its share of the reserve left.
+    pub fn fits_reserve(&self, account: Account) -> bool {
+        self.reserve.available(account, limits::PENDING_RESERVE_BYTES as u64) > 0
     }
 
     /// Counts the last command against the reserve. `before` is what [`Self::total_bytes`] returned before its push.
-    pub fn move_to_reserve(&mut self, before: usize) {
-        let bytes = self.total_bytes() - before;
-        self.reserved.push_back((self.next_sequence(), bytes));
-        self.reserve_bytes += bytes;
+    pub fn move_to_reserve(&mut self, account: Account, before: usize) {
+        let bytes = (self.total_bytes() - before) as u64;
+        self.reserved.push_back((self.next_sequence(), account, bytes));
+        self.reserve.add(account, bytes);
     }
 }
 

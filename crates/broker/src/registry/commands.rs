@@ -8,6 +8,7 @@ use restante_runtime as runtime;
 use restante_runtime::Instant;
 
 use crate::registry::author::Author;
+use crate::registry::reserve::is_releasing;
 use crate::registry::routes::{ReplyTo, Results};
 use crate::registry::{RegistryState, SessionId, SessionRegistry};
 
@@ -17,17 +18,24 @@ pub(crate) type EncodedCommand<'a> = (Command<'a>, &'a [u8]);
 impl SessionRegistry {
     /// Proposes a command without contents on behalf of `author`, without backpressure. Its results may be dropped.
     pub fn propose(&self, author: &Author, command: &Command<'_>) -> Results {
-        self.propose_encoded(author, command, &frame::encode(command)).0
+        self.propose_encoded(author, command, &frame::encode(command), is_releasing(command)).0
     }
 
     /// Like [`Self::propose`], for a command that is `encoded` with its contents. Also returns its batch.
-    pub fn propose_encoded(&self, author: &Author, command: &Command<'_>, encoded: &[u8]) -> (Results, u64) {
+    pub fn propose_encoded(
+        &self,
+        author: &Author,
+        command: &Command<'_>,
+        encoded: &[u8],
+        may_use_reserve: bool,
+    ) -> (Results, u64) {
         let (task, results) = mpsc::unbounded();
         let mut registry = self.lock();
-        let (uses_reserve, before) = (registry.fits_reserve(command), registry.batcher.total_bytes());
+        let (uses_reserve, before) =
+            (may_use_reserve && registry.batcher.fits_reserve(author.account()), registry.batcher.total_bytes());
         registry.enqueue(ReplyTo::Task(task), author, command, encoded);
         if uses_reserve {
-            registry.batcher.move_to_reserve(before);
+            registry.batcher.move_to_reserve(author.account(), before);
         }
         let batch = registry.batcher.next_sequence();
         drop(registry);

@@ -38,7 +38,7 @@ use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
 
 use crate::config::batch_limits::BatchLimits;
-use crate::pool::FairPool;
+use crate::pool::{FairPool, Turns};
 use crate::registry::author::{Author, ProducerKey};
 use crate::registry::batcher::Batcher;
 use crate::registry::consumers::LocalConsumer;
@@ -68,6 +68,8 @@ pub(crate) struct SessionRegistry {
     capacity_freed: Notify,
     /// Queues sessions that wait for capacity in FIFO order.
     capacity_queue: tokio::sync::Mutex<()>,
+    /// Admits one session per namespace to `capacity_queue`.
+    capacity_turns: Turns,
     /// Notified when a session whose reads were paused has drained its outbox.
     pub outbox_drained: Notify,
     /// Notified on presence changes.
@@ -153,6 +155,7 @@ impl SessionRegistry {
             applied,
             capacity_freed,
             capacity_queue: tokio::sync::Mutex::default(),
+            capacity_turns: Turns::default(),
             outbox_drained,
             presence,
             stopped_serving: Notify::new(),

@@ -1,18 +1,17 @@
 //! A reserve of pending bytes for the commands that release resources.
 //!
 //! Backpressure must not hold back what relieves it. While sends wait for capacity, these commands are admitted against
-//! a small limit of their own. They do not count as pending bytes, so they cannot starve sends either. Once the reserve
-//! is used up, they wait like any other command.
+//! a small limit of their own. They do not count as pending bytes, so they cannot starve sends either. Once a user has
+//! used up its share of the reserve, its commands wait like any other.
 
 use restante_proto::command::Command;
 use restante_proto::consumer::ConsumerSource;
-use restante_proto::limits;
 use restante_proto::operation::Admission;
 use restante_proto::session::SessionChange;
 
 use crate::registry::author::Author;
 use crate::registry::commands::EncodedCommand;
-use crate::registry::{RegistryState, SessionId, SessionRegistry};
+use crate::registry::{SessionId, SessionRegistry};
 
 /// Whether a command may overtake the sends of its connection: it belongs to a consumer, whose progress does not depend
 /// on them, or it removes messages. An ack-and-send may not, because it has a place in its producer's sequence.
@@ -27,10 +26,17 @@ pub(crate) fn may_overtake(command: &Command<'_>) -> bool {
     }
 }
 
-/// Whether a command releases resources, or lets a consumer do so.
-fn is_releasing(command: &Command<'_>) -> bool {
+/// Whether a command releases resources, or lets a consumer do so, in any state.
+pub(crate) fn is_releasing(command: &Command<'_>) -> bool {
     may_overtake(command)
         || matches!(command, Command::Operate { operation, .. } if operation.admission() == Admission::Reserved)
+        || matches!(
+            command,
+            Command::UpdateSession {
+                change: SessionChange::Unsubscribe(_) | SessionChange::Claim { .. } | SessionChange::Close { .. },
+                ..
+            }
+        )
         || matches!(command, Command::Receive { .. } | Command::Confirm { .. } | Command::CollectReceipts { .. })
 }
 
@@ -38,29 +44,22 @@ impl SessionRegistry {
     /// Batches a command of session `id` against the reserve. Returns `false` if it must wait for capacity instead.
     pub fn submit_to_reserve(&self, id: SessionId, author: &Author, entry: &EncodedCommand<'_>) -> bool {
         let mut registry = self.lock();
-        if !registry.fits_reserve(&entry.0) || registry.session(id).is_none_or(|outbox| outbox.ending) {
+        if !registry.batcher.fits_reserve(author.account()) || registry.session(id).is_none_or(|outbox| outbox.ending) {
             return false;
         }
         let before = registry.batcher.total_bytes();
         registry.submit(id, author, entry, &mut None);
-        registry.batcher.move_to_reserve(before);
-        registry.note_pending(id, 0, 1);
+        registry.batcher.move_to_reserve(author.account(), before);
+        registry.note_pending(id, 0, entry.0.id_count() as usize);
         drop(registry);
         self.forward.notify_one();
         true
     }
 }
 
-impl RegistryState {
-    /// Whether `command` may use the reserve now.
-    pub fn fits_reserve(&self, command: &Command<'_>) -> bool {
-        is_releasing(command) && self.batcher.reserve_bytes() < limits::PENDING_RESERVE_BYTES
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use restante_proto::{ClusterId, Epoch, Id, Name, Offset, Origin, frame, samples};
+    use restante_proto::{ClusterId, Epoch, Id, Name, Offset, Origin, frame, limits};
 
     use super::*;
     use crate::config::batch_limits::BatchLimits;
@@ -73,7 +72,6 @@ mod tests {
         let submit = |command: &Command<'_>| {
             registry.submit_to_reserve(id, Author::SERVER, &(command.clone(), &frame::encode(command)))
         };
-        assert!(!submit(&samples::create_topic(1, "news")), "it releases nothing");
         let ranges = vec![(Offset(u64::MAX), Offset(u64::MAX)); 100];
         let ack = Command::Ack {
             registration: Id(7),
@@ -86,6 +84,7 @@ mod tests {
         let admitted = (0..limits::PENDING_RESERVE_BYTES).take_while(|_| submit(&ack)).count();
         assert!((1..=limits::PENDING_RESERVE_BYTES / 2000).contains(&admitted), "{admitted}");
         assert_eq!(registry.lock().batcher.bytes(), 0);
+        assert!(registry.lock().batcher.fits_reserve(crate::pool::Account::numbered(0, 1)), "another user has a share");
         let last = std::iter::from_fn(|| registry.next_batch(restante_runtime::now())).last().unwrap();
         registry.lock().batcher.applied_up_to(last.header.sequence);
         assert!(submit(&ack));

@@ -317,7 +317,15 @@ impl Access {
     /// # Errors
     /// `NotFound`, or `InUse` if it has clients, queues or topics.
     pub async fn delete_namespace(&self, namespace: &str) -> Result<(), Error> {
-        self.change(AccessChange::DeleteNamespace { namespace: Name::new(namespace)? }).await
+        self.change(AccessChange::DeleteNamespace { namespace: Name::new(namespace)?, with_contents: false }).await
+    }
+
+    /// Like [`Access::delete_namespace`], and also deletes its clients, queues and topics with all their messages.
+    ///
+    /// # Errors
+    /// `NotFound`, or `InUse` for the default namespace.
+    pub async fn delete_namespace_with_contents(&self, namespace: &str) -> Result<(), Error> {
+        self.change(AccessChange::DeleteNamespace { namespace: Name::new(namespace)?, with_contents: true }).await
     }
 
     /// Describes a namespace that [`Access::namespaces`] would list.

@@ -168,7 +168,7 @@ impl Admin {
     }
 
     /// Changes the cluster's limits for inboxes, which [`Status::inbox_quota`] shows. An inbox with a byte limit of its
-    /// own keeps it. Lowering a limit removes no pending message by itself. Idempotent.
+    /// own keeps it. Only what drops its oldest messages shrinks to a lowered limit. Idempotent.
     /// Unlike [`Self::update_quotas`], it works at every feature level.
     ///
     /// # Errors

@@ -254,8 +254,8 @@ pub struct AckAndSendError {
 }
 
 impl AckAndSendError {
-    /// Whether a result was rejected only for lack of space: in a queue, an inbox, a topic's subscriber or the
-    /// namespace's storage quota. The same results can succeed once messages have been consumed.
+    /// Whether a result was rejected only for lack of space: in a queue, an inbox, a topic's subscriber, a storage
+    /// quota or a share of one. The same results can succeed once messages have been consumed.
     pub fn is_full(&self) -> bool {
         matches!(
             self.error,
@@ -264,6 +264,7 @@ impl AckAndSendError {
                     | SendRejection::InboxFull
                     | SendRejection::SubscriberFull
                     | SendRejection::StorageQuota { .. }
+                    | SendRejection::ShareExceeded(_)
             ))
         )
     }

@@ -24,6 +24,7 @@ mod requester;
 mod scheduled;
 mod settle;
 mod topics;
+mod usage;
 
 pub use self::access::{Access, NewToken};
 pub use self::ack_and_send::{AckFuture, Outgoing};

@@ -8,10 +8,10 @@ use super::client::Client;
 use super::manage::{PAGE_SIZE, mismatch};
 use crate::error::Error;
 use crate::message::Delivery;
-use restante_proto::Id;
 use restante_proto::operation::Operation;
 use restante_proto::query::{Answer, Query};
 use restante_proto::sharing::Address;
+use restante_proto::{Id, Timestamp};
 
 /// A delayed message that is not due yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,6 +24,13 @@ pub struct ScheduledMessage {
     pub due: SystemTime,
     /// The message. It has no offset yet, and acking it does nothing.
     pub message: Delivery,
+}
+
+impl ScheduledMessage {
+    /// Whether the message is due, but its sender lacks the permission for it. `due` is then [`Timestamp::MAX`].
+    pub fn is_suspended(&self) -> bool {
+        Timestamp::from(self.due) == Timestamp::MAX
+    }
 }
 
 impl Client {

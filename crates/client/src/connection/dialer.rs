@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::credentials::{Source, TokenSource};
 use crate::error::Error;
 use crate::settings::ClientSettings;
-use restante_proto::auth::Secret;
+use restante_proto::auth::{Credentials, Secret};
 use restante_runtime::tls::TlsError;
 use restante_runtime::{BoxFuture, Connection, Network};
 
@@ -26,7 +26,6 @@ pub(super) enum DialError {
 }
 
 impl Dialer {
-    #[cfg_attr(not(feature = "tls"), allow(clippy::unnecessary_wraps, reason = "only TLS settings can be invalid"))]
     pub(crate) fn new(settings: &ClientSettings, network: Arc<dyn Network>) -> Result<Self, Error> {
         #[cfg(feature = "tls")]
         let network: Arc<dyn Network> = match settings.tls.clone() {
@@ -35,6 +34,12 @@ impl Dialer {
         };
         let token_source = match settings.credentials.as_ref().map(|credentials| &credentials.0) {
             Some(Source::Fetched(source)) => Some(Arc::clone(source)),
+            Some(Source::Fixed(Credentials::Token(token))) if token.expose().trim().is_empty() => {
+                return Err(Error::EmptyCredential("token"));
+            }
+            Some(Source::Fixed(Credentials::Password { password, .. })) if password.expose().is_empty() => {
+                return Err(Error::EmptyCredential("password"));
+            }
             _ => None,
         };
         let guards_credentials =

@@ -76,5 +76,7 @@ fn answers(answer: &Answer, query: &Query) -> bool {
         Query::Quotas => matches!(answer, Answer::Quotas(_)),
         Query::Totals => matches!(answer, Answer::Totals { .. }),
         Query::Access(_) => matches!(answer, Answer::Access(_)),
+        Query::Usage(_) => matches!(answer, Answer::Usage(_)),
+        Query::NamespaceStatus => matches!(answer, Answer::NamespaceStatus(_)),
     }
 }

@@ -5,11 +5,9 @@ use std::time::Duration;
 
 use restante_proto::ProducerId;
 use restante_proto::command::Command;
+use restante_proto::limits::RECEIPT_POLL_INTERVAL;
 
 use super::Token;
-
-/// How often to request receipts while a future is waiting for one.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The delivery receipts of one producer.
 #[derive(Debug, Default)]
@@ -50,7 +48,7 @@ impl ReceiptTracker {
     pub(super) fn put(&mut self, now: Duration, producer: ProducerId, control: &mut bytes::BytesMut) {
         Command::CollectReceipts { producer, up_to: self.received }.put(control, &[]);
         self.collected = self.received;
-        self.due = (!self.waiting.is_empty()).then_some(now + POLL_INTERVAL);
+        self.due = (!self.waiting.is_empty()).then_some(now + RECEIPT_POLL_INTERVAL);
     }
 
     /// Whether some received receipts have not been reported to the cluster.

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use super::producer::State;
-use super::receipt_tracker::POLL_INTERVAL;
 use super::{Output, Session, Token};
 use crate::error::{Error, ReceiptError, SendError};
+use restante_proto::limits::RECEIPT_POLL_INTERVAL;
 use restante_proto::sharing::DeliveryOutcome;
 use restante_proto::{ProducerId, Sequence};
 
@@ -17,7 +17,7 @@ impl Session {
     pub(super) fn track(&mut self, now: Duration, key: usize, sequence: u64, token: Token) {
         let tracking = &mut self.producers.all[key].tracking;
         tracking.waiting.insert(sequence, token);
-        let due = *tracking.due.get_or_insert(now + POLL_INTERVAL);
+        let due = *tracking.due.get_or_insert(now + RECEIPT_POLL_INTERVAL);
         self.arm(due);
     }
 

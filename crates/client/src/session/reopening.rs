@@ -7,6 +7,7 @@ use super::requests::RequestKind;
 use super::{AbortReason, Error, Output, Response, SendError, Session, Token};
 use crate::error::ReceiptError;
 use restante_proto::client::SendFailure;
+use restante_proto::internal::ANONYMOUS;
 use restante_proto::operation::Operation;
 use restante_proto::{ErrorCode, ProducerId, RegistrationId, RequestId, Sequence};
 
@@ -104,7 +105,9 @@ impl Session {
         let Some(producer) = self.producers.all.get_mut(key) else { return Ok(()) };
         // Only a `Producer` handle is tied to one registration. An implicit producer uses the current one of its client.
         let has_handle = self.producers.implicit.get(&(producer.name.clone(), producer.is_repeatable)) != Some(&key);
-        if has_handle && *producer.registration.get_or_insert(registration) != registration {
+        // The anonymous sender gets a new registration whenever its user has held nothing.
+        let is_tied = has_handle && producer.name.as_str() != ANONYMOUS;
+        if is_tied && *producer.registration.get_or_insert(registration) != registration {
             // The name was registered again. Queued messages must not be sent as the new registration.
             let error = Error::RegistrationEnded { name: producer.name.clone() };
             self.lose_producer(now, key, error, &SendError::Failed(SendFailure::ProducerClosed));

@@ -16,6 +16,7 @@ import { Queue, Queues } from "./pages/queues.js";
 import { Quotas } from "./pages/quotas.js";
 import { Servers } from "./pages/servers.js";
 import { Topic, Topics } from "./pages/topics.js";
+import { Usage } from "./pages/usage.js";
 import { Verdict, healthOf } from "./parts/cluster.js";
 import { Button, Card, Empty, Icon, Loaded, Notice, PageHeader } from "./ui/basics.js";
 import { Overlays, closeDialog, perform } from "./ui/dialog.js";
@@ -30,6 +31,7 @@ const SECTIONS = [
   { id: "clients", title: "Clients", icon: "users", Page: Clients, Detail: Client },
   { id: "servers", title: "Servers", icon: "server", Page: Servers, isShown: () => identity().monitors_cluster },
   { id: "access", title: "Access", icon: "key-round", Page: Access, isShown: isAdmin },
+  { id: "usage", title: "Usage", icon: "database", Page: Usage },
   { id: "quotas", title: "Quotas", icon: "gauge", Page: Quotas },
   { id: "account", Page: Account },
 ];

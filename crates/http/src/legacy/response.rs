@@ -242,9 +242,10 @@ fn from_error_code(error_code: ErrorCode) -> LegacyResponse {
         ErrorCode::NoSuchServer => LegacyResponse::invalid("the cluster has no such server"),
         ErrorCode::ReservedName | ErrorCode::InvalidSetting(_) => LegacyResponse::invalid(&error_code),
         ErrorCode::Malformed(_) => LegacyResponse::conflict(&error_code),
-        ErrorCode::TooManyClients { .. } | ErrorCode::TooManyProducers { .. } | ErrorCode::QuotaExceeded(_) => {
-            LegacyResponse::too_many(&error_code)
-        }
+        ErrorCode::TooManyClients { .. }
+        | ErrorCode::TooManyProducers { .. }
+        | ErrorCode::QuotaExceeded(_)
+        | ErrorCode::ShareExceeded(_) => LegacyResponse::too_many(&error_code),
         ErrorCode::Unauthenticated(failure) => match auth::describe_failure(failure) {
             (StatusCode::TOO_MANY_REQUESTS, _, detail) => {
                 LegacyResponse { retry_after: Some(auth::retry_after(&error_code)), ..LegacyResponse::too_many(detail) }

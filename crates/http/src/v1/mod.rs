@@ -23,6 +23,7 @@ pub(crate) use self::routes::routes;
 pub mod json {
     pub use super::model::access::{CreatedToken, Namespaces, PermissionCheck, Roles, Token, Tokens, Users};
     pub use super::model::cluster::Cluster;
+    pub use super::model::usage::{Account, DeletedObjects, NamespaceStatus, StoredObject};
     pub use super::model::{
         Change, Client, Clients, CreateTopicResponse, Cursor, Cursors, DeliveryOutcome, Message, PublishAck,
         QueueConsumers, QueuedMessage, Queues, Redriven, Removed, ScheduledMessage, SubscriptionPage, Topic, Topics,

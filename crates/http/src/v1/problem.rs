@@ -7,6 +7,7 @@ use restante_broker::RequestError;
 use restante_proto::client::SendFailure;
 use restante_proto::queue::LeaseStatus;
 use restante_proto::sharing::Recipients;
+use restante_proto::usage::{LimitScope, Resource, ShareExceeded};
 use restante_proto::{BadName, ErrorCode, Name, NameKind, SendRejection, limits};
 use serde::{Serialize, Serializer};
 
@@ -18,7 +19,8 @@ use crate::transport::budget::BodyError;
 use crate::transport::guard::HeaderError;
 
 const NO_SUCH_QUEUE: &str = "the queue does not exist; create it with PUT /v1/queues/{queue}";
-const RAISE_QUOTA: &str = "use less, or raise it with PATCH /v1/namespaces/{namespace}/quotas";
+const RAISE_QUOTA: &str =
+    "use less (GET /v1/usage shows what is stored), or raise it with PATCH /v1/namespaces/{namespace}/quotas";
 
 /// An error, and whether the request took effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -61,6 +63,17 @@ pub struct Problem {
     /// For `permission_denied`: the missing permission, such as `send queue:jobs`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub permission: Option<String>,
+    /// For `share_exceeded`: what is limited, which is `storage-bytes` or a kind of object from `/v1/usage`.
+    #[serde(rename = "kind", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
+    pub resource: Option<&'static str>,
+    /// For `share_exceeded`: who has reached the limit: `cluster`, `namespace`, `user`, or the destination's `owner`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schema(value_type = Option<String>))]
+    pub scope: Option<&'static str>,
+    /// For `share_exceeded`: how much they may hold now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub limit: Option<u64>,
     /// The `Retry-After` header of a transient error, in seconds.
     #[serde(skip)]
     pub retry_after: u64,
@@ -112,6 +125,9 @@ impl Problem {
             lease_status: None,
             recipients: Box::default(),
             permission: None,
+            resource: None,
+            scope: None,
+            limit: None,
             retry_after: 1,
         }
     }
@@ -195,6 +211,21 @@ impl Problem {
         problem
     }
 
+    fn share_exceeded(status: StatusCode, share: ShareExceeded) -> Self {
+        let detail = share.to_string().replace("`restante usage`", "GET /v1/usage/accounts");
+        Self {
+            resource: Some(share.resource.map_or("storage-bytes", Resource::name)),
+            scope: Some(match share.scope {
+                LimitScope::Cluster => "cluster",
+                LimitScope::Namespace => "namespace",
+                LimitScope::User => "user",
+                LimitScope::Owner => "owner",
+            }),
+            limit: Some(share.limit),
+            ..Self::new(status, "share_exceeded", detail)
+        }
+    }
+
     fn outcome(self, outcome: Outcome) -> Self {
         Self { outcome, ..self }
     }
@@ -212,6 +243,7 @@ impl From<ErrorCode> for Problem {
                 let (status, code, detail) = auth::describe_failure(failure);
                 return Self { retry_after: auth::retry_after(&error_code), ..Self::new(status, code, detail) };
             }
+            ErrorCode::ShareExceeded(share) => return Self::share_exceeded(StatusCode::TOO_MANY_REQUESTS, *share),
             ErrorCode::InvalidSetting(_) | ErrorCode::TlsRequired => StatusCode::BAD_REQUEST,
             ErrorCode::PermissionDenied { .. } | ErrorCode::NotOwner => StatusCode::FORBIDDEN,
             ErrorCode::NotRegistered
@@ -294,6 +326,9 @@ impl From<SendRejection> for Problem {
         let status = match error_code {
             SendRejection::NoSuchClient | SendRejection::NoSuchQueue => StatusCode::NOT_FOUND,
             SendRejection::PermissionDenied => StatusCode::FORBIDDEN,
+            SendRejection::ShareExceeded(share) => {
+                return Self::share_exceeded(StatusCode::CONFLICT, share).outcome(Outcome::Rejected);
+            }
             SendRejection::TooManyKeys { .. } => StatusCode::TOO_MANY_REQUESTS,
             // The IETF draft on `Idempotency-Key` reserves 409 for a retry that may succeed later.
             SendRejection::KeyReused => StatusCode::UNPROCESSABLE_ENTITY,

@@ -8,7 +8,7 @@ use utoipa::openapi::{RefOr, Schema};
 
 use super::{
     access, admin, clients, cursors, deliveries, events, frames, inbox, leases, messages, overview, presence, queues,
-    replay, requests, retention, scheduled, topics, websocket,
+    replay, requests, retention, scheduled, topics, usage, websocket,
 };
 use crate::v1::model;
 
@@ -109,6 +109,7 @@ use crate::v1::model;
         events::watch,
         admin::add_server, admin::remove_server, admin::drain, admin::undrain, admin::transfer_leadership,
         admin::quotas, admin::update_quotas, admin::totals, admin::backup,
+        usage::get, usage::accounts, usage::objects, usage::delete, usage::status,
     ),
     components(schemas(model::status::TrafficSample, model::Message, frames::ClientFrameSchema)),
     tags(
@@ -120,6 +121,7 @@ use crate::v1::model;
         (name = "topics", description = "Topics and subscriptions."),
         (name = "replay", description = "Retained topics and their cursors."),
         (name = "clients", description = "Registration and presence."),
+        (name = "usage", description = "What a namespace and its users store."),
         (name = "cluster", description = "Status, events, administration and backups."),
     ),
 )]
@@ -253,7 +255,7 @@ mod tests {
             assert_eq!(routed, documented, "{path}");
             operations += documented.len();
         }
-        assert_eq!(operations, 118, "the number of documented operations changed");
+        assert_eq!(operations, 123, "the number of documented operations changed");
     }
 
     #[test]

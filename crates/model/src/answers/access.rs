@@ -9,7 +9,6 @@ use restante_proto::auth::Actor;
 use restante_proto::{AccessKind, ErrorCode, Name, NamespaceId, limits};
 
 use crate::answers::page;
-use crate::logins::stored_user;
 use crate::permissions::is_built_in;
 use crate::state::not_found;
 use crate::{Model, Namespace, Need, Role, Token, User};
@@ -19,7 +18,7 @@ const ROLES_PER_PAGE_MAX: usize = 16;
 
 impl Namespace {
     fn user_info(&self, name: &Name) -> Result<UserInfo, ErrorCode> {
-        let User { roles, disabled, password, created_at } = self.user(name)?.clone();
+        let User { roles, disabled, password, created_at, .. } = self.user(name)?.clone();
         Ok(UserInfo { name: name.clone(), roles, disabled, has_password: password.is_some(), created_at })
     }
 
@@ -72,7 +71,7 @@ impl Model {
             }),
             AccessQuery::Check { user: None, permission } => AccessAnswer::Check(self.includes(actor, permission)),
             AccessQuery::Check { user: Some(name), permission } => {
-                let subject = own.user(name).map(|_| Some(stored_user(actor.namespace, name)))?;
+                let subject = own.user(name).map(|_| Some(self.stored_user(actor.namespace, name)))?;
                 AccessAnswer::Check(self.includes(&Actor { subject, ..*actor }, permission))
             }
         })

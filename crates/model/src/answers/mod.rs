@@ -5,12 +5,14 @@ mod messages;
 pub(crate) mod normalize;
 mod overview;
 mod statistics;
+mod usage;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use restante_proto::auth::{Actor, AuthFailure};
 use restante_proto::client::{Delivery, Subscriber};
+use restante_proto::cluster::{Health, NamespaceStatus};
 use restante_proto::permission::{Action, Kind};
 use restante_proto::query::{Answer, Page, PresenceChanges, Query, Subscription};
 use restante_proto::sharing::Address;
@@ -53,10 +55,10 @@ impl Model {
                 return Ok(self.queue(namespace, queue)?.peek(*after, *limit, self.now));
             }
             Query::Backlog { client, after, limit } => {
-                return Ok(self.client(namespace, client)?.backlog(*after, *limit));
+                return Ok(self.usable_inbox(actor, self.client(namespace, client)?)?.backlog(*after, *limit));
             }
             Query::Retained { client, after, limit } => {
-                return Ok(self.client(namespace, client)?.retained(*after, *limit));
+                return Ok(self.usable_inbox(actor, self.client(namespace, client)?)?.retained(*after, *limit));
             }
             Query::Scheduled { to, after, limit } => return self.list_scheduled(actor, to.as_ref(), *after, *limit),
             Query::Read { topic, start, cursor, limit } => {
@@ -111,13 +113,20 @@ impl Model {
             }
             Query::Totals => Answer::Totals {
                 counters: self.counters,
-                idempotency_keys: self.keys.count(),
+                idempotency_keys: self.destinations.keys().map(|id| self.key_count(*id)).sum(),
                 idempotency_window_ms: self.quotas.idempotency_window_ms,
             },
+            Query::Usage(query) => Answer::Usage(self.answer_usage(actor, query)),
             Query::Quotas => Answer::Quotas(self.quotas),
             Query::Access(query) => Answer::Access(self.answer_access(actor, query)?),
             Query::Overview(query) => Answer::Overview(self.overview(actor, query)),
             Query::History { subject, .. } => Answer::History(self.history(namespace, subject)?),
+            Query::NamespaceStatus => {
+                let info = self.namespace_info(namespace);
+                let (health, headline, problems) = (Health::Healthy, String::new(), Vec::new());
+                let (namespace, stored_bytes) = (info.name, info.stored_bytes);
+                Answer::NamespaceStatus(NamespaceStatus { namespace, health, headline, problems, stored_bytes })
+            }
             Query::Presence { .. } => Answer::Presence(PresenceChanges { up_to: 0, events: None }),
         };
         Ok((answer, Messages::new()))

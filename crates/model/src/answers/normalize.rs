@@ -1,6 +1,7 @@
 //! Removes from an answer what the log does not determine.
 
 use restante_proto::access::AccessAnswer;
+use restante_proto::cluster::Health;
 use restante_proto::overview::{Details, Item};
 use restante_proto::query::{Answer, CursorInfo, Rates, Scheduled, Stats};
 use restante_proto::sharing::Address;
@@ -48,6 +49,10 @@ impl Normalizer {
             }
             Answer::Access(AccessAnswer::Identity(identity)) => identity.permissions.sort(),
             Answer::History(history) => (history.end, history.points) = Default::default(),
+            // A server may take the problems from an earlier scan of the accounts.
+            Answer::NamespaceStatus(status) => {
+                (status.health, status.headline, status.problems) = (Health::Healthy, String::new(), Vec::new());
+            }
             Answer::Presence(changes) => (changes.up_to, changes.events) = Default::default(),
             _ => {}
         }

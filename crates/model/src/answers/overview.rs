@@ -4,9 +4,8 @@ use std::cmp::Reverse;
 
 use restante_proto::auth::Actor;
 use restante_proto::client::ClientInfo;
-use restante_proto::overview::TopicDetails;
 use restante_proto::overview::{
-    ClientDetails, DeadLetters, Details, Item, Listing, Overview, OverviewQuery, QueueDetails, Sort,
+    ClientDetails, DeadLetters, Details, Item, Listing, Overview, OverviewQuery, QueueDetails, Sort, TopicDetails,
 };
 use restante_proto::{Name, NamespaceId, limits};
 
@@ -50,7 +49,7 @@ impl Model {
     }
 
     fn item(&self, actor: &Actor, of: &Destination) -> Item {
-        let queue = of.dead_letter_queue();
+        let queue = self.dead_letter_queue(of);
         let visible = self.find(of.namespace, Role::Queue, &queue).filter(|queue| self.is_visible(actor, queue));
         let dead_letters = DeadLetters { queue, messages: visible.map_or(0, |queue| queue.messages.count()) };
         let details = if of.role == Role::Queue {

@@ -43,7 +43,7 @@ impl Model {
             name: queue.name.clone(),
             id: queue.id,
             settings: queue.queue.settings.clone(),
-            dead_letter_queue: queue.dead_letter_queue(),
+            dead_letter_queue: self.dead_letter_queue(queue),
             stats: self.stats(queue),
         }
     }
@@ -54,7 +54,7 @@ impl Model {
             settings: client.inbox.settings,
             retained: client.inbox.retained.count(),
             retry: client.inbox.retry.clone(),
-            dead_letter_queue: client.dead_letter_queue(),
+            dead_letter_queue: self.dead_letter_queue(client),
             stats: self.stats(client),
         }
     }
@@ -90,8 +90,7 @@ impl Model {
 
     pub(super) fn cursor_info(&self, log: &Destination, name: &Name) -> Option<CursorInfo> {
         let &Cursor { position, acked, last_seen, ref consumer, .. } = log.topic.cursors.get(name)?;
-        // The lag is an upper bound, which may include offsets whose messages were replaced or have expired.
-        let ready = (log.end.0 - position.0).min(log.messages.count());
+        let ready = log.count_after(position);
         let counters = Counters { received: acked + ready, acked, ..Counters::default() };
         let (oldest_age_ms, consumers) = (self.age_after(log, position), consumer.is_some().into());
         Some(CursorInfo {

@@ -7,9 +7,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use restante_proto::auth::{Actor, Subject};
+use restante_proto::auth::{Actor, Claims, Subject, UserKind};
 use restante_proto::batch::BatchHeader;
-use restante_proto::{Id, Offset, Origin};
+use restante_proto::{Id, NamespaceId, Offset, Origin};
 use restante_state::{self as actual, Effect, Principal};
 
 use crate::{
@@ -175,12 +175,13 @@ fn predict(step: &Step) -> impl Iterator<Item = Predicted<'_>> {
     })
 }
 
-fn principal(Owner { namespace, user, is_external }: Owner) -> Principal {
-    let claimed_roles = is_external.then(Vec::new);
-    Principal::of(&Actor {
-        namespace,
-        subject: user.map(|(namespace, name)| Subject { namespace, name, claimed_roles }.into()),
-    })
+fn principal(Owner { namespace, user }: Owner) -> Principal {
+    let subject = user.map(|user| Subject {
+        namespace: if user.is_foreign { NamespaceId::DEFAULT } else { namespace },
+        name: user.name,
+        kind: user.id.map_or(UserKind::External(Claims::permanent(Vec::new())), UserKind::Stored),
+    });
+    Principal::of(&Actor { namespace, subject: subject.map(Arc::new) })
 }
 
 /// The effect by which the state machine reports an event, if it does.

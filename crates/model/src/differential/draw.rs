@@ -3,16 +3,16 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use restante_proto::auth::{Actor, Login, Proof, Subject, TokenHash};
+use restante_proto::auth::{Actor, Claims, Login, Proof, Subject, TokenHash, UserKind};
 use restante_proto::internal::ANONYMOUS;
 use restante_proto::permission::{Action, Kind, Permission};
 use restante_proto::queue::Nack;
 use restante_proto::retention::{Bookmark, OpenCursor, Start};
 use restante_proto::sharing::{Address, WhenFull};
+use restante_proto::usage::{AccountUser, ObjectKey, Resource};
 use restante_proto::{ConsumerId, Epoch, Name, NamespaceId, Offset, ProducerId, RequestId, Tag, Timestamp, frame};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::logins::stored_user;
 use crate::state::valid_name;
 use crate::{Consumer, Destination, Model, Owner, Producer, Role};
 
@@ -87,12 +87,27 @@ pub(super) fn distort(bytes: &[u8], dice: &Dice) -> Bytes {
 pub(super) fn actors(dice: &Dice) -> Vec<Actor> {
     let draw = |namespace| {
         let home = if dice.one_in(6) { NamespaceId::DEFAULT } else { namespace };
-        let claimed_roles = dice.rarely(|| vec![valid_name("custom")]);
-        let subject = Subject { namespace: home, name: dice.name(&["alice", "alice", "b.b"]), claimed_roles };
+        let claims = dice.rarely(|| Claims::permanent(vec![valid_name("custom")]));
+        let kind = claims.map_or(UserKind::Stored(0), UserKind::External);
+        let subject = Subject { namespace: home, name: dice.name(&["alice", "alice", "b.b"]), kind };
         Actor { namespace, subject: (!dice.one_in(3)).then(|| subject.into()) }
     };
     let main = NamespaceId(dice.pick(&[0, 1]));
     [vec![draw(main); dice.pick(&[4, 20])], vec![draw(main), draw(NamespaceId(0)), draw(NamespaceId(1))]].concat()
+}
+
+/// One of the `actors` as it would log in now: under the current id of its user, or with some JWT.
+pub(super) fn logged_in(dice: &Dice, model: &Model, actors: &[Actor]) -> Actor {
+    let Actor { namespace, subject } = dice.pick(actors);
+    let subject = subject.map(|it| match it.is_external() {
+        false => model.stored_user(it.namespace, &it.name),
+        true => {
+            let (issued_at, roles) = (model.now.minus_ms(dice.below(20)).utc, vec![dice.name(&["custom", "app"])]);
+            let claims = Claims { roles, issued_at, expires_at: issued_at.plus_ms(dice.pick(&[20, 1000])) };
+            Subject { kind: UserKind::External(claims), ..Subject::clone(&it) }.into()
+        }
+    });
+    Actor { namespace, subject }
 }
 
 /// Draws what `actor` might ask for in the state `model`.
@@ -143,7 +158,14 @@ impl Draw<'_> {
         match self.existing(Role::Queue) {
             Some(queue) if self.flag() => queue.name.clone(),
             _ if self.flag() => valid_name("jobs"),
-            _ => self.dice.name(&["alice", "jobs.dlq", "alice.inbox", "alice.inbox.dlq", "$share/g/a/#"]),
+            _ => self.dice.name(&[
+                "alice",
+                "jobs.dlq",
+                "alice.inbox",
+                "alice.inbox.dlq",
+                "$share/g/a/#",
+                "$share/g/a.dlq",
+            ]),
         }
     }
 
@@ -164,7 +186,11 @@ impl Draw<'_> {
     }
 
     pub fn user(&self) -> Name {
-        self.dice.name(&["alice", "alice", "b.b", "admin"])
+        self.dice.name(if self.dice.one_in(12) {
+            &["jobs.dlq", "$share/g"]
+        } else {
+            &["alice", "alice", "b.b", "admin"]
+        })
     }
 
     pub fn role(&self) -> Name {
@@ -180,7 +206,7 @@ impl Draw<'_> {
     }
 
     pub fn login(&self) -> Login {
-        let subject = stored_user(self.actor.namespace, &self.user());
+        let subject = self.model.stored_user(self.actor.namespace, &self.user());
         let password = self.model.user(subject.namespace, &subject.name).and_then(|user| user.password.as_ref());
         let password = Proof::Password { generation: password.map_or(0, |(_, set_by)| set_by.0) };
         let proof = self.dice.pick(&[password, Proof::Token(self.token().id()), Proof::Certificate, Proof::Jwt]);
@@ -191,8 +217,8 @@ impl Draw<'_> {
         let action = self.dice.pick(&Action::ALL);
         let kind = self.dice.pick(action.kinds());
         let pattern = self.dice.pick(match kind {
-            Kind::Topic => &["a", "a.>", "a.*", "*", ">", "*.${user}", "b.b%2Eb"],
-            _ => &["*", "a*", "alice", "${user}", "jobs", "jobs.dlq", "alice.inbox.dlq"],
+            Kind::Topic => &["a", "a.>", "a.*", "*", ">", "*.${user}", "${user}.>", "b.b%2Eb"],
+            _ => &["*", "a*", "alice", "${user}", "${user}/*", "jobs", "jobs.dlq", "alice.inbox.dlq"],
         });
         let rule = format!("{} {}:{pattern}", action.name(), kind.name()).parse().expect("a valid permission");
         if self.dice.one_in(12) { self.dice.pick(&[Permission::Admin, Permission::MonitorCluster]) } else { rule }
@@ -205,6 +231,14 @@ impl Draw<'_> {
             8..12 => Address::Topic(self.topic()),
             _ => Address::Broadcast,
         }
+    }
+
+    /// Usually the account, kind and key of an object that exists.
+    pub fn object(&self) -> (Option<AccountUser>, Resource, Option<ObjectKey>) {
+        let kind = self.dice.pick(&Resource::ALL);
+        let own = self.model.holdings(kind).into_iter().filter(|it| it.owner.namespace == self.actor.namespace);
+        let (user, object) = self.dice.choose(own).map(|it| (it.owner.user, it.object)).unwrap_or_default();
+        (user, kind, object.map(|it| it.key).filter(|_| self.flag()))
     }
 
     pub fn when_full(&self) -> WhenFull {

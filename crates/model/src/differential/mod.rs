@@ -19,7 +19,7 @@ use restante_proto::command::Command;
 use restante_proto::operation::Operation;
 use restante_proto::permission::Grants;
 use restante_proto::sharing::Address;
-use restante_proto::{FeatureLevel, IdBase, Origin, ReplicaId, Scope, Stamp, Time, Timestamp, frame};
+use restante_proto::{FeatureLevel, IdBase, NamespaceId, Origin, ReplicaId, Scope, Stamp, Time, Timestamp, frame};
 
 use self::commands::KINDS;
 use self::draw::{Dice, Draw, distort};
@@ -67,7 +67,11 @@ impl Run {
         let (replica, model, kinds) = (Replica::new(id_base), Model::new(id_base), weighted.chain([0]).collect());
         let mut run = Self { replica, model, earlier, submitted, actors, kinds, steps };
         run.bootstrap();
-        for actor in [Actor::default(), run.actors[0].clone()] {
+        for actor in [0, 1].map(|id| Actor { namespace: NamespaceId(id), subject: None }) {
+            let users = Draw { dice, model: &run.model, actor: &actor }.first_users();
+            run.operate(dice, &actor, users);
+        }
+        for actor in [draw::logged_in(dice, &run.model, &run.actors[..1]), Actor::default()] {
             let opening = Draw { dice, model: &run.model, actor: &actor }.opening();
             run.operate(dice, &actor, opening);
         }
@@ -89,8 +93,10 @@ impl Run {
         match dice.below(50) {
             0 if dice.one_in(4) => {
                 let (id_base, applied) = (IdBase(dice.below(1 << 48)), self.model.applied + 10);
-                self.replica.restore(id_base, applied);
+                let revoked_at = dice.one_in(3).then_some(self.model.now.utc);
+                self.replica.restore(id_base, applied, revoked_at);
                 self.model.restore(id_base, applied);
+                revoked_at.into_iter().for_each(|at| self.model.revoke_credentials(at));
                 self.bootstrap();
             }
             1 => self.replica.restart(),
@@ -103,7 +109,7 @@ impl Run {
                 self.apply(&entry);
             }
         }
-        let actor = dice.pick(&self.actors);
+        let actor = draw::logged_in(dice, &self.model, &self.actors);
         reads::compare(&self.replica, &Draw { dice, model: &self.model, actor: &actor });
     }
 
@@ -144,7 +150,7 @@ impl Run {
 
     /// Most commands suit `model`. The others are retries, use stale or foreign ids, or have an extreme argument.
     fn draw_command(&self, dice: &Dice, model: &Model) -> Option<Submitted> {
-        let actor = dice.pick(&self.actors);
+        let actor = draw::logged_in(dice, model, &self.actors);
         let draw = |model| (0..4).find_map(|_| KINDS[dice.pick(&self.kinds)].1(&Draw { dice, model, actor: &actor }));
         let (by, payload) = match dice.below(30) {
             0 | 1 => dice.choose(self.submitted.iter().rev().take(dice.pick(&[3, 100])))?.clone(),
@@ -157,7 +163,7 @@ impl Run {
             Command::RaiseFeatureLevel { level } => level <= FeatureLevel::SUPPORTED,
             command => command.id_count() < 100,
         };
-        is_admitted.then(|| (if dice.one_in(20) { dice.pick(&self.actors) } else { by }, payload))
+        is_admitted.then(|| (if dice.one_in(20) { draw::logged_in(dice, model, &self.actors) } else { by }, payload))
     }
 
     fn operate(&mut self, dice: &Dice, actor: &Actor, operations: Vec<Operation>) {

@@ -15,14 +15,22 @@ use crate::Delayed;
 use crate::state::valid_name;
 
 impl Draw<'_> {
-    /// The operations with which a history starts, so that its first commands have something to work on.
-    pub(super) fn opening(&self) -> Vec<Operation> {
-        let [alice, jobs, custom, a] = ["alice", "jobs", "custom", "a"].map(valid_name);
-        let permissions = (0..12).map(|_| self.permission()).collect();
+    /// The operations that create the namespace and the users of a history's actors.
+    pub(super) fn first_users(&self) -> Vec<Operation> {
+        let (custom, permissions) = (valid_name("custom"), (0..12).map(|_| self.permission()).collect());
+        let roles = || vec![custom.clone(), self.dice.name(&["custom", "app", "app", "admin", "monitor"])];
         vec![
             Access(AccessChange::CreateNamespace { namespace: valid_name("other"), quotas: vec![] }),
             Access(AccessChange::CreateRole { role: custom.clone(), permissions }),
-            Access(AccessChange::CreateUser { user: alice.clone(), roles: vec![custom, self.role()] }),
+            Access(AccessChange::CreateUser { user: valid_name("alice"), roles: roles() }),
+            Access(AccessChange::CreateUser { user: valid_name("b.b"), roles: roles() }),
+        ]
+    }
+
+    /// The operations with which a history starts, so that its first commands have something to work on.
+    pub(super) fn opening(&self) -> Vec<Operation> {
+        let [alice, jobs, a] = ["alice", "jobs", "a"].map(valid_name);
+        vec![
             Register { name: alice.clone(), server: a.clone() },
             Register { name: self.client(), server: a.clone() },
             OpenProducer { name: alice },
@@ -130,7 +138,10 @@ impl Draw<'_> {
 
     pub(super) fn cluster_operation(&self) -> Operation {
         let (dice, server) = (self.dice, valid_name(self.server()));
-        let quota = || match dice.below(7) {
+        let quota = || match dice.below(10) {
+            7.. => ClusterQuota::StorageBytes(dice.maybe(|| {
+                self.model.namespaces.keys().map(|id| self.model.stored_bytes(*id)).sum::<u64>() + 258 * dice.below(40)
+            })),
             0 => ClusterQuota::InboxBytes(self.max_bytes().unwrap_or(1 << 20)),
             1 => ClusterQuota::InboxMessages(self.max_messages()),
             2 => ClusterQuota::Clients(self.limit().into()),
@@ -139,8 +150,12 @@ impl Draw<'_> {
             5 => ClusterQuota::ProducerIdleMs(self.millis()),
             _ => ClusterQuota::IdempotencyWindowMs(self.millis()),
         };
-        match dice.below(9) {
+        match dice.below(14) {
             0 => ReadClock,
+            9.. => {
+                let (user, resource, key) = self.object();
+                DeleteObjects { user, resource, key }
+            }
             1 | 2 => Membership(MembershipChange::AddServer { server, address: format!("{}:1", self.server()) }),
             3 => Membership(MembershipChange::RemoveServer { server, force: self.flag() }),
             4 => Membership(MembershipChange::SetDrained { server, drained: self.flag() }),
@@ -176,7 +191,7 @@ impl Draw<'_> {
             7 => AccessChange::RevokeToken { token: self.token().id() },
             8 => AccessChange::InstallAdminToken { hash: self.token() },
             9 => AccessChange::CreateNamespace { namespace, quotas: dice.some(quota) },
-            10 => AccessChange::DeleteNamespace { namespace },
+            10 => AccessChange::DeleteNamespace { namespace, with_contents: dice.one_in(3) },
             11..14 => AccessChange::UpdateNamespace { namespace, quotas: dice.some(quota) },
             _ => {
                 let api = TokenKind::Api { user, description: "note".into() };

@@ -4,6 +4,7 @@ use restante_proto::Offset;
 use restante_proto::access::AccessQuery;
 use restante_proto::overview::{Listing, OverviewQuery, Sort};
 use restante_proto::query::Query;
+use restante_proto::usage::UsageQuery;
 
 use super::draw::Draw;
 
@@ -11,7 +12,16 @@ impl Draw<'_> {
     pub(super) fn query(&self) -> Query {
         let (dice, limit, after, topic) = (self.dice, self.limit(), Offset(self.dice.below(3)), self.topic());
         let client = self.inbox().map(|client| client.id).filter(|_| dice.one_in(3));
-        match dice.below(24) {
+        match dice.below(28) {
+            24.. => {
+                let (user, resource, after) = self.object();
+                let accounts = UsageQuery::Accounts { after: dice.rarely(|| user.clone()), limit };
+                Query::Usage(dice.pick(&[
+                    UsageQuery::Namespace,
+                    accounts,
+                    UsageQuery::Objects { user, resource, after, limit },
+                ]))
+            }
             0 => Query::Queues { after: dice.rarely(|| self.queue()), limit },
             1 => Query::Queue(self.queue()),
             2 => Query::Consumers {

@@ -1,8 +1,10 @@
 //! Compares what the broker reads from the state machine with the model.
 
+use std::ops::Bound;
+
 use restante_proto::access::AccessQuery;
 use restante_proto::auth::{Login, Proof};
-use restante_proto::overview::{Item, Overview};
+use restante_proto::overview::{Details, Item, Listing, Overview};
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
 use restante_proto::{ErrorCode, Offset, Sequence, Tag, Time};
@@ -11,7 +13,7 @@ use restante_state::RequestError;
 use super::draw::Draw;
 use super::replica::Replica;
 use crate::answers::normalize::Normalizer;
-use crate::{Attachment, Messages, Model};
+use crate::{Attachment, Messages, Model, Role};
 
 /// Compares a random sample of reads.
 pub(super) fn compare(replica: &Replica, draw: &Draw<'_>) {
@@ -22,9 +24,13 @@ pub(super) fn compare(replica: &Replica, draw: &Draw<'_>) {
     let name = draw.dice.pick(&["alice", "other/alice", "admin"]);
     let login = state.login_with_password(name).map(|(_, login)| login).filter(|it| state.check_login(it, now).is_ok());
     assert_eq!(login, model.login_with_password(name, |_| true).ok());
+    for at in [Default::default(), now] {
+        assert_eq!(state.login_with_certificate(name, at, now), model.login_with_certificate(name, at, now));
+    }
     let servers = model.servers.members.iter().map(|(name, it)| (name, &it.address, it.replica_id, it.drained));
     assert!(state.servers().map(|(name, it)| (name, &it.address, it.replica_id, it.drained)).eq(servers));
     assert_eq!((state.feature_level(), state.request_results()), (model.feature_level, model.requests.count()));
+    compare_totals(replica, model);
     compare_inbox(replica, draw);
     compare_leases(replica, draw);
     compare_producer(replica, draw);
@@ -46,6 +52,7 @@ fn compare_query(replica: &Replica, model: &Model, grants: &Grants, query: &Quer
         (Query::Access(AccessQuery::Tokens { user: None, .. }), _) if !grants.is_admin() => return,
         // The broker also chooses the items of an overview.
         (Query::Overview(query), Ok((Answer::Overview(overview), _))) => {
+            overview.items.iter().for_each(|item| compare_summary(replica, grants, query.listing, item));
             let read = |item: &Item| state.overview_item(grants, query.listing, &item.name, Time(0)).ok()?;
             let items = overview.items.iter().filter_map(read).collect();
             Ok((Answer::Overview(Overview { items, ..*overview }), Messages::new()))
@@ -59,6 +66,45 @@ fn compare_query(replica: &Replica, model: &Model, grants: &Grants, query: &Quer
     let has_order = !matches!(query, Query::Scheduled { to: None, .. });
     let comparable = |(answer, messages)| (normalizer.answer(answer), has_order.then_some(messages));
     assert_eq!(actual.map(comparable), expected.map(comparable), "{query:?}: the model's answer is on the right");
+}
+
+/// Compares the totals that the status and the metrics show, which leave out internal objects.
+fn compare_totals(replica: &Replica, model: &Model) {
+    let (totals, all) = (replica.state.visible_totals(), || model.destinations.values());
+    let with_role = |role: Role| all().filter(move |it| it.role == role);
+    let counted = || with_role(Role::Client).chain(with_role(Role::Queue));
+    for (name, actual, expected) in [
+        ("clients", totals.clients, with_role(Role::Client).count()),
+        ("queues", totals.queues, with_role(Role::Queue).count()),
+        ("producers", totals.producers, model.producers.values().filter(|it| !it.is_internal()).count()),
+        ("consumers", totals.queue_consumers, model.consumers.values().filter(|it| !it.has_ended()).count()),
+        ("cursors", totals.cursors, all().map(|it| it.topic.cursors.size()).sum()),
+        ("backlog", totals.backlog, counted().map(|it| it.messages.size()).sum()),
+        ("backlog bytes", totals.backlog_bytes, counted().map(|it| it.content_bytes() as usize).sum()),
+        ("queue backlog", replica.state.queue_backlog(), with_role(Role::Queue).map(|it| it.messages.size()).sum()),
+    ] {
+        assert_eq!(actual, expected as u64, "{name}: the model's total is on the right");
+    }
+}
+
+/// Compares the figures by which overviews and metrics rank and sum an item.
+fn compare_summary(replica: &Replica, grants: &Grants, listing: Listing, item: &Item) {
+    let (lag, stalled_ms, is_dead_letter_queue) = match &item.details {
+        Details::Topic(topic) => (topic.lag(), 0, false),
+        Details::Queue(it) => (0, it.stalled_consumer.as_ref().map_or(0, |it| it.stalled_ms), it.is_dead_letter_queue),
+        Details::Client(_) => (0, 0, false),
+    };
+    let mut actual = None;
+    let scanned = replica.state.scan(grants, listing, Bound::Included(&item.name), 1, Time(0), &mut |it| {
+        actual = Some((it.depth, it.lag(), it.stalled_ms, it.is_dead_letter_queue))
+    });
+    scanned.expect("a readable checkpoint");
+    assert_eq!(
+        actual,
+        Some((item.stats.held(), lag, stalled_ms, is_dead_letter_queue)),
+        "the summary of {}",
+        item.name
+    );
 }
 
 fn compare_inbox(replica: &Replica, draw: &Draw<'_>) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
-use restante_proto::IdBase;
+use restante_proto::{IdBase, Timestamp};
 use restante_state::{
     ApplyError, Change, Content, IdRenewal, MemoryStore, PendingRun, RecordStore, RecordVisitor, StateMachine,
     content_key, last_catalog_key, restored_record,
@@ -117,9 +117,10 @@ impl Replica {
         }
     }
 
-    pub fn restore(&mut self, id_base: IdBase, applied: u64) {
+    pub fn restore(&mut self, id_base: IdBase, applied: u64, revoked_at: Option<Timestamp>) {
         self.flush();
         let (backup, mut renewal) = (MemoryStore::default(), IdRenewal::new(id_base));
+        revoked_at.into_iter().for_each(|at| renewal.revoke_credentials(at));
         for (key, value) in self.disk.records.records() {
             backup.apply(restored_record(&key, &value, applied).expect("a valid record").as_slice());
         }

@@ -3,13 +3,15 @@
 use restante_proto::access::{ADMIN, AccessChange, ListChange, NamespaceInfo, NamespaceQuota, TokenKind};
 use restante_proto::auth::TokenHash;
 use restante_proto::permission::Permission;
+use restante_proto::usage::Resource;
 use restante_proto::{AccessKind, ErrorCode, Name, NamespaceId, Timestamp, limits};
 
-use crate::logins::stored_user;
+use crate::holdings::permission_bytes;
+use crate::needs::Need;
 use crate::permissions::is_built_in;
 use crate::rules::capacity::positive;
 use crate::state::{ensure, invalid, not_found, valid_name};
-use crate::{Applied, Event, Grant, Model, Namespace, Role, Token, User};
+use crate::{Applied, Event, Grant, Model, Namespace, Token, User};
 
 /// Number of expired sessions and tickets that are deleted whenever a token is added.
 const DELETED_AT_ONCE: usize = 16;
@@ -90,15 +92,17 @@ impl Namespace {
 }
 
 impl Model {
-    /// New users and tokens affect no connection. After any other change, servers check their connections again.
+    /// New tokens affect no connection. After any other change, servers check their connections again.
     pub(super) fn change_access(&mut self, call: &Applied, change: AccessChange) -> Result<(), ErrorCode> {
         use AccessChange::*;
+        self.check_access_storage(call, &change)?;
         let (id, own) = (call.namespace(), &mut self.namespaces[&call.namespace()]);
         match change {
             CreateUser { user, roles } => {
                 check_new(own.users.contains_key(&user), AccessKind::User, &user)?;
-                let new = User { created_at: self.now.utc, ..User::default() };
-                return own.store_user(user, new, Some(ListChange::Replace(roles)));
+                let certificates_from = own.deleted_users.latest(&user);
+                let new = User { id: call.id, certificates_from, created_at: self.now.utc, ..User::default() };
+                own.store_user(user, new, Some(ListChange::Replace(roles)))?;
             }
             UpdateUser { user, roles, disabled } => {
                 let current = own.user(&user)?.clone();
@@ -110,7 +114,11 @@ impl Model {
             }
             DeleteUser { user } => {
                 own.users.take(&user).ok_or_else(|| not_found(AccessKind::User, &user))?;
+                own.deleted_users.all.push((user.clone(), self.now.utc));
                 self.tokens.remove_where(|token| token.is_of(id, &user));
+                self.emit(Event::AccessChanged);
+                self.end_deleted(None);
+                return Ok(());
             }
             CreateRole { role, permissions } => {
                 check_new(own.roles.contains_key(&role), AccessKind::Role, &role)?;
@@ -138,10 +146,33 @@ impl Model {
                 let id = self.existing_namespace(&namespace)?;
                 self.namespaces[&id] = self.namespaces[&id].clone().with_quotas(quotas)?;
             }
-            DeleteNamespace { namespace } => self.delete_namespace(self.existing_namespace(&namespace)?)?,
+            DeleteNamespace { namespace, with_contents } => {
+                return self.delete_namespace(self.existing_namespace(&namespace)?, with_contents);
+            }
         }
         self.emit(Event::AccessChanged);
         Ok(())
+    }
+
+    /// Users, roles and tokens may grow within a small reserve, and at the wish of an administrator of the cluster.
+    fn check_access_storage(&self, call: &Applied, change: &AccessChange) -> Result<(), ErrorCode> {
+        use AccessChange::*;
+        let added = match change {
+            CreateUser { .. } | AddToken { kind: TokenKind::Api { .. }, .. } => limits::OBJECT_COST_BYTES,
+            CreateRole { permissions, .. } => limits::OBJECT_COST_BYTES + permission_bytes(permissions),
+            UpdateRole { permissions: ListChange::Add(added), .. } => permission_bytes(added),
+            UpdateRole { role, permissions: ListChange::Replace(new) } => {
+                let current = self.namespaces[&call.namespace()].role(role);
+                current.map_or(0, |current| permission_bytes(new).saturating_sub(permission_bytes(&current)))
+            }
+            _ => 0,
+        };
+        let held =
+            [Resource::Users, Resource::Roles, Resource::Tokens].into_iter().flat_map(|kind| self.holdings(kind));
+        let used: u64 = held.filter(|it| it.owner.namespace == call.namespace()).map(|it| it.bytes).sum();
+        let is_exempt =
+            added == 0 || used + added <= limits::RESERVED_ACCESS_BYTES || self.meets(&call.actor, &Need::ClusterAdmin);
+        if is_exempt { Ok(()) } else { self.check_storage(call, added) }
     }
 
     fn add_token(
@@ -154,7 +185,7 @@ impl Model {
         let (namespace, now) = (call.namespace(), self.now.utc);
         let subject = match &kind {
             TokenKind::Api { user, .. } => {
-                self.namespaces[&namespace].user(user).map(|_| stored_user(namespace, user))?
+                self.namespaces[&namespace].user(user).map(|_| self.stored_user(namespace, user))?
             }
             TokenKind::Session(login) | TokenKind::Ticket(login) => {
                 self.check_login(login, now).map(|()| login.subject.clone()).map_err(ErrorCode::Unauthenticated)?
@@ -172,7 +203,7 @@ impl Model {
 
     /// At a user's limit, a new API token is rejected, and a new session or ticket replaces the oldest.
     fn limit_tokens(&mut self, new: &Token) -> Result<(), ErrorCode> {
-        let class = |token: &Token| (std::mem::discriminant(&token.kind), token.subject.claimed_roles.is_some());
+        let class = |token: &Token| (std::mem::discriminant(&token.kind), token.subject.is_external());
         let mut others =
             self.tokens.keys_where(|it| it.is_of(new.subject.namespace, &new.subject.name) && class(it) == class(new));
         others.sort_by_key(|id| self.tokens[id].added_by);
@@ -191,14 +222,21 @@ impl Model {
     /// An administrator who was disabled or demoted gets the role back, but none of the earlier credentials.
     fn install_admin_token(&mut self, call: &Applied, hash: TokenHash) {
         let (admin, created_at) = (valid_name(ADMIN), self.now.utc);
+        let certificates_from = self.namespaces[&NamespaceId::DEFAULT].deleted_users.latest(&admin);
         let users = &mut self.namespaces[&NamespaceId::DEFAULT].users;
-        let mut user = users.take(&admin).unwrap_or(User { created_at, roles: vec![admin.clone()], ..User::default() });
+        let mut user = users.take(&admin).unwrap_or(User {
+            id: call.id,
+            certificates_from,
+            created_at,
+            roles: vec![admin.clone()],
+            ..User::default()
+        });
         if user.disabled || !user.roles.contains(&admin) {
             user.password = None;
             self.tokens.remove_where(|token| token.is_of(NamespaceId::DEFAULT, &admin));
         }
         users.put(admin.clone(), User { roles: vec![admin.clone()], disabled: false, ..user });
-        let subject = stored_user(NamespaceId::DEFAULT, &admin);
+        let subject = self.stored_user(NamespaceId::DEFAULT, &admin);
         let kind = TokenKind::Api { user: admin, description: "installed from a server's disk".to_owned() };
         self.tokens.put(hash.id(), Token { hash, subject, kind, added_by: call.id, created_at, expires_at: None });
         self.installed_tokens.put(hash.id(), ());
@@ -211,21 +249,23 @@ impl Model {
     fn create_namespace(&mut self, name: Name, quotas: Vec<NamespaceQuota>) -> Result<(), ErrorCode> {
         ensure(Name::server(&name).is_ok(), invalid("a namespace is named like a server"))?;
         check_new(self.namespace_id(&name).is_some(), AccessKind::Namespace, &name)?;
-        let namespace = Namespace::new(name).with_quotas(quotas)?;
+        let mut namespace = Namespace::new(name).with_quotas(quotas)?;
+        namespace.deleted_users.floor = self.deleted_namespaces.latest(&namespace.name);
         self.last_namespace.0 += 1;
         self.namespaces.put(self.last_namespace, namespace);
         Ok(())
     }
 
-    fn delete_namespace(&mut self, id: NamespaceId) -> Result<(), ErrorCode> {
+    fn delete_namespace(&mut self, id: NamespaceId, with_contents: bool) -> Result<(), ErrorCode> {
         let NamespaceInfo { clients, queues, topics, .. } = self.namespace_info(id);
         ensure(id != NamespaceId::DEFAULT, in_use(AccessKind::Namespace, "it is the default one"))?;
-        ensure(clients + queues + topics == 0, in_use(AccessKind::Namespace, "it is not empty"))?;
-        let mut internal = self.destinations.keys_where(|it| it.namespace == id);
-        internal.sort_by_key(|id| (self.destinations[id].role == Role::Anonymous, &self.destinations[id].name));
-        internal.into_iter().for_each(|id| self.remove_client(id));
+        ensure(with_contents || clients + queues + topics == 0, in_use(AccessKind::Namespace, "it is not empty"))?;
+        self.deleted_namespaces.all.push((self.namespaces[&id].name.clone(), self.now.utc));
+        self.emit(Event::AccessChanged);
         self.tokens.remove_where(|token| token.subject.namespace == id);
-        self.namespaces.take(&id);
+        // Its users lose their permissions at once, before their objects are deleted.
+        (self.namespaces[&id].users, self.namespaces[&id].roles) = Default::default();
+        self.end_deleted(Some(id));
         Ok(())
     }
 }

@@ -48,8 +48,11 @@ impl Model {
             }
             ConsumerSource::Cursor { cursor, start } => self.attach_cursor(call, attach, new, &cursor, start),
             ConsumerSource::Session { is_clean, expiry_ms, will } => {
-                let name = self.take_over_session(call, attach, &new, is_clean)?;
-                Ok(self.connect_session(call, &name, new, expiry_ms, will.map(|will| (*will, content))))
+                let (name, is_reserved) =
+                    self.take_over_session(call, attach, &new, (is_clean, expiry_ms, content.len() as u64))?;
+                let attached = self.connect_session(call, &name, new, expiry_ms, will.map(|will| (*will, content)));
+                self.sessions[&attached.link.consumer].is_reserved = is_reserved;
+                Ok(attached)
             }
         }
     }
@@ -67,7 +70,7 @@ impl Model {
             self.detach_inbox(id, delivered.map(Offset));
         } else {
             ensure(epoch == Epoch(0), ErrorCode::RegistrationEnded)?;
-            self.close_consumer(call, id, Tag(delivered.unwrap_or(u64::MAX)));
+            self.close_consumer(&call.owner(), id, Tag(delivered.unwrap_or(u64::MAX)));
         }
         Ok(())
     }

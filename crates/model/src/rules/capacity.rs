@@ -1,11 +1,11 @@
-//! The limits of destinations, and the quotas of namespaces and of the cluster.
+//! The limits of destinations, and the quotas of the cluster.
 
 use std::collections::BTreeSet;
 use std::ops::Add;
 
 use restante_proto::quota::ClusterQuota;
 use restante_proto::sharing::Overflow;
-use restante_proto::{ErrorCode, ExceededQuota, Id, NamespaceId, Offset, RegistrationId, Time, limits};
+use restante_proto::{ErrorCode, Id, Offset, RegistrationId, Time, limits};
 
 use crate::state::{ensure, invalid, later};
 use crate::{Destination, IdempotencyKey, Message, Model, Removal, Role};
@@ -26,7 +26,7 @@ impl Load {
         Self { messages: count, bytes: count * limits::MESSAGE_OVERHEAD_BYTES }
     }
 
-    fn fits(self, limit: Self) -> bool {
+    pub fn fits(self, limit: Self) -> bool {
         self.messages <= limit.messages && self.bytes <= limit.bytes
     }
 }
@@ -45,7 +45,7 @@ pub(crate) fn positive(limit: Option<u64>) -> Result<Option<u64>, ErrorCode> {
 }
 
 impl Destination {
-    fn drops_oldest(&self) -> bool {
+    pub(super) fn drops_oldest(&self) -> bool {
         self.role == Role::Topic
             || [self.queue.settings.overflow, self.inbox.settings.overflow].contains(&Overflow::DropOldest)
     }
@@ -55,7 +55,7 @@ impl Destination {
         self.messages.iter().find(|(_, it)| !it.is_leased()).map(|(offset, it)| (*offset, it.entered_at))
     }
 
-    pub(super) fn retained_bytes(&self) -> u64 {
+    pub(crate) fn retained_bytes(&self) -> u64 {
         self.inbox.retained.values().map(|kept| kept.message.cost()).sum()
     }
 }
@@ -94,6 +94,14 @@ impl Model {
 
     pub(super) fn is_full(&self, id: Id, more: Load) -> bool {
         !self.has_capacity(id, more) && !self.can_free_capacity(id, more)
+    }
+
+    /// What `more` frees at least, by displacing the oldest message.
+    pub(super) fn evicted_bytes(&self, id: Id, more: Load) -> u64 {
+        let oldest = self.destinations[&id]
+            .oldest()
+            .filter(|_| !self.has_capacity(id, more) && self.can_free_capacity(id, more));
+        oldest.map_or(0, |(offset, _)| self.destinations[&id].messages[&offset].message.cost())
     }
 
     /// Drops the oldest messages until `more` fits, if that is the policy. Leased messages are never dropped.
@@ -142,48 +150,9 @@ impl Model {
         }
     }
 
-    /// What a namespace counts against its storage quota, in bytes.
-    ///
-    /// Destinations are measured between entries. Within one, new messages count at once, but removed ones still count.
-    pub fn stored_bytes(&self, namespace: NamespaceId) -> u64 {
-        let measured = self.entry.before.as_deref().unwrap_or(self);
-        let destinations = self.destinations.values().filter(|it| it.namespace == namespace).map(|it| {
-            limits::DESTINATION_COST_BYTES
-                + measured.held_bytes(it.id)
-                + self.entry.added_bytes.get(&it.id).unwrap_or(&0)
-        });
-        let publishes = self.scheduled.values().filter(|it| it.namespace == namespace && it.destination.is_none());
-        destinations.chain(publishes.map(|delayed| delayed.stored.message.cost())).sum()
-    }
-
-    fn held_bytes(&self, id: Id) -> u64 {
-        let Some(destination) = self.destinations.get(&id) else { return 0 };
-        let kept = match destination.role {
-            Role::Anonymous => {
-                self.namespaces[&destination.namespace].last_values.values().map(|it| it.message.cost()).sum()
-            }
-            _ => destination.retained_bytes(),
-        };
-        self.used(id).bytes + kept + self.key_count(id) * limits::IDEMPOTENCY_KEY_COST_BYTES
-    }
-
-    pub(super) fn key_count(&self, sender: RegistrationId) -> u64 {
-        let first = IdempotencyKey { sender, owner: None, hash: 0 };
+    pub(crate) fn key_count(&self, sender: RegistrationId) -> u64 {
+        let first = IdempotencyKey { sender, generation: self.destinations[&sender].inbox.key_generation, hash: 0 };
         self.keys.range(first..).take_while(|(key, _)| key.sender == sender).count() as u64
-    }
-
-    pub(super) fn charge(&mut self, id: Id, message: &Message) {
-        *self.entry.added_bytes.entry(id).or_default() += message.cost();
-    }
-
-    /// The storage quota of a namespace, if it is reached.
-    pub(super) fn reached_quota(&self, namespace: NamespaceId) -> Option<u64> {
-        self.namespaces[&namespace].quotas.storage_bytes.filter(|limit| self.stored_bytes(namespace) >= *limit)
-    }
-
-    pub(super) fn check_storage(&self, namespace: NamespaceId) -> Result<(), ErrorCode> {
-        self.reached_quota(namespace)
-            .map_or(Ok(()), |limit| Err(ErrorCode::QuotaExceeded(ExceededQuota::StorageBytes(limit))))
     }
 
     pub(super) fn update_quotas(&mut self, changes: Vec<ClusterQuota>) -> Result<(), ErrorCode> {
@@ -193,6 +162,7 @@ impl Model {
             match change {
                 InboxBytes(bytes @ 1..) => quotas.inbox_bytes = bytes,
                 InboxMessages(count) => quotas.inbox_messages = positive(count)?.unwrap_or(u64::MAX),
+                StorageBytes(bytes) => quotas.storage_bytes = positive(bytes)?,
                 Clients(count @ 1..) => quotas.clients = count,
                 ProducersPerClient(count @ 1..) => quotas.producers_per_client = count,
                 ProducerMaxInFlight(count @ 1..=limits::PRODUCER_IN_FLIGHT_MAX) => {
@@ -203,7 +173,7 @@ impl Model {
                 _ => return Err(invalid("the quota is out of range")),
             }
         }
-        self.quotas = quotas;
+        self.set_quotas(quotas);
         Ok(())
     }
 }

@@ -3,7 +3,7 @@
 use restante_proto::client::{ClientInfo, PresenceChange, PresenceEvent};
 use restante_proto::internal::{ANONYMOUS, is_reply_name};
 use restante_proto::operation::Outcome;
-use restante_proto::{ErrorCode, Name, NamespaceId, RegistrationId, Time};
+use restante_proto::{ErrorCode, Name, NamespaceId, RegistrationId, Time, limits};
 
 use crate::state::{ensure, malformed};
 use crate::{Applied, Destination, Event, Inbox, Model, Owner, Role, SessionEvent};
@@ -53,22 +53,26 @@ impl Model {
         if let Some(holder) = self.inbox(call.namespace(), name) {
             return Err(ErrorCode::AlreadyRegistered { registration: holder.id });
         }
-        self.check_new_client(call.namespace(), name)?;
+        self.check_new_client(call, name)?;
+        self.check_storage(call, limits::DESTINATION_COST_BYTES)?;
         Ok(Outcome::Registered { registration: self.add_client(call, name, Some(server)) })
     }
 
-    pub(super) fn check_new_client(&self, namespace: NamespaceId, name: &str) -> Result<(), ErrorCode> {
+    pub(super) fn check_new_client(&self, call: &Applied, name: &str) -> Result<(), ErrorCode> {
         ensure(name != ANONYMOUS, ErrorCode::ReservedName)?;
-        self.check_storage(namespace)?;
+        if is_reply_name(name) {
+            return Ok(());
+        }
         let (clients, quota) = (self.destinations.values().filter(|it| it.role == Role::Client), self.quotas.clients);
-        ensure(is_reply_name(name) || (clients.count() as u64) < quota, ErrorCode::TooManyClients { quota })
+        ensure((clients.count() as u64) < quota, ErrorCode::TooManyClients { quota })?;
+        Ok(self.check_client_share(&call.owner())?)
     }
 
     pub(super) fn add_client(&mut self, call: &Applied, name: &Name, server: Option<Name>) -> RegistrationId {
         let (role, owner) =
             if is_reply_name(name) { (Role::ReplyInbox, call.owner()) } else { (Role::Client, Owner::default()) };
         let (id, last_seen) = (self.new_id(call), self.now.elapsed);
-        self.create(id, call.namespace(), role, name.clone()).inbox =
+        self.create(id, call.owner(), role, name.clone()).inbox =
             Inbox { owner, server, last_seen, ..Inbox::default() };
         self.announce(id, PresenceChange::Registered);
         id

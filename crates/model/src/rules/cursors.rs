@@ -3,7 +3,7 @@
 use restante_proto::consumer::{Attach, Attached};
 use restante_proto::operation::Outcome;
 use restante_proto::retention::{Bookmark, OpenCursor, Start};
-use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, Timestamp};
+use restante_proto::{Epoch, ErrorCode, Id, Name, Offset, Timestamp, limits};
 
 use crate::state::ensure;
 use crate::{Applied, Attachment, Cursor, Destination, Event, Model, Owner, Stored};
@@ -70,9 +70,10 @@ impl Model {
             if !log.topic.cursors.contains_key(name) {
                 ensure(!is_copy, ErrorCode::NoSuchCursor)?;
                 cursor.position = log.position(start)?;
+                cursor.account = self.check_storage(call, limits::OBJECT_COST_BYTES).map(|()| call.owner())?;
             }
-            if cursor.owner.user.is_none() {
-                cursor.owner = call.owner();
+            if cursor.owner.user.is_none() && call.actor.subject.is_some() {
+                (cursor.owner, cursor.account) = (call.owner(), call.owner());
             }
             cursor.epoch = self.fence_cursor(call, id, name, Cursor { consumer: Some(new), ..cursor.clone() });
         }
@@ -88,7 +89,12 @@ impl Model {
     ) -> Result<Outcome, ErrorCode> {
         let log = self.topic_log(call.namespace(), topic)?;
         let bookmark = Bookmark { log: log.id, after: log.position(to)? };
-        let cursor = log.topic.cursors.get(name).cloned().unwrap_or_default();
+        let cursor = match log.topic.cursors.get(name) {
+            Some(cursor) => cursor.clone(),
+            None => self
+                .check_storage(call, limits::OBJECT_COST_BYTES)
+                .map(|()| Cursor { account: call.owner(), ..Cursor::default() })?,
+        };
         let epoch =
             self.fence_cursor(call, log.id, name, Cursor { position: bookmark.after, consumer: None, ..cursor });
         Ok(Outcome::Cursor { epoch, bookmark })
@@ -129,7 +135,7 @@ impl Model {
         let (log, cursor) = self.open_cursor(&call.owner(), open)?;
         ensure(up_to <= log.end, ErrorCode::OffsetOutOfRange { end: log.end })?;
         let (position, consumer) = (cursor.position.max(up_to), cursor.consumer.clone().filter(|_| !close));
-        let acked = cursor.acked + (position.0 - cursor.position.0);
+        let acked = cursor.acked + log.count_after(cursor.position) - log.count_after(position);
         self.store_cursor(log.id, &open.name, Cursor { position, consumer, acked, ..cursor.clone() });
         Ok(())
     }

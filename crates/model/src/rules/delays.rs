@@ -1,14 +1,17 @@
 //! Delayed messages. One that was accepted arrives when it is due, unless it is cancelled or its destination deleted.
+//! While its sender lacks the permission for it, it is suspended.
 
 use std::sync::Arc;
 
 use restante_proto::operation::Outcome;
+use restante_proto::permission::{Action, Kind};
 use restante_proto::query::Counters;
 use restante_proto::sharing::Address;
-use restante_proto::{ErrorCode, Id, NamespaceId, Sequence};
+use restante_proto::{ErrorCode, Id, NamespaceId, Sequence, Timestamp};
 
+use crate::needs::Need;
 use crate::rules::capacity::Load;
-use crate::state::ensure;
+use crate::state::{Deadline, Message, Owner, Stored, ensure};
 use crate::{Arrival, Delayed, Event, Model, Removal};
 
 impl Model {
@@ -19,9 +22,6 @@ impl Model {
 
     /// Returns the copy's key in the schedule.
     pub(super) fn schedule(&mut self, delayed: Delayed) -> u64 {
-        if let Some(id) = delayed.destination {
-            self.charge(id, &delayed.stored.message);
-        }
         let key = self.scheduled.last().map_or(0, |(last, _)| last + 1);
         self.scheduled.put(key, delayed.clone());
         self.emit(Event::Scheduled { delayed });
@@ -32,15 +32,64 @@ impl Model {
     pub(super) fn deliver_due(&mut self) {
         let mut due = self.scheduled.keys_where(|delayed| delayed.due.is_due(self.now));
         due.sort_by_key(|key| (self.scheduled[key].due.remaining_ms(self.now), self.scheduled[key].stored.message.id));
-        due.into_iter().for_each(|key| self.deliver(key));
+        for key in due {
+            let delayed = &self.scheduled[&key];
+            let is_will = delayed.destination.is_none() && delayed.stored.message.sequence == Sequence(0);
+            if is_will && (!self.is_permitted(delayed) || self.is_overdrawn(delayed)) {
+                self.unschedule_copy(key, Removal::Cancelled);
+            } else if self.is_permitted(delayed) {
+                self.deliver(key);
+            } else {
+                let delayed = &mut self.scheduled[&key];
+                delayed.was_due = Some(std::mem::replace(&mut delayed.due, Deadline::Utc(Timestamp(u64::MAX))));
+            }
+        }
+    }
+
+    /// Whether the sender could send the message now. That its credential has expired does not count.
+    fn is_permitted(&self, delayed: &Delayed) -> bool {
+        let need = match &delayed.to {
+            Address::Inbox(name) => Need::On(Action::Send, Kind::Client, name.to_string()),
+            Address::Queue(name) => Need::On(Action::Send, Kind::Queue, name.to_string()),
+            Address::Topic(name) => Need::On(Action::Publish, Kind::Topic, name.to_string()),
+            Address::Broadcast => Need::OnAll(Action::Send, Kind::Client),
+        };
+        delayed.owner.as_ref().is_none_or(|owner| self.meets(&self.accounts[owner], &need))
+    }
+
+    fn is_overdrawn(&self, will: &Delayed) -> bool {
+        self.budget(will.namespace, None)
+            .zip(will.owner.as_ref())
+            .is_some_and(|(mut it, owner)| !it.claim_with_reserve(self, owner, 0))
+    }
+
+    /// Cancels the messages of deleted users and of `cancelling`, and resumes the suspended ones that are permitted
+    /// again. Returns how many `cancelling` had.
+    pub(super) fn sweep_delayed(&mut self, cancelling: Option<&Owner>) -> u64 {
+        let (mut keys, mut count) = (self.scheduled.keys_where(|delayed| delayed.owner.is_some()), 0);
+        keys.sort_by_key(|key| {
+            let Delayed { due, stored, .. } = &self.scheduled[key];
+            (matches!(due, Deadline::Utc(_)), due.remaining_ms(self.now), stored.message.id)
+        });
+        for key in keys {
+            let (delayed, owner) = (&self.scheduled[&key], self.scheduled[&key].owner.as_ref());
+            count += u64::from(owner == cancelling);
+            if owner == cancelling || owner.is_some_and(|owner| self.is_deleted(&self.accounts[owner])) {
+                self.unschedule_copy(key, Removal::Cancelled);
+            } else if let Some(due) = delayed.was_due.filter(|_| self.is_permitted(delayed)) {
+                (self.scheduled[&key].due, self.scheduled[&key].was_due) = (due, None);
+            }
+        }
+        count
     }
 
     pub(super) fn deliver(&mut self, key: u64) {
         let delayed = self.scheduled.take(&key).expect("the copy is scheduled");
         let cause = if delayed.is_retry() { Arrival::Returned } else { Arrival::Due };
-        let Delayed { namespace, destination, mut stored, last_value, .. } = delayed;
+        let Delayed { namespace, destination, mut stored, last_value, owner, .. } = delayed;
         if cause == Arrival::Due {
             Arc::make_mut(&mut stored.message).visible_at = self.now.elapsed;
+            self.restart_ages(&stored.message);
         }
         stored.entered_at = stored.message.visible_at;
         if let Some(id) = destination {
@@ -52,32 +101,57 @@ impl Model {
         }
         // It is too late to reject the publish, so a subscriber that would reject it exceeds its limit.
         let load = Load::of(&stored.message);
-        let route = self.fan_out(namespace, stored.message.topic.as_deref(), |id| self.is_full(id, load));
+        let mut route = self.fan_out(namespace, stored.message.topic.as_deref(), |id| self.is_full(id, load));
+        if let Some(mut budget) = self.budget(namespace, None) {
+            for id in &route.recipients - &route.rejecting {
+                let owner = &self.destinations[&id].account;
+                // The first copy takes the place of the scheduled message.
+                if !budget.claim_with_reserve(self, owner, load.bytes) && route.recipients.first() != Some(&id) {
+                    route.skip(id);
+                }
+            }
+        }
         route.recipients.iter().for_each(|id| self.free_capacity(*id, load));
         self.distribute(&stored, &route, cause);
-        self.change_last_value(namespace, &stored.message, last_value);
+        self.change_last_value(owner.unwrap_or_default(), &stored.message, last_value);
         self.issue_receipts();
+    }
+
+    /// The copies of a message have one age. If one was suspended, that counts from its arrival.
+    fn restart_ages(&mut self, message: &Arc<Message>) {
+        let is_copy = |it: &Stored| it.message.id == message.id && !it.is_moved;
+        for (id, offset) in
+            Vec::from_iter(self.pending().filter(|(.., it)| is_copy(it)).map(|(of, offset, _)| (of.id, offset)))
+        {
+            let copy = &mut self.destinations[&id].messages[&offset];
+            (copy.message, copy.entered_at) = (message.clone(), message.visible_at);
+        }
+        for key in self.scheduled.keys_where(|it| is_copy(&it.stored)) {
+            self.scheduled[&key].stored.message = message.clone();
+        }
     }
 
     /// Ends the scheduled copies that satisfy `condition`, and returns their number.
     pub(super) fn unschedule(&mut self, cause: Removal, condition: impl Fn(&Delayed) -> bool) -> u64 {
         let mut keys = self.scheduled.keys_where(condition);
         keys.sort_by_key(|key| self.scheduled[key].stored.message.id);
-        for key in &keys {
-            let delayed = self.scheduled.take(key).expect("the copy is scheduled");
-            let count = |counters: &mut Counters| {
-                counters.received += u64::from(!delayed.is_retry());
-                cause.count_in(counters);
-            };
-            match delayed.destination.filter(|id| self.destinations.contains_key(id)) {
-                Some(id) => self.count(id, count),
-                None => count(&mut self.counters),
-            }
-            self.record_outcome(&delayed.stored, cause);
-            self.emit(Event::Unscheduled { delayed, cause });
-            self.issue_receipts();
-        }
+        keys.iter().for_each(|key| self.unschedule_copy(*key, cause));
         keys.len() as u64
+    }
+
+    fn unschedule_copy(&mut self, key: u64, cause: Removal) {
+        let delayed = self.scheduled.take(&key).expect("the copy is scheduled");
+        let count = |counters: &mut Counters| {
+            counters.received += u64::from(!delayed.is_retry());
+            cause.count_in(counters);
+        };
+        match delayed.destination.filter(|id| self.destinations.contains_key(id)) {
+            Some(id) => self.count(id, count),
+            None => count(&mut self.counters),
+        }
+        self.record_outcome(&delayed.stored, cause);
+        self.emit(Event::Unscheduled { delayed, cause });
+        self.issue_receipts();
     }
 
     pub(super) fn cancel_scheduled(

@@ -20,7 +20,6 @@ impl Model {
     /// If the headers of the entry cannot be decoded.
     pub fn apply(&mut self, index: u64, entry: &Bytes) -> Vec<Step> {
         let (header, batches) = decode_entry(entry).expect("a committed entry can be decoded");
-        self.entry.before = Some(Box::new(self.clone()));
         self.applied = index;
         if header.time.elapsed >= self.now.elapsed {
             self.now = header.time;
@@ -36,7 +35,9 @@ impl Model {
             next_id += u64::from(header.commands);
         }
         self.expire_sessions();
+        self.end_deleted(None);
         self.review();
+        self.close_empty_accounts();
         steps.push(self.step(Cause::EndOfEntry));
         steps.retain(|step| !step.events.is_empty() || !matches!(step.cause, Cause::Timers | Cause::EndOfEntry));
         self.entry = CurrentEntry::default();
@@ -50,7 +51,6 @@ impl Model {
             return None;
         }
         let mut model = Self { applied: self.applied + 1, ..self.clone() };
-        model.entry.before = Some(Box::new(self.clone()));
         let (origin, id) = (restante_proto::Origin { replica_id: 0, boot: 0 }, Id::at(model.applied, 0));
         let call = Applied { origin, actor: actor.clone(), id, payload: payload.clone(), is_stale: false };
         model.apply_command(&call, command, content);
@@ -99,6 +99,7 @@ impl Model {
     }
 
     fn apply_command(&mut self, call: &Applied, command: Command<'_>, content: Bytes) {
+        self.open_account(&call.actor);
         match command {
             Command::Send { producer, sequence, confirmed, to } => {
                 let sizes = [content.len() as u32];

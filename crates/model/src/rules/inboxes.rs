@@ -4,7 +4,7 @@ use restante_proto::consumer::{Attach, Attached};
 use restante_proto::operation::Outcome;
 use restante_proto::queue::{Nack, RetrySetting};
 use restante_proto::sharing::InboxSettings;
-use restante_proto::{Epoch, ErrorCode, Name, NamespaceId, Offset, RegistrationId, limits};
+use restante_proto::{Epoch, ErrorCode, Name, Offset, RegistrationId, limits};
 
 use crate::rules::retries::change_retry;
 use crate::state::{ensure, later, malformed};
@@ -36,6 +36,7 @@ impl Model {
         let client = self.inbox(call.namespace(), attach.name).filter(|it| it.role == Role::Client || new.is_pushed);
         let &Destination { id, ref inbox, .. } = client.ok_or(ErrorCode::NotRegistered)?;
         ensure(call.owner().may_use(&inbox.owner), ErrorCode::NotOwner)?;
+        self.usable_inbox(&call.actor, &self.destinations[&id])?;
         ensure(attach.resumes.or(registration).is_none_or(|expected| expected == id), ErrorCode::RegistrationEnded)?;
         let resumes = new.resumes(attach, inbox.epoch, inbox.consumer.as_ref())?;
         Ok(self.connect_inbox(call, id, new, resumes))
@@ -111,6 +112,7 @@ impl Model {
         let is_named =
             |it: &&Destination| name.is_none_or(|name| *it.name == *name && call.owner().may_use(&it.inbox.owner));
         let client = self.registration(call.namespace(), id).filter(is_named);
+        client.filter(|_| name.is_some()).map(|client| self.usable_inbox(&call.actor, client)).transpose()?;
         let Destination { inbox, messages, .. } = client.ok_or(ErrorCode::RegistrationEnded)?;
         ensure(epoch == inbox.epoch, ErrorCode::EpochMismatch { current: inbox.epoch })?;
         match name {
@@ -131,7 +133,10 @@ impl Model {
             if self.destinations[&id].messages.contains_key(offset) {
                 let message = self.remove(id, *offset, Removal::Acked).message;
                 if retain_messages > 0 && message.receipt.is_none() {
-                    self.destinations[&id].inbox.retained.put(*offset, Kept { message, until });
+                    self.destinations[&id]
+                        .inbox
+                        .retained
+                        .put(*offset, Kept { message, since: self.now.elapsed, until });
                 }
             }
         }
@@ -146,7 +151,7 @@ impl Model {
         self.issue_receipts();
     }
 
-    fn trim_retained(&mut self, id: RegistrationId) {
+    pub(super) fn trim_retained(&mut self, id: RegistrationId) {
         let (max_bytes, client) = (self.limit(id).bytes, &mut self.destinations[&id]);
         while let Some((&oldest, _)) = client.inbox.retained.first()
             && (client.inbox.retained.count() > client.inbox.settings.retain_messages.into()
@@ -164,9 +169,11 @@ impl Model {
         nack: &Nack,
     ) -> Result<Outcome, ErrorCode> {
         let client = self.find(call.namespace(), Role::Client, name).filter(|client| client.id == id);
-        let Destination { inbox, messages, .. } = client.ok_or(ErrorCode::RegistrationEnded)?;
+        let Destination { inbox, messages, .. } =
+            self.usable_inbox(&call.actor, client.ok_or(ErrorCode::RegistrationEnded)?)?;
         ensure(epoch == inbox.epoch, ErrorCode::EpochMismatch { current: inbox.epoch })?;
         ensure(messages.contains_key(&offset), ErrorCode::NoSuchMessage)?;
+        self.emit(Event::Withdrawn { place: self.place(id), offset, cause: Removal::Nacked });
         let status = self.nack(id, offset, nack);
         self.destinations[&id].inbox.last_seen = self.now.elapsed;
         self.report_floor(id);
@@ -176,22 +183,25 @@ impl Model {
     pub(super) fn set_inbox(&mut self, id: RegistrationId, settings: InboxSettings) -> Result<(), ErrorCode> {
         ensure(settings.retain_messages <= limits::RETAINED_MESSAGES_MAX, malformed("too many retained messages"))?;
         self.destinations[&id].inbox.settings = settings;
-        self.trim_retained(id);
+        self.apply_inbox_settings(id);
         Ok(())
     }
 
     pub(super) fn update_inbox_retry(
         &mut self,
-        namespace: NamespaceId,
+        call: &Applied,
         name: &Name,
         changes: Vec<RetrySetting>,
     ) -> Result<(), ErrorCode> {
-        let client = self.client(namespace, name)?;
+        let namespace = call.namespace();
+        let client = self.usable_inbox(&call.actor, self.client(namespace, name)?)?;
         let (id, mut policy) = (client.id, client.inbox.retry.clone());
-        for change in changes {
+        for change in changes.clone() {
             change_retry(&mut policy, change, |queue| self.queue(namespace, queue).is_ok())?;
         }
-        self.destinations[&id].inbox.retry = policy;
+        let old = std::mem::replace(&mut self.destinations[&id].inbox.retry, policy);
+        self.record_route(call, id, &changes);
+        self.apply_retry_policy(id, &old);
         Ok(())
     }
 }

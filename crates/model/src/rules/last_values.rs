@@ -6,31 +6,26 @@ use restante_proto::sharing::LastValue;
 use restante_proto::{Name, NamespaceId, RegistrationId};
 
 use crate::rules::capacity::Load;
+use crate::state::Owner;
 use crate::{Arrival, Event, Kept, Message, Model, Stored, covers};
 
 impl Model {
-    pub(super) fn change_last_value(
-        &mut self,
-        namespace: NamespaceId,
-        message: &Arc<Message>,
-        change: Option<LastValue>,
-    ) {
-        // A delayed publish can outlive its namespace.
-        let (Some(change), Some(topic), true) = (change, &message.topic, self.namespaces.contains_key(&namespace))
-        else {
-            return;
-        };
-        // The storage of last values is charged to the anonymous sender.
-        self.ensure_anonymous(namespace);
+    pub(super) fn change_last_value(&mut self, owner: Owner, message: &Arc<Message>, change: Option<LastValue>) {
+        let (namespace, Some(change), Some(topic)) = (owner.namespace, change, &message.topic) else { return };
+        // The namespace's own anonymous sender stores the last values.
+        let holder = self.namespace_account(namespace);
+        self.ensure_anonymous(holder);
+        self.namespaces[&namespace].last_value_owners.put(topic.clone(), owner);
         self.set_last_value(namespace, topic.clone(), (change == LastValue::Set).then(|| message.clone()));
     }
 
-    fn set_last_value(&mut self, namespace: NamespaceId, topic: Name, message: Option<Arc<Message>>) {
+    pub(super) fn set_last_value(&mut self, namespace: NamespaceId, topic: Name, message: Option<Arc<Message>>) {
         let values = &mut self.namespaces[&namespace].last_values;
         match message.clone() {
-            Some(message) => {
-                values.put(topic.clone(), Kept { until: message.expires.map(|it| it.elapsed(self.now)), message })
-            }
+            Some(message) => values.put(
+                topic.clone(),
+                Kept { since: self.now.elapsed, until: message.expires.map(|it| it.elapsed(self.now)), message },
+            ),
             None => _ = values.take(&topic),
         }
         self.emit(Event::LastValue { namespace, topic, message });

@@ -23,7 +23,7 @@ const ENDINGS_MIN: usize = 64;
 impl Consumer {
     pub(super) fn next_check(&self) -> Option<Time> {
         match self.life {
-            Life::Lost(until) => Some(self.check_at.unwrap_or(until).min(until)),
+            Life::Lost { until, .. } => Some(self.check_at.unwrap_or(until).min(until)),
             _ => self.check_at,
         }
     }
@@ -307,7 +307,7 @@ impl Model {
     pub(super) fn expire_leases(&mut self) {
         let now = self.now.elapsed;
         for id in due_in_order(&self.consumers, now, Consumer::next_check) {
-            if matches!(self.consumers[&id].life, Life::Lost(until) if until <= now) {
+            if matches!(self.consumers[&id].life, Life::Lost { until, .. } if until <= now) {
                 self.end_consumer(id, Ending::Died);
                 continue;
             }
@@ -322,13 +322,13 @@ impl Model {
     /// Starts the grace period, in which the consumer keeps its leases.
     pub(super) fn lose_consumer(&mut self, id: ConsumerId, closed_by_client: bool) {
         let grace_ms = self.destinations[&self.consumers[&id].queue.id].queue.settings.grace_ms;
-        let grace_ms = if closed_by_client { grace_ms.min(limits::CLOSED_GRACE_MS) } else { grace_ms };
-        self.consumers[&id].life = Life::Lost(later(self.now.elapsed, grace_ms));
+        let (since, max_ms) = (self.now.elapsed, if closed_by_client { limits::CLOSED_GRACE_MS } else { u64::MAX });
+        self.consumers[&id].life = Life::Lost { until: later(since, grace_ms.min(max_ms)), since, max_ms };
         self.disconnect(id);
     }
 
-    pub(super) fn close_consumer(&mut self, call: &Applied, id: ConsumerId, started: Tag) {
-        match self.own_consumer(&call.owner(), id) {
+    pub(super) fn close_consumer(&mut self, owner: &Owner, id: ConsumerId, started: Tag) {
+        match self.own_consumer(owner, id) {
             Some(consumer) if consumer.has_ended() => self.consumer_changed(id),
             Some(_) => {
                 self.consumers[&id].report_started(started);

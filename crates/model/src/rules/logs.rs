@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use restante_proto::operation::Outcome;
 use restante_proto::query::Counters;
-use restante_proto::{Id, Name, NamespaceId, Offset};
+use restante_proto::{Id, Name, Offset};
 
+use crate::state::Owner;
 use crate::{Arrival, Destination, Event, Message, Model, Removal, Role, Stored};
 
 impl Removal {
@@ -25,13 +26,15 @@ impl Removal {
 }
 
 impl Model {
-    pub(super) fn create(&mut self, id: Id, namespace: NamespaceId, role: Role, name: Name) -> &mut Destination {
+    pub(super) fn create(&mut self, id: Id, account: Owner, role: Role, name: Name) -> &mut Destination {
         let (messages, end, counters, subscriptions, age_check, inbox, queue, topic) = Default::default();
         self.destinations.put(
             id,
             Destination {
                 id,
-                namespace,
+                namespace: account.namespace,
+                account,
+                routed_by: None,
                 role,
                 name,
                 messages,
@@ -76,7 +79,7 @@ impl Model {
     /// Gives a copy the next offset of a destination, whatever its limits.
     pub(super) fn append(&mut self, id: Id, mut stored: Stored, cause: Arrival) -> Offset {
         self.count(id, |counters| counters.received += u64::from(cause != Arrival::Returned));
-        self.charge(id, &stored.message);
+
         let destination = &mut self.destinations[&id];
         if destination.is_inbox() {
             stored.key = None;

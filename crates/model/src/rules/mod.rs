@@ -1,6 +1,7 @@
 //! What commands and timers do. A function that fails has changed nothing, unless it says otherwise.
 
 mod access;
+mod accounts;
 mod attachments;
 mod capacity;
 mod clients;
@@ -21,6 +22,7 @@ mod sends;
 mod servers;
 mod session_changes;
 mod sessions;
+mod settings;
 mod timers;
 mod topics;
 mod validation;

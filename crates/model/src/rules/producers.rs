@@ -4,9 +4,7 @@ use bytes::Bytes;
 use restante_proto::client::SendFailure;
 use restante_proto::internal::{ANONYMOUS, is_internal_request_id};
 use restante_proto::operation::Outcome;
-use restante_proto::{
-    ErrorCode, Id, NamespaceId, ProducerId, RequestId, SendOutcome, SendRejection, Sequence, Time, limits,
-};
+use restante_proto::{ErrorCode, Id, ProducerId, RequestId, SendOutcome, SendRejection, Sequence, Time, limits};
 
 use crate::state::{ensure, later, valid_name};
 use crate::{Applied, Event, Model, Owner, Producer, Role, SendRecord};
@@ -38,7 +36,7 @@ impl Model {
         name: &str,
     ) -> Result<Outcome, ErrorCode> {
         let registration = match name {
-            ANONYMOUS => self.ensure_anonymous(call.namespace()),
+            ANONYMOUS => self.ensure_anonymous(call.owner()),
             _ => self.client(call.namespace(), name)?.id,
         };
         let open = || self.producers.iter().filter(|(_, producer)| producer.sender == registration);
@@ -64,12 +62,12 @@ impl Model {
         id
     }
 
-    pub(super) fn ensure_anonymous(&mut self, namespace: NamespaceId) -> Id {
-        if let Some(sender) = self.find(namespace, Role::Anonymous, ANONYMOUS) {
+    pub(super) fn ensure_anonymous(&mut self, owner: Owner) -> Id {
+        if let Some(sender) = self.all(owner.namespace, Role::Anonymous).find(|it| it.account == owner) {
             return sender.id;
         }
         let id = self.spare_id();
-        self.create(id, namespace, Role::Anonymous, valid_name(ANONYMOUS)).id
+        self.create(id, owner, Role::Anonymous, valid_name(ANONYMOUS)).id
     }
 
     /// Closes a producer if it is open. Its uncollected receipts move to the sender's inbox.
@@ -81,7 +79,7 @@ impl Model {
 
     /// The producer of a session has no idle timeout.
     pub(super) fn idle_deadline(&self, producer: &Producer) -> Option<Time> {
-        producer.request_id.map(|_| later(producer.last_used, self.quotas.producer_idle_ms))
+        producer.request_id.map(|_| later(producer.last_used.max(self.idle_from), self.quotas.producer_idle_ms))
     }
 
     pub(super) fn close_idle_producers(&mut self) {

@@ -1,7 +1,7 @@
 //! Queues and their settings.
 
 use restante_proto::operation::Outcome;
-use restante_proto::queue::{QueueSetting, QueueSettings, default_dead_letter_queue};
+use restante_proto::queue::{QueueSetting, QueueSettings, RetrySetting, default_dead_letter_queue};
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, limits};
 
 use crate::rules::capacity::positive;
@@ -30,18 +30,35 @@ impl Model {
             return ensure(settings == queue.settings, ErrorCode::QueueExists).map(|()| Outcome::Done);
         }
         ensure(!name.ends_with(".inbox"), invalid("a queue's name must not end in .inbox"))?;
-        let settings = self.changed_settings(namespace, name, QueueSettings::default(), changes)?;
-        self.check_storage(namespace)?;
-        self.create(self.new_id(call), namespace, Role::Queue, name.clone()).queue.settings = settings;
+        let settings = self.changed_settings(namespace, name, QueueSettings::default(), changes.clone())?;
+        self.check_storage(call, limits::DESTINATION_COST_BYTES)?;
+        self.create(self.new_id(call), call.owner(), Role::Queue, name.clone()).queue.settings = settings;
+        self.record_route(call, self.new_id(call), changes.iter().filter_map(QueueSetting::as_retry));
         Ok(Outcome::Created)
     }
 
-    pub(super) fn update_queue(&mut self, id: Id, changes: Vec<QueueSetting>) -> Result<(), ErrorCode> {
+    pub(super) fn update_queue(&mut self, call: &Applied, id: Id, changes: Vec<QueueSetting>) -> Result<(), ErrorCode> {
         let Destination { namespace, name, queue, .. } = &self.destinations[&id];
+        let old = queue.settings.clone();
         self.destinations[&id].queue.settings =
-            self.changed_settings(*namespace, name, queue.settings.clone(), changes)?;
+            self.changed_settings(*namespace, name, queue.settings.clone(), changes.clone())?;
+        self.record_route(call, id, changes.iter().filter_map(QueueSetting::as_retry));
+        self.apply_queue_settings(id, &old);
         self.entry.to_review.insert(id);
         Ok(())
+    }
+
+    /// The user who chooses a dead-letter queue owns the route to it.
+    pub(super) fn record_route<'a>(
+        &mut self,
+        call: &Applied,
+        id: Id,
+        changes: impl IntoIterator<Item = &'a RetrySetting>,
+    ) {
+        if changes.into_iter().any(|change| matches!(change, RetrySetting::DeadLetterQueue(_))) {
+            let of = &mut self.destinations[&id];
+            of.routed_by = of.retry().dead_letter_queue.as_ref().map(|_| call.owner());
+        }
     }
 
     fn changed_settings(

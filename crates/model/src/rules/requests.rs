@@ -4,9 +4,10 @@ use restante_proto::access::AccessChange;
 use restante_proto::command::Command;
 use restante_proto::internal::is_reply_name;
 use restante_proto::operation::{Operation, Outcome};
+use restante_proto::sharing::Address;
 use restante_proto::{AccessKind, ErrorCode, RequestId, limits};
 
-use crate::state::{later, not_found};
+use crate::state::{Owner, later, not_found};
 use crate::{Applied, Event, Model, RequestKey, Response};
 
 /// Whether a late copy of the operation could do harm, so that its result must be remembered.
@@ -82,6 +83,16 @@ impl Model {
     fn operate(&mut self, call: &Applied, request_id: RequestId, operation: Operation) -> Result<Outcome, ErrorCode> {
         use Operation::*;
         let namespace = call.namespace();
+        if let Deregister { name, .. }
+        | SetInbox { client: name, .. }
+        | Purge(Address::Inbox(name))
+        | Subscribe { subscriber: Address::Inbox(name), .. }
+        | Unsubscribe { subscriber: Address::Inbox(name), .. }
+        | CancelScheduled { to: Address::Inbox(name), .. } = &operation
+            && let Ok(client) = self.client(namespace, name)
+        {
+            self.usable_inbox(&call.actor, client)?;
+        }
         match operation {
             Register { name, server } => return self.register(call, &name, &server),
             OpenProducer { name } => return self.open_producer(call, request_id, &name),
@@ -94,15 +105,18 @@ impl Model {
             Purge(address) => return Ok(self.purge(self.resolve(namespace, &address)?.id)),
             CancelScheduled { to, id } => return self.cancel_scheduled(namespace, &to, id),
             MoveCursor { topic, name, to } => return self.move_cursor(call, &topic, &name, to),
+            DeleteObjects { user, resource, key } => {
+                return self.delete_objects(&Owner { namespace, user }, resource, key);
+            }
             ReadClock => return Ok(Outcome::Clock(self.now.elapsed)),
 
             Deregister { name, registration } => self.deregister(call, &name, registration)?,
             AssignServer { name, server, instead_of } => self.assign_server(namespace, &name, server, instead_of)?,
             SetInbox { client, settings } => self.set_inbox(self.client(namespace, &client)?.id, settings)?,
-            UpdateInboxRetry { client, settings } => self.update_inbox_retry(namespace, &client, settings)?,
+            UpdateInboxRetry { client, settings } => self.update_inbox_retry(call, &client, settings)?,
             CloseProducer { producer } if self.own_producer(&call.owner(), producer).is_none() => {}
             CloseProducer { producer } => self.close_producer(producer),
-            UpdateQueue { queue, settings } => self.update_queue(self.queue(namespace, &queue)?.id, settings)?,
+            UpdateQueue { queue, settings } => self.update_queue(call, self.queue(namespace, &queue)?.id, settings)?,
             DeleteMessage { queue, id, offset } => self.delete_message(namespace, &queue, id, offset)?,
             CreateTopic { topic } if self.topic_id(namespace, &topic).is_ok() => return Err(ErrorCode::TopicExists),
             CreateTopic { topic } => self.ensure_topic(call, &topic)?,

@@ -1,6 +1,6 @@
 //! Restoring a backup: the data stays, but every id that a client holds becomes invalid, and all connections end.
 
-use restante_proto::{Id, IdBase, Offset, Tag, Time};
+use restante_proto::{Id, IdBase, Offset, Tag, Time, Timestamp};
 
 use crate::{Destination, Life, Model, Servers, Status, Tracked};
 
@@ -18,7 +18,8 @@ impl Model {
         });
         for id in self.consumers.keys_where(|consumer| !consumer.has_ended()) {
             let consumer = &mut self.consumers[&id];
-            (consumer.attachment.server, consumer.life, consumer.started) = (None, Life::Lost(Time(0)), Tag(0));
+            (consumer.attachment.server, consumer.life, consumer.started) =
+                (None, Life::Lost { until: Time(0), since: Time(0), max_ms: 0 }, Tag(0));
         }
         self.sessions.rewrite(|_, session| {
             (session.received, session.releasing) = Default::default();
@@ -26,6 +27,13 @@ impl Model {
                 session.due = Some(Time(0));
             }
         });
+    }
+
+    /// Ends the tokens and passwords of a restored state, and the certificates issued before `at`. Users and roles stay.
+    pub fn revoke_credentials(&mut self, at: Timestamp) {
+        self.tokens.remove_where(|_| true);
+        self.namespaces.rewrite(|_, namespace| namespace.users.rewrite(|_, user| user.password = None));
+        self.credentials_revoked_at = self.credentials_revoked_at.max(at);
     }
 
     fn renew_ids(&mut self, new: IdBase) {

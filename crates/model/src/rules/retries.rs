@@ -37,6 +37,8 @@ impl Model {
             }
             Nack::Retry { delay_ms, error } => {
                 if let Some(backoff_ms) = self.fail_attempt(id, offset, error.as_deref()) {
+                    self.destinations[&id].messages[&offset].backoff_from =
+                        delay_ms.is_none().then_some(self.now.elapsed);
                     self.give_back(id, offset, delay_ms.unwrap_or(backoff_ms));
                     return LeaseStatus::Retrying;
                 }
@@ -55,9 +57,7 @@ impl Model {
         stored.history.last_error = error.map(|text| text[..text.floor_char_boundary(limits::ERROR_BYTES_MAX)].into());
         let (attempts, stored) = (stored.history.attempts, stored.clone());
         self.emit(Event::AttemptFailed { place: self.place(id), offset, stored });
-        let policy = self.destinations[&id].retry();
-        let backoff_ms = (1..attempts).fold(policy.backoff_ms, |millis, _| millis.saturating_mul(2));
-        policy.max_attempts.is_none_or(|max| attempts < max).then_some(backoff_ms.min(policy.max_backoff_ms))
+        super::settings::backoff_ms(self.destinations[&id].retry(), attempts)
     }
 
     /// An inbox's consumer works in order. If it ends with unacked messages up to `seen`, it failed on the first.
@@ -83,7 +83,16 @@ impl Model {
                 self.unschedule(Removal::Cancelled, |it| it.destination == Some(id) && it.stored.message.id == message);
             }
             let (stored, due) = (self.remove(id, offset, Removal::Nacked), Deadline::Elapsed(at));
-            let key = self.schedule(Delayed { namespace, to, destination: Some(id), due, stored, last_value: None });
+            let key = self.schedule(Delayed {
+                namespace,
+                to,
+                destination: Some(id),
+                due,
+                stored,
+                last_value: None,
+                owner: None,
+                was_due: None,
+            });
             if delay_ms == 0 {
                 self.deliver(key);
             }
@@ -95,12 +104,12 @@ impl Model {
     }
 
     /// The dead-letter queue is created if it is missing, and takes the message even if it is full.
-    fn dead_letter(&mut self, id: Id, offset: Offset) {
+    pub(super) fn dead_letter(&mut self, id: Id, offset: Offset) {
         let (Place { namespace, address: origin, .. }, name) =
-            (self.place(id), self.destinations[&id].dead_letter_queue());
+            (self.place(id), self.dead_letter_queue(&self.destinations[&id]));
         let target = self.queue(namespace, &name).map(|queue| queue.id).unwrap_or_else(|_| {
-            let id = self.spare_id();
-            self.create(id, namespace, Role::Queue, name).queue.settings.retry.max_attempts = None;
+            let (account, id) = (self.destinations[&id].account.clone(), self.spare_id());
+            self.create(id, account, Role::Queue, name).queue.settings.retry.max_attempts = None;
             id
         });
         let stored = self.remove(id, offset, Removal::DeadLettered);

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use restante_proto::auth::Actor;
 use restante_proto::command::{TRACE_HEADERS, decode_content};
 use restante_proto::queue::LeaseStatus;
 use restante_proto::sharing::{AckAndSend, Address, Delivered, LastValue, SendOptions, Target, Unreached, WhenFull};
+use restante_proto::usage::LimitScope;
 use restante_proto::{
     Id, MessageId, NamespaceId, Offset, ProducerId, RegistrationId, SendOutcome, SendRejection, Sequence, frame, limits,
 };
@@ -14,12 +16,13 @@ use crate::rules::capacity::Load;
 use crate::rules::producers::Numbering;
 use crate::state::{ensure, later, valid_name};
 use crate::{
-    Applied, Arrival, Deadline, Delayed, Destination, IdempotencyKey, Message, Model, Owner, Producer, Role,
-    SendRecord, Stored, covers,
+    Applied, Arrival, Deadline, Delayed, Destination, Event, IdempotencyKey, Message, Model, Owner, Producer, Removal,
+    Role, SendRecord, Stored, covers,
 };
 
 /// A message that is being sent.
 struct Outgoing<'a> {
+    owner: Owner,
     namespace: NamespaceId,
     sender: RegistrationId,
     to: Target<'a>,
@@ -30,6 +33,10 @@ struct Outgoing<'a> {
 }
 
 impl Outgoing<'_> {
+    fn is_publish(&self) -> bool {
+        matches!(self.to, Target::Topic(_) | Target::Broadcast)
+    }
+
     /// The capacity that it takes in a recipient. The sender's own inbox must also hold the receipt.
     fn load(&self, recipient: Id) -> Load {
         Load::of(&self.stored.message) + Load::receipts((self.options.receipt && recipient == self.sender).into())
@@ -47,6 +54,15 @@ pub(crate) struct Route {
     pub log: Option<Id>,
     /// Whether a recipient is full and has chosen to reject publishes.
     pub is_overfull: bool,
+    /// The subscribers that have chosen to reject publishes.
+    pub rejecting: BTreeSet<Id>,
+}
+
+impl Route {
+    pub fn skip(&mut self, id: Id) {
+        self.recipients.remove(&id);
+        self.skipped.push(id);
+    }
 }
 
 /// What a retry must repeat: the recipients, the options if the command has any, and all but the trace headers.
@@ -91,7 +107,7 @@ impl Model {
         self.send_once(call, numbering, fingerprint.clone(), |model| {
             let result =
                 model.once_per_key(numbering.producer, options.idempotency_key, fingerprint, |model| match to {
-                    Target::AckAndSend(request) => model.ack_and_send(call, numbering, request, content),
+                    Target::AckAndSend(request) => model.ack_and_send(call, numbering, request, options, content),
                     _ => model.send(model.compose(call.id, numbering, content), to, options),
                 });
             result.unwrap_or_else(|rejection| (SendOutcome::Rejected(rejection), false))
@@ -107,12 +123,8 @@ impl Model {
         send: impl FnOnce(&mut Self) -> Result<SendOutcome, SendRejection>,
     ) -> Result<(SendOutcome, bool), SendRejection> {
         let Some(hash) = hash else { return Ok((send(self)?, false)) };
-        let Producer { sender, owner, .. } = self.producers[&producer].clone();
-        let key = IdempotencyKey {
-            sender,
-            owner: (self.destinations[&sender].role == Role::Anonymous).then_some(owner),
-            hash,
-        };
+        let sender = self.producers[&producer].sender;
+        let key = IdempotencyKey { sender, generation: self.destinations[&sender].inbox.key_generation, hash };
         if let Some((_, first)) = self.keys.get(&key) {
             return ensure(first.fingerprint == fingerprint, SendRejection::KeyReused).map(|()| (first.outcome, true));
         }
@@ -148,8 +160,77 @@ impl Model {
 
     fn send(&mut self, message: Message, to: &Target<'_>, options: SendOptions) -> Result<SendOutcome, SendRejection> {
         let outgoing = self.address(message, to.clone(), options);
-        let route = self.route(&outgoing, &[])?;
-        Ok(self.store(&outgoing, &route))
+        let (route, sender, caller) = (self.route(&outgoing, &[], None)?, outgoing.sender, outgoing.owner.clone());
+        let mut routed = [(outgoing, route)];
+        self.admit(&caller, options.idempotency_key.map(|_| sender), &mut routed, 0)?;
+        Ok(self.store(&routed[0].0, &routed[0].1))
+    }
+
+    /// Holds the messages of one command to the storage limits, unless it frees as much as it stores. It also stores an
+    /// idempotency key for `keyed_sender`. A subscriber whose owner has used its share counts as full.
+    fn admit(
+        &self,
+        caller: &Owner,
+        keyed_sender: Option<Id>,
+        routed: &mut [(Outgoing<'_>, Route)],
+        mut freed: u64,
+    ) -> Result<(), SendRejection> {
+        let Some(mut budget) = self.budget(caller.namespace, None) else { return Ok(()) };
+        let (owner, mut others, mut copies) = (|id: Id| &self.destinations[&id].account, Vec::new(), 0);
+        for (it, route) in routed.iter() {
+            let (cost, change) = (it.stored.message.cost(), it.options.last_value);
+
+            others.extend(
+                ((it.is_publish() && it.due.is_some()) || change == Some(LastValue::Set)).then_some((caller, cost)),
+            );
+            others.extend(it.options.receipt.then(|| (owner(it.sender), Load::receipts(1).bytes)));
+            copies += cost * route.recipients.iter().chain(&route.log).count() as u64;
+            let previous = it
+                .stored
+                .message
+                .topic
+                .as_ref()
+                .and_then(|topic| self.namespaces[&it.namespace].last_values.get(topic));
+            freed += previous.filter(|_| it.due.is_none() && change.is_some()).map_or(0, |kept| kept.message.cost());
+        }
+        others.extend(keyed_sender.map(|id| (owner(id), limits::IDEMPOTENCY_KEY_COST_BYTES)));
+        if let [(it, route)] = routed {
+            let message = &it.stored.message;
+            if freed > 0
+                && it.options.last_value == Some(LastValue::Clear)
+                && message.content.len() <= limits::RESERVED_CLEAR_BYTES
+            {
+                // The value is cleared in any case, and pays for the first copies.
+                for id in route.recipients.clone().into_iter().skip(freed.div_ceil(message.cost()) as usize) {
+                    if !budget.claim_with_reserve(self, owner(id), message.cost()) {
+                        route.skip(id);
+                    }
+                }
+                return Ok(());
+            }
+            freed += route
+                .recipients
+                .iter()
+                .chain(&route.log)
+                .map(|id| self.evicted_bytes(*id, Load::of(message)))
+                .sum::<u64>();
+        }
+        if copies + others.iter().map(|(_, bytes)| bytes).sum::<u64>() <= freed {
+            return Ok(());
+        }
+        budget.reached_quota().map_or(Ok(()), |limit| Err(SendRejection::StorageQuota { limit }))?;
+        others.into_iter().try_for_each(|(owner, bytes)| budget.claim(self, caller, owner, bytes))?;
+        for (it, route) in routed {
+            route.log.into_iter().try_for_each(|id| budget.claim_in(self, caller, id, it.stored.message.cost()))?;
+            for id in route.recipients.clone() {
+                if let Err(exceeded) = budget.claim_in(self, caller, id, it.stored.message.cost()) {
+                    let is_of_user = matches!(exceeded.scope, LimitScope::User | LimitScope::Owner);
+                    ensure(is_of_user && it.is_publish() && !route.rejecting.contains(&id), exceeded)?;
+                    route.skip(id);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Applies the options to a message. Its TTL counts from when it is due.
@@ -164,22 +245,25 @@ impl Model {
         }
         let Producer { sender, ref owner, .. } = self.producers[&message.producer];
         let (due, stored) = (Some(due).filter(|due| !due.is_due(self.now)), Stored::with_key(message));
-        Outgoing { namespace: owner.namespace, sender, to, options, due, stored }
+        Outgoing { owner: owner.clone(), namespace: owner.namespace, sender, to, options, due, stored }
     }
 
-    /// Decides where a message goes. The `earlier` results of its ack-and-send take capacity too.
-    fn route(&self, outgoing: &Outgoing<'_>, earlier: &[(Outgoing<'_>, Route)]) -> Result<Route, SendRejection> {
+    /// Decides where a message goes. The `earlier` results of its ack-and-send take capacity too, but one can
+    /// always take the place of the `acked` message.
+    fn route(
+        &self,
+        outgoing: &Outgoing<'_>,
+        earlier: &[(Outgoing<'_>, Route)],
+        acked: Option<(Id, Load)>,
+    ) -> Result<Route, SendRejection> {
         use SendRejection::*;
         let (namespace, options, topic) = (outgoing.namespace, outgoing.options, &outgoing.stored.message.topic);
-        let frees_storage = options.last_value == Some(LastValue::Clear)
-            && topic.as_ref().is_some_and(|topic| self.namespaces[&namespace].last_values.contains_key(topic));
-        if let Some(limit) = self.reached_quota(namespace) {
-            ensure(frees_storage, StorageQuota { limit })?;
-        }
+
         ensure(!options.receipt || self.has_capacity(outgoing.sender, Load::receipts(1)), NoCapacityForReceipt)?;
         let is_full = |id: Id| {
             let earlier = earlier.iter().filter(|(_, route)| route.recipients.contains(&id));
-            self.is_full(id, earlier.fold(outgoing.load(id), |sum, (result, _)| sum + result.load(id)))
+            let load = earlier.fold(outgoing.load(id), |sum, (result, _)| sum + result.load(id));
+            self.is_full(id, load) && !acked.is_some_and(|(of, freed)| of == id && load.fits(freed))
         };
         let only =
             |id, full| ensure(!is_full(id), full).map(|()| Route { recipients: [id].into(), ..Route::default() });
@@ -220,6 +304,7 @@ impl Model {
             };
             if policies.contains(&Some(WhenFull::Reject)) {
                 route.is_overfull |= is_full(subscriber.id);
+                route.rejecting.insert(subscriber.id);
                 route.recipients.insert(subscriber.id);
             } else if policies.contains(&Some(WhenFull::Skip)) && !is_full(subscriber.id) {
                 route.recipients.insert(subscriber.id);
@@ -233,7 +318,7 @@ impl Model {
     /// The policy of each subscription that matches `topic`, or `None` for one that is suspended.
     fn policies(&self, subscriber: &Destination, topic: &str) -> Vec<Option<WhenFull>> {
         let matching = subscriber.subscriptions.iter().filter(|((filter, _), _)| covers(filter, topic));
-        matching.map(|(_, it)| (!self.is_suspended(it, subscriber, topic)).then_some(it.when_full)).collect()
+        matching.map(|(_, it)| self.policy(it, subscriber, topic)).collect()
     }
 
     fn store(&mut self, outgoing: &Outgoing<'_>, route: &Route) -> SendOutcome {
@@ -259,12 +344,14 @@ impl Model {
                     due,
                     stored: stored.clone(),
                     last_value: options.last_value,
+                    owner: Some(outgoing.owner.clone()),
+                    was_due: None,
                 });
             }
             return SendOutcome::Scheduled(stored.message.due);
         }
         let offset = self.distribute(stored, route, Arrival::Sent);
-        self.change_last_value(namespace, &stored.message, options.last_value);
+        self.change_last_value(outgoing.owner.clone(), &stored.message, options.last_value);
         let (inboxes, full) = (route.recipients.len() as u32, route.skipped.len() as u32);
         match outgoing.to {
             Target::Client(_) | Target::Queue(_) => SendOutcome::Accepted(offset),
@@ -290,20 +377,39 @@ impl Model {
         call: &Applied,
         numbering: Numbering,
         request: &AckAndSend,
+        options: SendOptions,
         mut contents: Bytes,
     ) -> Result<SendOutcome, SendRejection> {
-        let status = self.delivery_status(&call.owner(), &request.ack);
+        let status = self.delivery_status(&call.actor, &request.ack);
         ensure(status == LeaseStatus::Leased, SendRejection::DeliveryEnded(status))?;
+        let acked = match &request.ack {
+            Delivered::Lease { consumer, tag } => {
+                Some((self.consumers[consumer].queue.id, self.consumers[consumer].leases[tag].offset))
+            }
+            Delivered::Inbox { registration, offset, .. } => Some((*registration, *offset)),
+            Delivered::Cursor { .. } => None,
+        };
+        let acked = acked.map(|(id, offset)| (id, Load::of(&self.destinations[&id].messages[&offset].message)));
         let mut results = Vec::new();
         for (id, result) in (call.id.0..).zip(&request.results) {
             let message = self.compose(Id(id), numbering, contents.split_to(result.content_bytes as usize));
             let outgoing = self.address(message, result.to.target(), result.options);
-            let route = self.route(&outgoing, &results)?;
+            let route = self.route(&outgoing, &results, acked)?;
             results.push((outgoing, route));
         }
+        let freed = acked.filter(|(id, _)| self.destinations[id].inbox.settings.retain_messages == 0);
+        let keyed_sender = options.idempotency_key.map(|_| self.producers[&numbering.producer].sender);
+        self.admit(&call.owner(), keyed_sender, &mut results, freed.map_or(0, |(_, load)| load.bytes))?;
         match &request.ack {
             Delivered::Lease { consumer, tag } => self.ack_lease(*consumer, *tag),
-            Delivered::Inbox { registration, offset, .. } => self.ack_offsets(*registration, &[*offset]),
+            Delivered::Inbox { registration, offset, .. } => {
+                self.emit(Event::Withdrawn {
+                    place: self.place(*registration),
+                    offset: *offset,
+                    cause: Removal::Acked,
+                });
+                self.ack_offsets(*registration, &[*offset]);
+            }
             Delivered::Cursor { cursor, offset } => {
                 self.commit_cursor(call, cursor, *offset, false).expect("the cursor is open")
             }
@@ -316,12 +422,15 @@ impl Model {
         Ok(SendOutcome::Reached { inboxes, full })
     }
 
-    /// [`LeaseStatus::Leased`] if `owner` can ack a delivery, or else why not.
-    pub fn delivery_status(&self, owner: &Owner, delivered: &Delivered) -> LeaseStatus {
+    /// [`LeaseStatus::Leased`] if `actor` can ack a delivery, or else why not.
+    pub fn delivery_status(&self, actor: &Actor, delivered: &Delivered) -> LeaseStatus {
+        let owner = &Owner::of(actor);
         match delivered {
             Delivered::Lease { consumer, tag } => self.lease_status(owner, *consumer, *tag),
             Delivered::Inbox { client, registration, epoch, offset } => {
-                let inbox = self.inbox(owner.namespace, client).filter(|it| owner.may_use(&it.inbox.owner));
+                let inbox = self
+                    .inbox(owner.namespace, client)
+                    .filter(|it| owner.may_use(&it.inbox.owner) && self.usable_inbox(actor, it).is_ok());
                 match inbox.filter(|it| it.id == *registration && it.inbox.epoch == *epoch) {
                     None => LeaseStatus::Expired,
                     Some(inbox) if inbox.messages.contains_key(offset) => LeaseStatus::Leased,

@@ -98,6 +98,9 @@ impl Model {
         let (subscriptions, limit) = (&self.sessions[&id].subscriptions, limits::SESSION_SUBSCRIPTIONS_MAX as u64);
         let previous = subscriptions.get(source).copied();
         ensure(previous.is_some() || subscriptions.count() < limit, ErrorCode::TooManySubscriptions { limit })?;
+        if previous.is_none() && subscriptions.size() >= limits::RESERVED_SUBSCRIPTIONS {
+            self.check_storage(call, limits::OBJECT_COST_BYTES)?;
+        }
         let mut subscriber = id;
         if let Some(queue) = source.queue().map_err(malformed)? {
             if matches!(source, Source::Group { .. }) && self.queue(call.namespace(), &queue).is_err() {
@@ -111,17 +114,14 @@ impl Model {
         }
         self.destinations[&subscriber].check_subscriptions(2)?;
         self.sessions[&id].subscriptions.put(source.clone(), subscription);
+        let by = if subscriber == id { call.owner() } else { self.namespace_account(call.namespace()) };
         let had_parent = subscriber == id && previous.is_some_and(|previous| previous.includes_parent);
         for filter in
             source.filter().into_iter().flat_map(|it| with_parent(it, subscription.includes_parent || had_parent))
         {
             let policy =
                 if subscriber == id { self.sessions[&id].policy(filter) } else { Some(subscription.when_full) };
-            self.set_filter(
-                subscriber,
-                filter,
-                policy.map(|when_full| Subscribed { when_full, by: call.actor.clone() }),
-            );
+            self.set_filter(subscriber, filter, policy.map(|when_full| Subscribed { when_full, by: by.clone() }));
         }
         Ok(())
     }

@@ -7,10 +7,10 @@ use restante_proto::consumer::{Attach, Attached};
 use restante_proto::internal::is_reply_name;
 use restante_proto::session::{SessionState, Will, is_assigned_name};
 use restante_proto::sharing::Address;
-use restante_proto::{Epoch, ErrorCode, Name, RegistrationId};
+use restante_proto::{Epoch, ErrorCode, Name, RegistrationId, limits};
 
 use crate::rules::timers::due_in_order;
-use crate::state::{ensure, later, malformed};
+use crate::state::{Binding, Owner, ensure, later, malformed};
 use crate::{Applied, Attachment, Deadline, Delayed, Event, Message, Model, Removal, Session, SessionEvent, Stored};
 
 impl Model {
@@ -18,34 +18,56 @@ impl Model {
         self.emit(Event::Session { place: self.place(id), change });
     }
 
-    /// Admits a new connection, and ends the previous one. Returns the client's name.
+    /// Admits a new connection, and ends the previous one. Returns the client's name, and whether it needs the reserve.
     pub(super) fn take_over_session(
         &mut self,
         call: &Applied,
         attach: &Attach<'_>,
         new: &Attachment,
-        is_clean: bool,
-    ) -> Result<Name, ErrorCode> {
+        (is_clean, expiry_ms, will_bytes): (bool, Option<u64>, u64),
+    ) -> Result<(Name, bool), ErrorCode> {
         let name = Name::new(attach.name).map_err(malformed)?;
         let client = self.inbox(call.namespace(), &name).map(|client| client.id);
         let session = client.and_then(|id| self.sessions.get(&id));
         new.resumes(attach, Epoch(session.map_or(0, |session| session.producer.0)), None)?;
         ensure(!is_reply_name(&name), ErrorCode::ReservedName)?;
         match (client, session) {
-            (None, _) => self.check_new_client(call.namespace(), &name)?,
+            (None, _) => self.check_new_client(call, &name)?,
             (Some(registration), None) => {
-                ensure(!is_assigned_name(&name), ErrorCode::AlreadyRegistered { registration })?
+                ensure(!is_assigned_name(&name), ErrorCode::AlreadyRegistered { registration })?;
+                let creator = &self.accounts[&self.destinations[&registration].account];
+                let is_free = self.is_deleted(creator) || self.is_admin(creator);
+                ensure(is_free || call.owner().may_use(&Owner::of(creator)), ErrorCode::NotOwner)?;
             }
-            (Some(id), Some(_)) => {
-                self.disconnect_session(id);
-                if self.sessions[&id].due.is_some_and(|due| due <= self.now.elapsed) {
-                    self.end_session(id, SessionEvent::Expired);
-                } else if is_clean {
-                    self.end_session(id, SessionEvent::Replaced);
-                }
+            (_, Some(session)) => ensure(call.owner().may_use(&session.owner), ErrorCode::NotOwner)?,
+        }
+        if will_bytes > limits::RESERVED_WILL_BYTES {
+            self.check_storage(call, will_bytes)?;
+        }
+        let is_reserved = session.is_none_or(|it| it.is_reserved) && self.needs_reserve(call, client, expiry_ms)?;
+        if let Some(id) = client.filter(|_| session.is_some()) {
+            self.disconnect_session(id);
+            if self.sessions[&id].due.is_some_and(|due| due <= self.now.elapsed) {
+                self.end_session(id, SessionEvent::Expired);
+            } else if is_clean {
+                self.end_session(id, SessionEvent::Replaced);
             }
         }
-        Ok(name)
+        Ok((name, is_reserved))
+    }
+
+    /// Beyond a storage limit, each user may have a few sessions that end with their connections.
+    fn needs_reserve(
+        &self,
+        call: &Applied,
+        client: Option<RegistrationId>,
+        expiry_ms: Option<u64>,
+    ) -> Result<bool, ErrorCode> {
+        let bytes = limits::OBJECT_COST_BYTES + client.map_or(limits::DESTINATION_COST_BYTES, |_| 0);
+        let Err(full) = self.check_storage(call, bytes) else { return Ok(false) };
+        let reserved = self.sessions.keys_where(|it| it.is_reserved && it.owner == call.owner()).len() as u64;
+        let fits = reserved < limits::RESERVED_SESSIONS || client.is_some_and(|id| self.sessions.contains_key(&id));
+        ensure(fits && expiry_ms == Some(0), full).map(|()| true)
     }
 
     /// Registers the client if necessary, attaches to its inbox and opens a producer. A delayed will is cancelled.
@@ -68,9 +90,21 @@ impl Model {
                 Message { content, topic: Some(will.topic.clone()), ..self.new_message(call.id, id, producer) };
             (will, Arc::new(message))
         });
-        let earlier =
-            self.sessions.take(&id).unwrap_or(Session { owns_registration: client.is_none(), ..Session::default() });
+        let earlier = self.sessions.take(&id).unwrap_or(Session {
+            owner: call.owner(),
+            owns_registration: client.is_none(),
+            ..Session::default()
+        });
         let mut session = Session { producer, is_connected: true, expiry_ms, due: None, will, ..earlier };
+        // The first user to resume a session that has none adopts it with its subscriptions.
+        if session.owner.user.is_none() && call.actor.subject.is_some() {
+            session.owner = call.owner();
+            self.destinations[&id].subscriptions.rewrite(|(_, binding), it| {
+                if *binding == Binding::Filter && it.by.user.is_none() {
+                    it.by = call.owner();
+                }
+            });
+        }
         session.copies.retain(|copies| copies.last > attached.acked);
         self.sessions.put(id, session.clone());
         let state = SessionState {
@@ -104,7 +138,7 @@ impl Model {
     }
 
     /// Closes the producer, starts the expiry, and schedules the will for the end of its delay or of the session.
-    fn disconnect_session(&mut self, id: RegistrationId) {
+    pub(super) fn disconnect_session(&mut self, id: RegistrationId) {
         let session = &mut self.sessions[&id];
         if std::mem::take(&mut session.is_connected) {
             let Session { producer, expiry_ms, .. } = *session;
@@ -124,7 +158,8 @@ impl Model {
         let stored =
             Stored::with_key(Message { timestamp, due: due.utc(self.now), expires, ..Message::clone(&message) });
         let (namespace, to) = (self.destinations[&id].namespace, Address::Topic(topic));
-        self.schedule(Delayed { namespace, to, destination: None, due, stored, last_value });
+        let owner = Some(self.sessions[&id].owner.clone());
+        self.schedule(Delayed { namespace, owner, was_due: None, to, destination: None, due, stored, last_value });
     }
 
     /// A will that is already scheduled stays.
@@ -135,7 +170,7 @@ impl Model {
     }
 
     /// Ends a disconnected session, and its client if it registered that. A delayed will becomes due.
-    fn end_session(&mut self, id: RegistrationId, cause: SessionEvent) {
+    pub(super) fn end_session(&mut self, id: RegistrationId, cause: SessionEvent) {
         for key in self.scheduled.keys_where(self.is_delayed_will(id)) {
             self.scheduled.take(&key);
             self.schedule_will(id, 0);

@@ -19,8 +19,12 @@ impl Destination {
 
 impl Model {
     pub(super) fn ensure_topic(&mut self, call: &Applied, name: &Name) -> Result<(), ErrorCode> {
-        let id = self.topic_id(call.namespace(), name).unwrap_or(self.new_id(call));
-        self.namespaces[&call.namespace()].topics.put(Name::topic(name).map_err(malformed)?, id);
+        if self.topic_id(call.namespace(), name).is_err() {
+            let (name, id) = (Name::topic(name).map_err(malformed)?, self.new_id(call));
+            self.check_storage(call, limits::OBJECT_COST_BYTES)?;
+            self.namespaces[&call.namespace()].topics.put(name.clone(), id);
+            self.namespaces[&call.namespace()].topic_owners.put(name, call.owner());
+        }
         Ok(())
     }
 
@@ -42,9 +46,9 @@ impl Model {
             positive(limit)?;
         }
         if self.topic_log(call.namespace(), name).is_err() {
-            self.check_storage(call.namespace())?;
+            self.check_storage(call, limits::DESTINATION_COST_BYTES)?;
             self.ensure_topic(call, name)?;
-            self.create(self.new_id(call), call.namespace(), Role::Topic, name.clone());
+            self.create(self.new_id(call), call.owner(), Role::Topic, name.clone());
         }
         let id = self.topic_log(call.namespace(), name)?.id;
         self.destinations[&id].topic.retention = retention;
@@ -79,9 +83,13 @@ impl Model {
         let key = (filter.clone(), if is_topic(&filter) { Binding::Topic } else { Binding::Filter });
         if !self.destinations[&id].subscriptions.contains_key(&key) {
             self.destinations[&id].check_subscriptions(1)?;
+            self.check_storage(call, limits::OBJECT_COST_BYTES)?;
         }
-        self.destinations[&id].subscriptions.put(key, Subscribed { when_full, by: call.actor.clone() });
-        if is_topic(&filter) { self.ensure_topic(call, &filter) } else { Ok(()) }
+        if is_topic(&filter) {
+            self.ensure_topic(call, &filter)?;
+        }
+        self.destinations[&id].subscriptions.put(key, Subscribed { when_full, by: call.owner() });
+        Ok(())
     }
 
     pub(super) fn unsubscribe(

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use restante_proto::access::{NamespaceQuotas, TokenKind};
 use restante_proto::auth::{Actor, Subject, TokenHash};
-use restante_proto::{Id, Name, NamespaceId, RequestId, Timestamp};
+use restante_proto::usage::AccountUser;
+use restante_proto::{Id, Name, NamespaceId, RequestId, Timestamp, limits};
 
 use crate::permissions::built_in_roles;
 use crate::{Grant, Kept, Table};
@@ -18,30 +19,68 @@ pub struct Namespace {
     pub quotas: NamespaceQuotas,
     /// Its stored users.
     pub users: Table<Name, User>,
+    /// When its users were deleted.
+    pub deleted_users: Deletions,
     /// Its roles, including the built-in ones.
     pub roles: Table<Name, Vec<Grant>>,
     /// Its topics. A retained one also has a [`Destination`](crate::Destination).
     pub topics: Table<Name, Id>,
     /// The last value of each topic, which MQTT calls its retained message.
     pub last_values: Table<Name, Kept>,
+    /// Who last created a topic of each name.
+    pub topic_owners: Table<Name, Owner>,
+    /// Who last changed the last value of each topic.
+    pub last_value_owners: Table<Name, Owner>,
 }
 
 impl Namespace {
     pub(crate) fn new(name: Name) -> Self {
-        let (quotas, users, topics, last_values) = Default::default();
-        Self { name, quotas, users, roles: built_in_roles(), topics, last_values }
+        let (quotas, users, deleted_users, topics, last_values, topic_owners, last_value_owners) = Default::default();
+        Self {
+            name,
+            quotas,
+            users,
+            deleted_users,
+            roles: built_in_roles(),
+            topics,
+            last_values,
+            topic_owners,
+            last_value_owners,
+        }
+    }
+}
+
+/// When users or namespaces were deleted.
+#[derive(Debug, Clone, Default)]
+pub struct Deletions {
+    /// Every deletion, oldest first.
+    pub all: Vec<(Name, Timestamp)>,
+    /// When an earlier namespace of the same name was deleted, with all its users.
+    pub floor: Timestamp,
+}
+
+impl Deletions {
+    /// The latest time at which `name` may have been deleted. A deletion that is no longer recent counts for every name.
+    pub fn latest(&self, name: &Name) -> Timestamp {
+        let counted =
+            self.all.iter().rev().enumerate().filter(|(age, (of, _))| of == name || *age >= limits::TOMBSTONES_MAX);
+        counted.map(|(_, (_, at))| *at).fold(self.floor, Ord::max)
     }
 }
 
 /// A stored user.
 #[derive(Debug, Clone, Default)]
 pub struct User {
+    /// The id of the command that created it.
+    pub id: Id,
     /// Its roles, in name order.
     pub roles: Vec<Name>,
     /// Whether it is locked out.
     pub disabled: bool,
     /// The hash of its password, and the id of the command that set it.
     pub password: Option<(String, Id)>,
+    /// The earliest time of issue of its certificates.
+    pub certificates_from: Timestamp,
     /// When it was created.
     pub created_at: Timestamp,
 }
@@ -63,29 +102,27 @@ pub struct Token {
     pub expires_at: Option<Timestamp>,
 }
 
-/// Who owns a producer, a consumer, a cursor, a reply inbox or a request id: an actor without its roles.
+/// Who owns an object, and identifies its account: an actor without its roles.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Owner {
     /// The namespace that it acts in.
     pub namespace: NamespaceId,
-    /// The user's own namespace and name. `None` without authentication.
-    pub user: Option<(NamespaceId, Name)>,
-    /// Whether the user belongs to an identity provider.
-    pub is_external: bool,
+    /// The user. `None` for the namespace itself, and without authentication.
+    pub user: Option<AccountUser>,
 }
 
 impl Owner {
     /// The owner of what `actor` makes.
     pub fn of(actor: &Actor) -> Self {
-        let subject = actor.subject.as_deref();
-        Self {
-            namespace: actor.namespace,
-            user: subject.map(|it| (it.namespace, it.name.clone())),
-            is_external: subject.is_some_and(|it| it.claimed_roles.is_some()),
-        }
+        Self { namespace: actor.namespace, user: AccountUser::of(actor) }
     }
 
-    /// Whether it may use a cursor or a reply inbox of `owner`. Those are only kept from other users.
+    /// The namespace's own account.
+    pub fn of_namespace(namespace: NamespaceId) -> Self {
+        Self { namespace, user: None }
+    }
+
+    /// Whether it may use a cursor, a session or a reply inbox of `owner`. Those are only kept from other users.
     pub fn may_use(&self, owner: &Self) -> bool {
         self == owner || self.user.is_none() || owner.user.is_none()
     }

@@ -55,8 +55,8 @@ pub struct SendRecord {
 pub struct IdempotencyKey {
     /// The client that used it.
     pub sender: RegistrationId,
-    /// Who used it, if the sender is the anonymous one.
-    pub owner: Option<Owner>,
+    /// How often the sender's keys had been deleted before.
+    pub generation: u64,
     /// The hash of the key.
     pub hash: u128,
 }
@@ -119,8 +119,15 @@ pub struct Consumer {
 pub enum Life {
     /// It is connected, or it polled and still holds leases.
     Running,
-    /// It has lost its connection, and ends at this time unless it resumes.
-    Lost(Time),
+    /// It has lost its connection.
+    Lost {
+        /// It ends at this time unless it resumes.
+        until: Time,
+        /// When it was lost.
+        since: Time,
+        /// The most that it gets of the queue's grace period, in milliseconds.
+        max_ms: u64,
+    },
     /// It ended at this time.
     Ended(Time),
 }
@@ -160,6 +167,10 @@ impl Consumer {
 /// An MQTT session.
 #[derive(Debug, Clone, Default)]
 pub struct Session {
+    /// Its user.
+    pub owner: Owner,
+    /// Whether it was admitted beyond a storage limit.
+    pub is_reserved: bool,
     /// Whether it registered its client, which then ends with it.
     pub owns_registration: bool,
     /// The producer of its latest connection.

@@ -3,11 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use restante_proto::auth::Actor;
 use restante_proto::client::Delivery;
 use restante_proto::permission::Kind;
 use restante_proto::query::Counters;
-use restante_proto::queue::{QueueSettings, RetryPolicy, default_dead_letter_queue};
+use restante_proto::queue::{QueueSettings, RetryPolicy};
 use restante_proto::retention::Retention;
 use restante_proto::sharing::{Address, InboxSettings, WhenFull};
 use restante_proto::{ConsumerId, Epoch, Id, Name, NamespaceId, Offset, Time};
@@ -21,7 +20,7 @@ pub enum Role {
     Client,
     /// The inbox of a requester. No listing shows it.
     ReplyInbox,
-    /// The anonymous sender of a namespace. It receives nothing.
+    /// The anonymous sender of an account. It receives nothing.
     Anonymous,
     /// A queue.
     Queue,
@@ -36,6 +35,10 @@ pub struct Destination {
     pub id: Id,
     /// Its namespace.
     pub namespace: NamespaceId,
+    /// Who created it.
+    pub account: Owner,
+    /// Who chose its dead-letter queue, unless that is the default one.
+    pub routed_by: Option<Owner>,
     /// Its kind.
     pub role: Role,
     /// Its name.
@@ -72,8 +75,8 @@ pub enum Binding {
 pub struct Subscribed {
     /// What a publish does if the subscriber is full.
     pub when_full: WhenFull,
-    /// Who made it.
-    pub by: Actor,
+    /// Who made it, or the namespace for a shared group.
+    pub by: Owner,
 }
 
 /// What an inbox has besides its messages.
@@ -101,6 +104,8 @@ pub struct Inbox {
     pub possibly_seen_up_to: Offset,
     /// Number of delivery receipts that it has capacity reserved for.
     pub receipt_slots: u64,
+    /// How often its idempotency keys were deleted.
+    pub key_generation: u64,
     /// The acked messages that it retains.
     pub retained: Table<Offset, Kept>,
 }
@@ -136,9 +141,11 @@ pub struct Cursor {
     pub consumer: Option<Attachment>,
     /// The first user who opened it.
     pub owner: Owner,
+    /// That user, or else its creator.
+    pub account: Owner,
     /// When it was last opened, moved or committed.
     pub last_seen: Time,
-    /// Number of offsets that its commits have passed.
+    /// Number of messages that its commits have passed.
     pub acked: u64,
 }
 
@@ -170,6 +177,11 @@ impl Destination {
     /// The offset up to which all messages are gone: the ack floor of an inbox.
     pub fn floor(&self) -> Offset {
         self.messages.first().map_or(self.end, |(first, _)| Offset(first.0 - 1))
+    }
+
+    /// Number of messages after `position`: the lag of a cursor there.
+    pub fn count_after(&self, position: Offset) -> u64 {
+        self.messages.keys().filter(|offset| **offset > position).count() as u64
     }
 
     /// The size of the contents of its messages, in bytes.
@@ -212,10 +224,5 @@ impl Destination {
     /// What happens after a failed attempt.
     pub fn retry(&self) -> &RetryPolicy {
         if self.role == Role::Queue { &self.queue.settings.retry } else { &self.inbox.retry }
-    }
-
-    /// The name of its dead-letter queue, which may not exist.
-    pub fn dead_letter_queue(&self) -> Name {
-        self.retry().dead_letter_queue.clone().unwrap_or_else(|| default_dead_letter_queue(&self.name, self.is_inbox()))
     }
 }

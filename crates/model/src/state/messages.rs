@@ -13,6 +13,7 @@ use restante_proto::{
     Timestamp, limits,
 };
 
+use super::Owner;
 use crate::state::later;
 
 /// A message, as all of its copies share it.
@@ -68,6 +69,8 @@ pub struct Stored {
     pub history: History,
     /// Its status in a queue. Elsewhere it is always waiting.
     pub status: Status,
+    /// When its last backoff began. `None` if the consumer chose the delay, which a new retry policy does not change.
+    pub backoff_from: Option<Time>,
 }
 
 /// The status of a message in a queue.
@@ -90,7 +93,15 @@ impl Stored {
 
     pub(crate) fn new(message: impl Into<Arc<Message>>) -> Self {
         let (message, history) = (message.into(), History::default());
-        Self { entered_at: message.visible_at, message, key: None, is_moved: false, history, status: Status::Waiting }
+        Self {
+            entered_at: message.visible_at,
+            message,
+            key: None,
+            is_moved: false,
+            history,
+            status: Status::Waiting,
+            backoff_from: None,
+        }
     }
 
     /// When this copy expires.
@@ -129,6 +140,8 @@ impl Stored {
 pub struct Kept {
     /// The message.
     pub message: Arc<Message>,
+    /// When it was acked, or became the last value.
+    pub since: Time,
     /// When it is removed.
     pub until: Option<Time>,
 }
@@ -148,6 +161,10 @@ pub struct Delayed {
     pub stored: Stored,
     /// How it changes the last value of its topic.
     pub last_value: Option<LastValue>,
+    /// Its sender. `None` if it was nacked.
+    pub owner: Option<Owner>,
+    /// When it was due, if it is suspended. `due` is then never reached.
+    pub was_due: Option<Deadline>,
 }
 
 impl Delayed {

@@ -5,9 +5,9 @@ mod clients;
 mod destinations;
 mod messages;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use restante_proto::auth::{DEFAULT_NAMESPACE, TokenId};
+use restante_proto::auth::{Actor, DEFAULT_NAMESPACE, TokenId};
 use restante_proto::internal::is_reply_name;
 use restante_proto::operation::Outcome;
 use restante_proto::query::Counters;
@@ -42,10 +42,16 @@ pub struct Model {
     pub namespaces: Table<NamespaceId, Namespace>,
     /// The id of the namespace that was created last.
     pub last_namespace: NamespaceId,
+    /// When namespaces were deleted.
+    pub deleted_namespaces: Deletions,
+    /// The open accounts, each with the newest claims of its user.
+    pub accounts: Table<Owner, Actor>,
     /// API tokens, console sessions and tickets.
     pub tokens: Table<TokenId, Token>,
     /// The tokens that were ever installed from a server's disk.
     pub installed_tokens: Table<TokenId, ()>,
+    /// When a restore last revoked all credentials.
+    pub credentials_revoked_at: restante_proto::Timestamp,
     /// Inboxes, queues, the logs of retained topics, and anonymous senders.
     pub destinations: Table<Id, Destination>,
     /// The open producers.
@@ -64,6 +70,8 @@ pub struct Model {
     pub requests: Table<RequestKey, (Time, Result<Outcome, ErrorCode>)>,
     /// A batch that was formed earlier may repeat a request whose result is forgotten.
     pub stale_before: Time,
+    /// When the idle timeout of producers was last shortened. Their idle time counts from here at the earliest.
+    pub idle_from: Time,
     /// The sums over all clients and queues, including deleted ones.
     pub counters: Counters,
     pub(crate) entry: CurrentEntry,
@@ -72,12 +80,9 @@ pub struct Model {
 /// What the model needs only while it applies an entry.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CurrentEntry {
-    /// The state before the entry.
-    pub before: Option<Box<Model>>,
     /// The events of the current step.
     pub events: Vec<Event>,
-    /// The storage that the entry has added to each destination.
-    pub added_bytes: BTreeMap<Id, u64>,
+
     /// The destinations whose limits are enforced, and whose messages are leased, at its end.
     pub to_review: BTreeSet<Id>,
     /// The receipts that are issued once the current change is complete.

@@ -19,7 +19,11 @@ const HASH: TokenHash = TokenHash([7; 32]);
 const TOKEN: TokenId = TokenId(300);
 
 fn subject() -> Arc<Subject> {
-    Arc::new(Subject { namespace: NamespaceId(2), name: name("alice"), claimed_roles: Some(vec![name("app")]) })
+    Arc::new(Subject {
+        namespace: NamespaceId(2),
+        name: name("alice"),
+        kind: restante_proto::auth::UserKind::External(restante_proto::auth::Claims::permanent(vec![name("app")])),
+    })
 }
 
 pub fn actor() -> Actor {
@@ -46,7 +50,7 @@ goldens!(credentials, "credentials.hex", Credentials: Token, Password; [
 
 goldens!(failures, "auth-failures.hex", AuthFailure:
     Missing, WrongPassword, UnknownToken, Expired, Disabled, Revoked, InvalidJwt, UnknownCertificateUser, Throttled,
-    OtherNamespace, Misplaced;
+    OtherNamespace, Misplaced, CertificateTooOld;
     [
         AuthFailure::Missing,
         AuthFailure::WrongPassword,
@@ -59,6 +63,7 @@ goldens!(failures, "auth-failures.hex", AuthFailure:
         AuthFailure::Throttled { retry_after_ms: 300 },
         AuthFailure::OtherNamespace,
         AuthFailure::Misplaced("reason".to_owned()),
+        AuthFailure::CertificateTooOld(Timestamp(300)),
     ]
 );
 
@@ -79,7 +84,7 @@ goldens!(changes, "access-changes.hex", AccessChange:
             namespace: name("acme"),
             quotas: vec![NamespaceQuota::Connections(None), NamespaceQuota::MessagesPerSecond(Some(2))],
         },
-        AccessChange::DeleteNamespace { namespace: name("acme") },
+        AccessChange::DeleteNamespace { namespace: name("acme"), with_contents: true },
         AccessChange::SetPasswordHash { user: name("alice"), hash: Some("$argon2id$".to_owned()) },
         AccessChange::AddToken {
             hash: HASH,

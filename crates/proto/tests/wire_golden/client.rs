@@ -16,8 +16,8 @@ use restante_proto::query::{Answer, Query};
 use restante_proto::queue::{DeadLetter, History, LeaseStatus, Tags};
 use restante_proto::retention::Bookmark;
 use restante_proto::session::{Copied, Copies, SessionState, SessionSubscription, Source};
-use restante_proto::sharing::WhenFull;
-use restante_proto::sharing::{Address, DeliveryOutcome, DeliveryReceipt, Unreached};
+use restante_proto::sharing::{Address, DeliveryOutcome, DeliveryReceipt, Unreached, WhenFull};
+use restante_proto::usage::{LimitScope, Resource, ShareExceeded};
 use restante_proto::{
     AccessKind, ClusterId, Epoch, ErrorCode, ExceededQuota, FeatureLevel, InboxQuota, Offset, SendOutcome,
     SendRejection, Sequence, Tag, Time, Timestamp, VersionRange, frame, limits,
@@ -480,7 +480,7 @@ mod outcomes {
         use super::*;
         variants!(SendRejection: NoSuchClient, InboxFull, Recipients, NoSubscribers, TooManyInboxes, NoCapacityForReceipt,
             TooManyScheduled, NoSuchQueue, QueueFull, SubscriberFull, KeyReused, TooManyKeys, DeliveryEnded,
-            PermissionDenied, StorageQuota, TooManyLastValues);
+            PermissionDenied, StorageQuota, TooManyLastValues, ShareExceeded);
         pub const ALL: &[&str] = VARIANTS;
         pub fn name(value: SendRejection) -> &'static str {
             variant(&value)
@@ -516,6 +516,7 @@ mod outcomes {
             SendRejection::PermissionDenied,
             SendRejection::StorageQuota { limit: 300 },
             SendRejection::TooManyLastValues { limit: 300 },
+            ShareExceeded { resource: Some(Resource::Topics), scope: LimitScope::User, limit: 300 }.into(),
         ] {
             all.push(rejections::name(error_code));
             let value = SendOutcome::Rejected(error_code);
@@ -539,7 +540,7 @@ mod error_codes {
         NoSuchQueue, QueueExists, TooManyQueues, InvalidSetting, NoSuchDeadLetterQueue, DeadLetterCycle,
         TooManyConsumers, ConsumerEnded, NoSuchMessage, MessageLeased, NotRetained, LogReplaced, OffsetOutOfRange,
         NoSuchCursor, CursorTaken, CursorMoved, TooManyCursors, Unauthenticated, PermissionDenied, PermissionsChanged,
-        NotOwner, NotFound, AlreadyExists, InUse, TooMany, QuotaExceeded, TlsRequired, Unrecognized,
+        NotOwner, NotFound, AlreadyExists, InUse, TooMany, QuotaExceeded, TlsRequired, ShareExceeded, Unrecognized,
     );
 
     #[test]
@@ -612,6 +613,7 @@ mod error_codes {
             ErrorCode::TooMany { kind: AccessKind::Token, limit: 300 },
             ErrorCode::QuotaExceeded(ExceededQuota::MessagesPerSecond(300)),
             ErrorCode::TlsRequired,
+            ShareExceeded { resource: Some(Resource::Topics), scope: LimitScope::User, limit: 300 }.into(),
             ErrorCode::Unrecognized { code: 300 },
         ] {
             golden.value(variant(&value), &value);

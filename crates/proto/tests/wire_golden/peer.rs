@@ -18,7 +18,11 @@ mod bootstrap {
     fn bootstrap() {
         let mut golden = Golden::open("peer-bootstrap.hex");
         for value in [
-            Bootstrap::Probe { disk: REQUEST_ID, servers: vec![server("a", 8080), server("b", 8081)] },
+            Bootstrap::Probe {
+                disk: REQUEST_ID,
+                servers: vec![server("a", 8080), server("b", 8081)],
+                is_secured: true,
+            },
             Bootstrap::Join { disk: 1, address: "127.0.0.1:8082".to_owned() },
         ] {
             golden.frame(variant(&value), peer::BOOTSTRAP, &value, b"");
@@ -63,7 +67,7 @@ mod status {
 
 mod bootstrap_reply {
     use super::*;
-    variants!(BootstrapReply: Empty, Quarantined, Member, Joined, Rejected, Retired, Restored);
+    variants!(BootstrapReply: Empty, Quarantined, Member, Joined, Rejected, Retired, Restored, AuthenticationRequired);
 
     #[test]
     fn bootstrap_replies() {
@@ -74,12 +78,17 @@ mod bootstrap_reply {
             BootstrapReply::Quarantined,
             BootstrapReply::Member {
                 cluster: ClusterId(REQUEST_ID),
-                bootstrap: Some(BootstrapRecord { members: vec![member], settings: Default::default() }),
+                bootstrap: Some(BootstrapRecord {
+                    members: vec![member],
+                    settings: Default::default(),
+                    created_at: Default::default(),
+                }),
             },
             BootstrapReply::Joined { cluster: ClusterId(2), replica_id: 1 << 20 },
             BootstrapReply::Rejected("not now".to_owned()),
             BootstrapReply::Retired,
             BootstrapReply::Restored { disk: REQUEST_ID, servers: vec![server("a", 8080)], backup: 1 << 100 },
+            BootstrapReply::AuthenticationRequired,
         ] {
             golden.frame(variant(&value), peer::BOOTSTRAP_REPLY, &value, b"");
         }

@@ -2,6 +2,7 @@
 
 use restante_proto::access::{AccessAnswer, AccessChange, AccessQuery};
 use restante_proto::client::{ClientInfo, PresenceChange, PresenceEvent, Subscriber, TopicInfo};
+use restante_proto::cluster::{Health, NamespaceStatus};
 use restante_proto::history::{Counts, History, Latency, Point, Subject};
 use restante_proto::operation::{MembershipChange, Operation, Outcome};
 use restante_proto::overview::{
@@ -15,6 +16,7 @@ use restante_proto::queue::{LeaseStatus, Nack, QueueSetting, QueueSettings, Retr
 use restante_proto::quota::ClusterQuota;
 use restante_proto::retention::{Bookmark, OpenCursor, Retention, Start};
 use restante_proto::sharing::{Address, InboxSettings, Overflow, WhenFull};
+use restante_proto::usage::{AccountUser, ObjectKey, Resource, ResourceUsage, Usage, UsageAnswer, UsageQuery};
 use restante_proto::{Epoch, Offset, Time, Timestamp};
 
 use crate::{Golden, ID, name, variants};
@@ -53,7 +55,7 @@ goldens!(operations, "operations.hex", Operation:
     CreateQueue, UpdateQueue, DeleteQueue, Purge, DeleteMessage, Redrive, Subscribe, Unsubscribe,
     UpdateInboxRetry, NackInbox, SetRetention, MoveCursor, CommitCursor, DeleteCursor, CancelScheduled,
     UpdateQuotas, Access, Register, Deregister, AssignServer, SetInbox, OpenProducer, CloseProducer, CreateTopic,
-    DeleteTopic, ReadClock, Membership;
+    DeleteTopic, ReadClock, Membership, DeleteObjects;
     operation_examples());
 
 fn operation_examples() -> Vec<Operation> {
@@ -104,6 +106,11 @@ fn operation_examples() -> Vec<Operation> {
         Operation::CreateTopic { topic: topic() },
         Operation::DeleteTopic { topic: topic() },
         Operation::ReadClock,
+        Operation::DeleteObjects {
+            user: Some(AccountUser { name: name("alice"), id: Some(300), is_foreign: false }),
+            resource: Resource::Cursors,
+            key: Some(ObjectKey(301, Some(name("audit")))),
+        },
         Operation::Membership(MembershipChange::AddServer { server: name("d"), address: "127.0.0.1:8083".into() }),
         Operation::Membership(MembershipChange::RemoveServer { server: name("a"), force: true }),
         Operation::Membership(MembershipChange::SetDrained { server: name("b"), drained: true }),
@@ -149,7 +156,8 @@ goldens!(starts, "starts.hex", Start: Earliest, Latest, Offset, Time, Bookmark;
     [Start::Earliest, Start::Latest, Start::Offset(Offset(300)), Start::Time(INSTANT), Start::Bookmark(BOOKMARK)]);
 
 goldens!(cluster_quotas, "cluster-quotas.hex", ClusterQuota:
-    InboxBytes, InboxMessages, Clients, ProducersPerClient, ProducerMaxInFlight, ProducerIdleMs, IdempotencyWindowMs; [
+    InboxBytes, InboxMessages, Clients, ProducersPerClient, ProducerMaxInFlight, ProducerIdleMs, IdempotencyWindowMs,
+    StorageBytes; [
     ClusterQuota::InboxBytes(300),
     ClusterQuota::InboxMessages(Some(300)),
     ClusterQuota::Clients(300),
@@ -157,11 +165,12 @@ goldens!(cluster_quotas, "cluster-quotas.hex", ClusterQuota:
     ClusterQuota::ProducerMaxInFlight(300),
     ClusterQuota::ProducerIdleMs(300),
     ClusterQuota::IdempotencyWindowMs(300),
+    ClusterQuota::StorageBytes(Some(300)),
 ]);
 
 goldens!(queries, "queries.hex", Query:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
-    Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence; [
+    Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus; [
     Query::Queues { after: Some(name("jobs")), limit: 300 },
     Query::Queue(name("jobs")),
     Query::Consumers { queue: name("jobs"), after: Some(ID), limit: 300 },
@@ -175,6 +184,8 @@ goldens!(queries, "queries.hex", Query:
     Query::Scheduled { to: Some(Address::Queue(name("jobs"))), after: Some((1, 2)), limit: 300 },
     Query::Totals,
     Query::Quotas,
+    Query::Usage(UsageQuery::Accounts { after: Some(None), limit: 300 }),
+    Query::NamespaceStatus,
     Query::Clients { after: Some(name("alice")), limit: 300 },
     Query::Topics { after: Some(name("orders")), limit: 300 },
     Query::Subscribers { topic: name("orders"), after: Some(ID), limit: 300 },
@@ -198,7 +209,7 @@ goldens!(queries, "queries.hex", Query:
 
 goldens!(answers, "answers.hex", Answer:
     Queues, Queue, Consumers, Peek, Inbox, Topic, Subscriptions, Read, Cursors, Cursor, Scheduled, Totals, Access,
-    Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence;
+    Overview, History, Quotas, Clients, Topics, Subscribers, Backlog, Retained, Presence, Usage, NamespaceStatus;
     answer_examples());
 
 fn client() -> ClientInfo {
@@ -349,7 +360,20 @@ fn answer_examples() -> Vec<Answer> {
         Answer::Backlog { registration: ID, remaining: 300 },
         Answer::Retained { registration: ID, more: true },
         Answer::Presence(PresenceChanges { up_to: 301, events }),
+        Answer::Usage(UsageAnswer::Namespace(Usage {
+            stored_bytes: 1,
+            storage_limit: Some(2),
+            kinds: vec![ResourceUsage { kind: Resource::Queues, count: 3, bytes: 4, limit: Some(5) }],
+        })),
+        Answer::NamespaceStatus(NamespaceStatus {
+            namespace: name("acme"),
+            health: Health::Degraded,
+            headline: "full".to_owned(),
+            problems: Vec::new(),
+            stored_bytes: 300,
+        }),
         Answer::Quotas(restante_proto::Quotas {
+            storage_bytes: Some(8),
             inbox_messages: 1,
             inbox_bytes: 2,
             producers_per_client: 3,

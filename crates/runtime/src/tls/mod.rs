@@ -35,11 +35,18 @@ pub struct TlsInfo {
     pub certificate: Option<VerifiedCertificate>,
 }
 
+/// Starts a serial number whose next 8 bytes are the time of issue, in big-endian milliseconds since the Unix epoch.
+/// X.509 has no field for that time, and the start of the validity is usually backdated.
+pub const TIMED_SERIAL_PREFIX: &[u8] = b"RSTT";
+
 /// A certificate that a trusted CA signed, and whose private key the other end holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerifiedCertificate {
     /// The subject's common name (CN). Empty unless the subject has exactly one.
     pub common_name: String,
+    /// When the certificate was issued, in milliseconds since the Unix epoch: the time in its
+    /// [serial number](TIMED_SERIAL_PREFIX), or else the start of its validity.
+    pub issued_at_ms: u64,
     /// When the certificate expires, in milliseconds since the Unix epoch.
     pub expires_at_ms: u64,
     /// Whether it was verified as a server's certificate. Otherwise it was verified against the CA for clients.

@@ -15,7 +15,7 @@ use rustls::{
 };
 
 use super::pem::{date, parse, provider, validity};
-use super::{CertificateProblem, TlsError, VerifiedCertificate};
+use super::{CertificateProblem, TIMED_SERIAL_PREFIX, TlsError, VerifiedCertificate};
 
 /// Admits a connecting server. It presents the certificate with which it also accepts connections, so this verifies
 /// the serverAuth usage where the standard verifier would verify clientAuth.
@@ -129,8 +129,13 @@ pub fn describe(der: &[u8], is_server: bool) -> VerifiedCertificate {
         let only = names.next().filter(|_| names.next().is_none())?;
         only.as_str().ok().map(str::to_owned)
     });
-    let expires_at_ms = validity(certificate).1.saturating_mul(1000);
-    VerifiedCertificate { common_name: common_name.unwrap_or_default(), expires_at_ms, is_server }
+    let (not_before, not_after) = validity(certificate);
+    let stated = parse(certificate)
+        .and_then(|parsed| parsed.raw_serial().strip_prefix(TIMED_SERIAL_PREFIX)?.first_chunk().copied());
+    let expires_at_ms = not_after.saturating_mul(1000);
+    let stated = stated.map(u64::from_be_bytes).filter(|at| *at <= expires_at_ms);
+    let issued_at_ms = stated.unwrap_or(not_before.saturating_mul(1000));
+    VerifiedCertificate { common_name: common_name.unwrap_or_default(), issued_at_ms, expires_at_ms, is_server }
 }
 
 /// Like [`explain`], for an error during the handshake.

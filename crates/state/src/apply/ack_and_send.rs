@@ -9,8 +9,11 @@ use restante_proto::queue::LeaseStatus;
 use restante_proto::sharing::{AckAndSend, Delivered};
 use restante_proto::{Id, Offset, SendOutcome, SendRejection};
 
+use super::budget;
 use super::fanout::{self, Claims, NotSent, Outgoing, too_many};
-use crate::entry::context::{CommandContext, EffectSink};
+use crate::catalog::destination::counted_bytes;
+use crate::entry::context::{CommandContext, EffectSink, RequestError};
+use crate::entry::effect::Effect;
 use crate::logs::Logs;
 use crate::logs::leases::Ending;
 
@@ -25,8 +28,9 @@ pub(super) fn ack_and_send(
         LeaseStatus::Leased => {}
         ended => return Err(SendRejection::DeliveryEnded(ended).into()),
     }
-    let (mut claims, mut results, mut contents) = (Claims::default(), Vec::new(), send.contents);
-    let (mut inboxes, mut full) = (0, 0);
+    let acked = acked_message(logs, &operation.ack)?;
+    let (mut claims, mut results, mut contents) = (Claims::replacing(acked), Vec::new(), send.contents);
+    let mut copies = 0;
     for (id, header) in (send.context.id.0..).zip(&operation.results) {
         let content;
         (content, contents) = contents.split_at(header.content_bytes as usize);
@@ -40,17 +44,37 @@ pub(super) fn ack_and_send(
         result.context.id = Id(id);
         let route = fanout::route(logs, &result, content.len() as u64, &claims)?;
         claims.add(&route, content.len() as u64);
-        (inboxes, full) = (inboxes + route.recipients.len() as u32, full + route.skipped.len() as u32);
-        if inboxes + full > FANOUT_MAX as u32 {
-            return Err(too_many(inboxes + full));
+        copies += (route.recipients.len() + route.skipped.len()) as u32;
+        if copies > FANOUT_MAX as u32 {
+            return Err(too_many(copies));
         }
         results.push((result, route));
     }
+    let freed = acked.filter(|(key, _)| logs.catalog.inbox_settings(*key).retain_messages == 0);
+    budget::admit(logs, send, &mut results, freed.map_or(0, |(_, bytes)| counted_bytes(1, bytes)))?;
+    let full = results.iter().map(|(_, route)| route.skipped.len() as u32).sum();
     ack_delivery(logs, send.context, &operation.ack, emit)?;
     for (result, route) in results {
         fanout::store(logs, &result, &route, emit)?;
     }
-    Ok(SendOutcome::Reached { inboxes, full })
+    Ok(SendOutcome::Reached { inboxes: copies - full, full })
+}
+
+/// The destination and the content size of the message that an ack removes. A cursor removes none.
+fn acked_message(logs: &Logs<'_>, delivered: &Delivered) -> io::Result<Option<(u32, u64)>> {
+    let found = match delivered {
+        Delivered::Lease { consumer, tag } => {
+            logs.catalog.consumers.get(logs.catalog.id_base.strip(*consumer)).and_then(|it| {
+                let (tags, lease) = it.leases_in(tag.0..tag.0 + 1).next()?;
+                Some((logs.catalog.owner_of(it.queue)?, lease.offsets(&tags).start))
+            })
+        }
+        Delivered::Inbox { registration, offset, .. } => {
+            logs.catalog.destinations.key(*registration).zip(Some(offset.0))
+        }
+        Delivered::Cursor { .. } => None,
+    };
+    found.map(|(key, offset)| Ok((key, logs.index.content_bytes(logs.message_at(key, offset)?.span)?))).transpose()
 }
 
 /// [`LeaseStatus::Leased`] if the delivery can be acked, or else why not.
@@ -62,6 +86,7 @@ fn delivery_status(logs: &Logs<'_>, context: CommandContext<'_>, delivered: &Del
                 .catalog
                 .destinations
                 .key_of(context.namespace(), client)
+                .filter(|key| logs.catalog.check_session_inbox(context.acting, *key).is_ok())
                 .map(|key| logs.catalog.destinations.get(key));
             let client = client.filter(|client| client.id == *registration && context.acting.may_use(client.owner));
             match client.map(|client| &client.inbox) {
@@ -98,10 +123,18 @@ fn ack_delivery(
         }
         Delivered::Inbox { registration, offset, .. } => {
             if let Some(key) = logs.catalog.destinations.key(*registration) {
+                // The command may come from another connection than that of the consumer.
+                emit(Effect::Withdrawn { registration: *registration, offset: *offset, dropped: true });
                 logs.apply_ack(key, Offset(0), &[(*offset, *offset)], emit)?;
             }
         }
-        Delivered::Cursor { cursor, offset } => drop(logs.catalog.commit_cursor(context, cursor, *offset, false)),
+        Delivered::Cursor { cursor, offset } => {
+            if let Err(RequestError::Read(error)) =
+                logs.catalog.commit_cursor(context, cursor, *offset, false, &logs.index.ranks)
+            {
+                return Err(error);
+            }
+        }
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use restante_proto::sharing::{SendOptions, Target};
 use restante_proto::{FeatureLevel, Id};
 
 use super::send::{self, SendWithOptions, Sends};
-use super::{attach, clients, producers, remembered, requests, sessions};
+use super::{accounts, attach, clients, producers, remembered, requests, sessions};
 use crate::entry::actor::Acting;
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::entry::effect::{BatchOutcome, Effect};
@@ -50,9 +50,9 @@ pub(crate) fn apply_batches(
         first = first.saturating_add(header.commands);
     }
     sessions::expire_sessions(logs, effect)?;
+    accounts::end_deleted(logs, effect)?;
     logs.review_logs(effect)?;
-    logs.catalog.measure_touched();
-    Ok(())
+    accounts::close_empty(logs, effect)
 }
 
 /// Applies a batch whose first command has ordinal `first` in the entry. Commands that take more than
@@ -62,6 +62,7 @@ fn apply_batch(logs: &mut Logs<'_>, entry: &Bytes, batch: &Batch, first: u32, em
     let (mut ordinal, end) = (first, first.saturating_add(batch.header.commands).min(ENTRY_IDS_MAX));
     let is_stale = batch.header.formed_at.is_none_or(|time| time < logs.catalog.stale_before);
     let mut acting = Acting::new(Actor { namespace: batch.header.scope.namespace, subject: None });
+    let mut has_account = false;
     while let Some(next) = next_frame(&mut frames) {
         let checked = next.and_then(|(kind, payload)| Ok((payload, check_command(kind, payload)?)));
         let is_unknown = match &checked {
@@ -74,8 +75,11 @@ fn apply_batch(logs: &mut Logs<'_>, entry: &Bytes, batch: &Batch, first: u32, em
         let next_ordinal = ordinal.saturating_add(checked.as_ref().map_or(1, |(_, (command, _))| command.id_count()));
         let too_many = MalformedCommand("the batch holds more commands than its header declares");
         match checked.and_then(|checked| if next_ordinal <= end { Ok(checked) } else { Err(too_many) }) {
-            Ok((_, (Command::ActAs(actor), _))) => acting = Acting::new(actor),
+            Ok((_, (Command::ActAs(actor), _))) => (acting, has_account) = (Acting::new(actor), false),
             Ok((payload, (command, content))) => {
+                if !std::mem::replace(&mut has_account, true) {
+                    logs.catalog.open_account(&acting);
+                }
                 let id = Id::at(logs.catalog.applied, ordinal as u16);
                 let context = CommandContext { entry, origin, id, acting: &acting, is_stale };
                 apply_command(logs, context, command, payload, content, emit)?;

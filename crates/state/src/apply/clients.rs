@@ -2,9 +2,8 @@
 
 use std::io;
 
-use restante_proto::client::PresenceChange;
 use restante_proto::internal::ANONYMOUS;
-use restante_proto::limits::RETAINED_MESSAGES_MAX;
+use restante_proto::limits::{DESTINATION_COST_BYTES, RETAINED_MESSAGES_MAX};
 use restante_proto::operation::Outcome;
 use restante_proto::sharing::InboxSettings;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, RegistrationId, Time};
@@ -29,7 +28,8 @@ pub(super) fn register(
     if &*name == ANONYMOUS {
         return Err(ErrorCode::ReservedName);
     }
-    logs.catalog.check_registration_limit(context.namespace(), &name)?;
+    logs.catalog.check_registration_limit(context.acting, &name)?;
+    logs.catalog.check_storage(context.acting, DESTINATION_COST_BYTES)?;
     let key = logs.catalog.add_client(context, &name, &server, emit);
     Ok(Outcome::Registered { registration: logs.catalog.destinations.get(key).id })
 }
@@ -55,9 +55,7 @@ pub(super) fn deregister(
     if !context.acting.may_use(logs.catalog.destinations.get(key).owner) {
         return Err(ErrorCode::NotOwner.into());
     }
-    logs.close_producers_of(key, emit);
-    logs.catalog.emit_presence(key, PresenceChange::Deregistered, emit);
-    deletion::remove_destination(logs, key, emit)?;
+    deletion::remove_client(logs, key, emit)?;
     Ok(Outcome::Done)
 }
 
@@ -126,6 +124,7 @@ pub(super) fn set_inbox(
     namespace: NamespaceId,
     client: &str,
     settings: InboxSettings,
+    emit: EffectSink<'_>,
 ) -> Result<Outcome, RequestError> {
     let key = logs.catalog.destinations.client_key_of(namespace, client).ok_or(ErrorCode::NotRegistered)?;
     let (limit, retained) = (RETAINED_MESSAGES_MAX, settings.retain_messages);
@@ -133,8 +132,8 @@ pub(super) fn set_inbox(
         let reason = format!("an inbox can retain at most {limit} acked messages, not {retained}");
         return Err(ErrorCode::Malformed(reason).into());
     }
-    logs.catalog.config_mut(key).settings = settings;
+    let old = std::mem::replace(&mut logs.catalog.config_mut(key).settings, settings);
     logs.catalog.changes.touch(DirtyKey::Settings(logs.catalog.destinations.get(key).id));
-    logs.trim_retained(key)?;
+    logs.apply_inbox_settings(key, old.retain_ms, emit)?;
     Ok(Outcome::Done)
 }

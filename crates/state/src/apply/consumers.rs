@@ -7,6 +7,7 @@ use rangemap::RangeMap;
 use restante_proto::consumer::{Attach, Attached};
 use restante_proto::limits::{CLOSED_GRACE_MS, CONSUMERS_MAX, IN_FLIGHT_MAX, LEASE_MS_MAX};
 use restante_proto::queue::{LeaseStatus, Settlement, Tags, check_lease};
+use restante_proto::usage::Resource;
 use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Tag, Time};
 
 use crate::catalog::attachment::{Admission, Attachment};
@@ -82,7 +83,7 @@ pub(super) fn receive(
 
 /// Returns the queue's key and a new consumer of it.
 fn new_consumer(
-    logs: &Logs<'_>,
+    logs: &mut Logs<'_>,
     context: CommandContext<'_>,
     queue: &str,
     attachment: Attachment,
@@ -94,6 +95,7 @@ fn new_consumer(
     if logs.catalog.consumers.live_count() >= CONSUMERS_MAX {
         return Err(ErrorCode::TooManyConsumers { limit: CONSUMERS_MAX });
     }
+    logs.catalog.check_count(context.acting, Resource::Consumers)?;
     let consumer = QueueConsumer {
         queue: logs.catalog.destinations.get(key).log_id(),
         principal: context.principal(),
@@ -196,8 +198,9 @@ pub(super) fn lose_consumer(logs: &mut Logs<'_>, id: Id, is_closed: bool, emit: 
     else {
         return;
     };
-    let grace_ms = queue.settings.grace_ms.min(if is_closed { CLOSED_GRACE_MS } else { u64::MAX });
+    let (since, max_ms) = (logs.catalog.time, if is_closed { CLOSED_GRACE_MS } else { u64::MAX });
+    let until = Time(since.0.saturating_add(queue.settings.grace_ms.min(max_ms)));
     let Some(mut taken) = logs.catalog.consumers.take(id) else { return };
-    logs.catalog.unlink(&mut taken, Life::Lost { until: Time(logs.catalog.time.0.saturating_add(grace_ms)) }, emit);
+    logs.catalog.unlink(&mut taken, Life::Lost { until, since, max_ms }, emit);
     logs.put_consumer(taken);
 }

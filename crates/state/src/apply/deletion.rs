@@ -5,13 +5,14 @@
 use std::io;
 
 use restante_proto::Id;
+use restante_proto::client::PresenceChange;
 use restante_proto::session::{Source, plain_filters};
 use restante_proto::sharing::InboxSettings;
 
 use super::wills;
 use crate::catalog::activity::Event;
-use crate::catalog::changes::DirtyKey;
-use crate::catalog::destination::{Destination, Role};
+use crate::catalog::changes::{Charged, DirtyKey};
+use crate::catalog::destination::{Accounted, Destination, Role};
 use crate::catalog::sessions::Session;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
@@ -19,15 +20,21 @@ use crate::index::reason::ReleaseReason;
 use crate::logs::Logs;
 use crate::logs::release::COMMAND_WORK_MAX;
 
+/// Deregisters a client or a reply inbox.
+pub(super) fn remove_client(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+    logs.close_producers_of(key, emit);
+    logs.catalog.emit_presence(key, PresenceChange::Deregistered, emit);
+    remove_destination(logs, key, emit)
+}
+
 /// Deletes an inbox, a queue or a topic's log, with its subscriptions and its pending and delayed messages.
 pub(super) fn remove_destination(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
-    match logs.catalog.destinations.get(key).role {
-        Role::Anonymous => logs.drop_last_values(key)?,
-        _ => drop_session(logs, key, emit)?,
-    }
+    drop_session(logs, key, emit)?;
     clear_config(logs, key)?;
     logs.set_age_check(key, None)?;
+    logs.catalog.charge_destination(key, Accounted::default());
     let mut destination = logs.catalog.destinations.remove(key);
+    logs.catalog.changes.uncharged.push(Charged::DeadLetterRoute(destination.log_id()));
     let held = destination.meter.held();
     logs.catalog.activity.count(&mut destination, Event::Ended(ReleaseReason::Deregistered), held);
     let (log, has_delayed) = (destination.log_id(), destination.details().has_scheduled());
@@ -66,7 +73,7 @@ pub(super) fn unsubscribe_session(
     if let Source::Topics(_) = source {
         let unused = plain_filters(filter, removed.includes_parent).filter(|it| session.policy_of(it).is_none());
         unused.for_each(|filter| logs.catalog.remove_filter(key, filter));
-    } else if logs.catalog.sessions.leave(namespace, source)
+    } else if logs.catalog.sessions.leave(namespace, source, logs.catalog.destinations.get(key).log_id())
         && let Ok(Some(queue)) = source.queue()
         && let Some(queue) = logs.catalog.destinations.queue_key(namespace, &queue)
     {
@@ -96,6 +103,7 @@ pub(super) fn release_session(
     mut session: Box<Session>,
     emit: EffectSink<'_>,
 ) -> io::Result<()> {
+    logs.catalog.changes.touch(DirtyKey::Session(logs.catalog.destinations.get(key).log_id()));
     wills::discard_will(logs, &mut session)?;
     for source in session.subscriptions.keys().cloned().collect::<Vec<_>>() {
         unsubscribe_session(logs, key, &mut session, &source, emit)?;

@@ -18,6 +18,7 @@ use crate::logs::Logs;
 use crate::logs::append::{Arrival, Route};
 
 /// A run that has passed deduplication. It has several messages only if it has no options.
+#[derive(Clone)]
 pub(crate) struct Outgoing<'a> {
     /// Its `id` is that of the first message.
     pub context: CommandContext<'a>,
@@ -32,14 +33,23 @@ pub(crate) struct Outgoing<'a> {
     pub contents: &'a [u8],
 }
 
-/// The slots and bytes that the earlier results of an ack-and-send will take in each destination.
+/// How the rest of an ack-and-send changes the destinations that one of its results is routed to.
 #[derive(Default)]
-pub(crate) struct Claims(FxHashMap<u32, (u64, u64)>);
+pub(crate) struct Claims {
+    /// The slots and bytes that the earlier results take.
+    taken: FxHashMap<u32, (u64, u64)>,
+    /// The destination and the content size of the acked message.
+    acked: Option<(u32, u64)>,
+}
 
 impl Claims {
+    pub fn replacing(acked: Option<(u32, u64)>) -> Self {
+        Self { acked, ..Self::default() }
+    }
+
     pub fn add(&mut self, route: &Route, bytes: u64) {
         for key in &route.recipients {
-            let claim = self.0.entry(*key).or_default();
+            let claim = self.taken.entry(*key).or_default();
             *claim = (claim.0 + 1, claim.1 + bytes);
         }
     }
@@ -61,12 +71,6 @@ pub(crate) enum NotSent {
 /// Finds the route of a message of `bytes` bytes. Changes nothing but the entry's budget.
 pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, bytes: u64, claims: &Claims) -> Result<Route, NotSent> {
     let namespace = send.context.namespace();
-    // Clearing a last value frees storage, so it must work at the quota.
-    let frees_storage = send.options.last_value == Some(LastValue::Clear)
-        && matches!(send.to, Target::Topic(topic) if logs.catalog.last_values.get(namespace, topic).is_some());
-    if let Some(limit) = logs.catalog.reached_quota(namespace, 0).filter(|_| !frees_storage) {
-        return Err(SendRejection::StorageQuota { limit }.into());
-    }
     if send.options.receipt && logs.catalog.lacks_capacity(send.sender, 0, 0) {
         return Err(SendRejection::NoCapacityForReceipt.into());
     }
@@ -76,8 +80,10 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, bytes: u64, claims
         return Err(SendRejection::TooManyLastValues { limit: LAST_VALUES_MAX }.into());
     }
     let is_full = |logs: &Logs<'_>, key: u32| {
-        let (slots, claimed) = claims.0.get(&key).copied().unwrap_or_default();
-        logs.catalog.is_full(key, bytes + claimed, slots + send.receipt_slots(key))
+        let (slots, claimed) = claims.taken.get(&key).copied().unwrap_or_default();
+        let slots = slots + send.receipt_slots(key);
+        let replaces_acked = slots == 0 && claims.acked.is_some_and(|(of, freed)| of == key && bytes <= freed);
+        !replaces_acked && logs.catalog.is_full(key, bytes + claimed, slots)
     };
     let one = |found: Option<u32>, missing, full| match found {
         None => Err(missing),
@@ -137,7 +143,10 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, bytes: u64, claims
             for (key, when_full) in subscribers {
                 match (is_full(logs, key), when_full) {
                     (_, None) | (true, Some(WhenFull::Skip)) => route.skipped.push(key),
-                    (false, _) => route.recipients.push(key),
+                    (false, _) => {
+                        route.recipients.push(key);
+                        route.rejecting.extend((when_full == Some(WhenFull::Reject)).then_some(key));
+                    }
                     (true, Some(WhenFull::Reject)) => return Err(SendRejection::SubscriberFull.into()),
                 }
             }
@@ -199,7 +208,7 @@ pub(super) fn store(
     let offset = logs.distribute(arrival, route, expires_at, emit)?;
     if let Some(change) = send.options.last_value {
         // One extra copy has kept the run, which may have no recipient.
-        logs.change_last_value(send.context.namespace(), span, change)?;
+        logs.change_last_value(send.context.account(), span, change)?;
         logs.index.release(span, None)?;
     }
     Ok(match (offset, &send.to) {
@@ -256,7 +265,7 @@ pub(super) fn store_run(logs: &mut Logs<'_>, send: &Outgoing<'_>, copies: u32, i
 }
 
 /// When a message enters its destinations, or `None` if it does so at once.
-fn due(logs: &Logs<'_>, options: SendOptions) -> Option<Deadline> {
+pub(super) fn due(logs: &Logs<'_>, options: SendOptions) -> Option<Deadline> {
     match options {
         SendOptions { deliver_at: Some(instant), .. } => (instant > logs.catalog.utc).then(|| Deadline::utc(instant)),
         SendOptions { delay_ms: 0, .. } => None,
@@ -280,7 +289,15 @@ fn schedule(
     };
     store_run(logs, send, copies.len() as u32, false);
     for to in copies {
-        let delayed = Delayed { to, span: Span::single(send.context.id), key, history: None };
+        let delayed = Delayed {
+            to,
+            span: Span::single(send.context.id),
+            key,
+            history: None,
+            owner: Some(send.context.principal()),
+            was_due: None,
+            backoff_from: None,
+        };
         logs.reserve_for(&delayed)?;
         logs.index.insert_delayed(due, delayed)?;
     }

@@ -5,7 +5,7 @@ use std::io;
 use restante_proto::consumer::{Attach, Attached};
 use restante_proto::operation::Outcome;
 use restante_proto::queue::Nack;
-use restante_proto::{Epoch, ErrorCode, NamespaceId, Offset, RegistrationId};
+use restante_proto::{Epoch, ErrorCode, Offset, RegistrationId};
 
 use super::wills;
 use crate::catalog::attachment::{Admission, Attachment, disconnect};
@@ -29,6 +29,7 @@ pub(super) fn attach_inbox(
     if !context.acting.may_use(client.owner) {
         return Err(ErrorCode::NotOwner.into());
     }
+    logs.catalog.check_session_inbox(context.acting, key)?;
     // Epochs restart with each registration, so an epoch from an earlier one must not match.
     if attach.resumes.or(registration).is_some_and(|earlier| earlier != client.id) {
         return Err(ErrorCode::RegistrationEnded.into());
@@ -82,7 +83,7 @@ pub(super) fn lose_connection(logs: &mut Logs<'_>, key: u32, server: &str, emit:
 
 pub(super) fn nack_inbox(
     logs: &mut Logs<'_>,
-    namespace: NamespaceId,
+    context: CommandContext<'_>,
     (client, registration, epoch): (&str, RegistrationId, Epoch),
     Offset(offset): Offset,
     nack: &Nack,
@@ -91,14 +92,17 @@ pub(super) fn nack_inbox(
     let key = logs
         .catalog
         .destinations
-        .client_key_of(namespace, client)
+        .client_key_of(context.namespace(), client)
         .filter(|key| logs.catalog.destinations.get(*key).id == registration);
     let key = key.ok_or(ErrorCode::RegistrationEnded)?;
+    logs.catalog.check_session_inbox(context.acting, key)?;
     let inbox = &logs.catalog.destinations.get(key).inbox;
     if inbox.epoch() != epoch {
         return Err(ErrorCode::EpochMismatch { current: inbox.epoch() }.into());
     }
     inbox.log.first(&logs.index.spans, offset, offset)?.ok_or(ErrorCode::NoSuchMessage)?;
+    // The nack may come from another connection than that of the consumer, which has prefetched the message.
+    emit(Effect::Withdrawn { registration, offset: Offset(offset), dropped: true });
     let status = logs.nack(key, offset, nack, emit)?;
     logs.catalog.destination_mut(key).last_seen = logs.catalog.time;
     logs.finish_ack(key, emit)?;

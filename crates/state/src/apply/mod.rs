@@ -3,9 +3,11 @@
 //!
 //! Start at [`batches`], which dispatches to all the others.
 
+mod accounts;
 mod ack_and_send;
 mod attach;
 pub(crate) mod batches;
+mod budget;
 mod clients;
 mod consumers;
 mod deletion;

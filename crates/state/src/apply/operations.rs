@@ -1,10 +1,11 @@
 //! Dispatches [`Operation`]s.
 
-use restante_proto::RequestId;
 use restante_proto::access::AccessChange;
-use restante_proto::operation::{Operation, Outcome};
+use restante_proto::operation::{Admission, Operation, Outcome};
+use restante_proto::sharing::Address;
+use restante_proto::{ErrorCode, RequestId};
 
-use super::{clients, deletion, inboxes, producers, queues, remembered, servers, topics};
+use super::{accounts, clients, inboxes, producers, queues, remembered, servers, topics};
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::logs::Logs;
 
@@ -16,9 +17,9 @@ pub(super) fn operate(
     operation: Operation,
     emit: EffectSink<'_>,
 ) -> Result<Outcome, RequestError> {
-    let is_remembered = operation.is_remembered();
+    let (is_remembered, frees_space) = (operation.is_remembered(), operation.admission() != Admission::Waits);
     let apply = |logs: &mut Logs<'_>| apply_operation(logs, context, request_id, operation, emit);
-    if is_remembered { remembered::once(logs, request_id, apply) } else { apply(logs) }
+    if is_remembered { remembered::once(logs, context.acting, request_id, frees_space, apply) } else { apply(logs) }
 }
 
 fn apply_operation(
@@ -29,10 +30,20 @@ fn apply_operation(
     emit: EffectSink<'_>,
 ) -> Result<Outcome, RequestError> {
     let namespace = context.namespace();
+    if let Operation::Deregister { name, .. }
+    | Operation::SetInbox { client: name, .. }
+    | Operation::Purge(Address::Inbox(name))
+    | Operation::Subscribe { subscriber: Address::Inbox(name), .. }
+    | Operation::Unsubscribe { subscriber: Address::Inbox(name), .. }
+    | Operation::CancelScheduled { to: Address::Inbox(name), .. } = &operation
+        && let Some(key) = logs.catalog.destinations.client_key_of(namespace, name)
+    {
+        logs.catalog.check_session_inbox(context.acting, key)?;
+    }
     match operation {
         Operation::Access(change) => apply_access_change(logs, context, change, emit).map(|()| Outcome::Done),
         Operation::CreateQueue { queue, settings } => logs.catalog.create_queue(context, queue, settings),
-        Operation::UpdateQueue { queue, settings } => queues::update_queue(logs, namespace, &queue, settings),
+        Operation::UpdateQueue { queue, settings } => queues::update_queue(logs, context, &queue, settings, emit),
         Operation::DeleteQueue { queue } => queues::delete_queue(logs, namespace, &queue, emit),
         Operation::Purge(address) => logs.purge(namespace, &address, emit),
         Operation::DeleteMessage { queue, id, offset } => {
@@ -48,10 +59,14 @@ fn apply_operation(
             Ok(logs.catalog.remove_subscription(namespace, &subscriber, &filter)?)
         }
         Operation::UpdateInboxRetry { client, settings } => {
-            Ok(logs.catalog.update_inbox_retry(namespace, &client, settings)?)
+            let key = logs.catalog.destinations.client_key_of(namespace, &client).ok_or(ErrorCode::NotRegistered)?;
+            let old = logs.catalog.destinations.get(key).retry_policy().clone();
+            let outcome = logs.catalog.update_inbox_retry(context, &client, settings)?;
+            logs.apply_retry_policy(key, &old, emit)?;
+            Ok(outcome)
         }
         Operation::NackInbox { client, registration, epoch, offset, nack } => {
-            inboxes::nack_inbox(logs, namespace, (&client, registration, epoch), offset, &nack, emit)
+            inboxes::nack_inbox(logs, context, (&client, registration, epoch), offset, &nack, emit)
         }
         Operation::SetRetention { topic, retention } => topics::set_retention(logs, context, &topic, retention, emit),
         Operation::MoveCursor { topic, name, to } => {
@@ -66,13 +81,15 @@ fn apply_operation(
             Ok(Outcome::Cursor { epoch: moved.link.epoch, bookmark: moved.bookmark() })
         }
         Operation::CommitCursor { cursor, up_to, close } => {
-            Ok(logs.catalog.commit_cursor(context, &cursor, up_to, close)?)
+            logs.catalog.commit_cursor(context, &cursor, up_to, close, &logs.index.ranks)
         }
-        Operation::DeleteCursor { topic, name } => Ok(logs.catalog.delete_cursor(namespace, &topic, &name, emit)?),
+        Operation::DeleteCursor { topic, name } => {
+            Ok(logs.catalog.delete_cursor(logs.catalog.topic_log(namespace, &topic)?, &name, emit)?)
+        }
         Operation::CancelScheduled { to, id } => logs.cancel_scheduled(namespace, &to, id, emit),
         Operation::UpdateQuotas(changes) => {
             changes.iter().try_for_each(|change| change.check())?;
-            logs.catalog.quotas = logs.catalog.quotas.with(&changes);
+            logs.set_quotas(logs.catalog.quotas.with(&changes), emit)?;
             Ok(Outcome::Done)
         }
         Operation::Register { name, server } => Ok(clients::register(logs, context, &name, &server, emit)?),
@@ -80,7 +97,7 @@ fn apply_operation(
         Operation::AssignServer { name, server, instead_of } => {
             clients::assign_server(logs, namespace, &name, &server, instead_of.as_deref(), emit)
         }
-        Operation::SetInbox { client, settings } => clients::set_inbox(logs, namespace, &client, settings),
+        Operation::SetInbox { client, settings } => clients::set_inbox(logs, namespace, &client, settings, emit),
         Operation::OpenProducer { name } => Ok(producers::open_producer(logs, context, request_id, &name)?),
         Operation::CloseProducer { producer } => {
             if let Some(key) = logs.catalog.producers.own_key(producer, context.principal()) {
@@ -89,25 +106,32 @@ fn apply_operation(
             Ok(Outcome::Done)
         }
         Operation::CreateTopic { topic } => Ok(logs.catalog.create_topic(context, &topic)?),
-        Operation::DeleteTopic { topic } => topics::delete_topic(logs, context, &topic, emit),
+        Operation::DeleteTopic { topic } => match topics::remove_topic(logs, namespace, &topic, context.id, emit)? {
+            true => Ok(Outcome::Done),
+            false => Err(ErrorCode::NoSuchTopic.into()),
+        },
+        Operation::DeleteObjects { user, resource, key } => {
+            accounts::delete_objects(logs, context, user, resource, key, emit)
+        }
         Operation::ReadClock => Ok(Outcome::Clock(logs.catalog.time)),
         Operation::Membership(change) => Ok(servers::change_membership(logs.catalog, change).map(|()| Outcome::Done)?),
     }
 }
 
-/// Applies an access change. A namespace is deleted together with its reply inboxes and its anonymous sender.
+/// Applies an access change. The objects of a deleted user or namespace end with it.
 fn apply_access_change(
     logs: &mut Logs<'_>,
     context: CommandContext<'_>,
     change: AccessChange,
     emit: EffectSink<'_>,
 ) -> Result<(), RequestError> {
-    if let AccessChange::DeleteNamespace { namespace } = &change {
-        let id = logs.catalog.deletable_namespace(namespace)?;
-        for key in logs.catalog.destinations.names(id).internal_keys() {
-            logs.close_producers_of(key, emit);
-            deletion::remove_destination(logs, key, emit)?;
+    match &change {
+        AccessChange::DeleteUser { user } => accounts::mark_user(logs, context.namespace(), user),
+        AccessChange::DeleteNamespace { namespace, with_contents } => {
+            accounts::mark_namespace(logs, logs.catalog.deletable_namespace(namespace, *with_contents)?)
         }
+        _ => return logs.catalog.change_access(context, change, emit),
     }
-    logs.catalog.change_access(context, change, emit)
+    logs.catalog.change_access(context, change, emit)?;
+    Ok(accounts::end_deleted(logs, emit)?)
 }

@@ -4,6 +4,7 @@ use restante_proto::client::SendFailure;
 use restante_proto::internal::{ANONYMOUS, is_internal_request_id};
 use restante_proto::limits::{self, RECEIPTS_RESENT_MAX};
 use restante_proto::operation::Outcome;
+use restante_proto::usage::Resource;
 use restante_proto::{ErrorCode, ProducerId, RequestId, Sequence};
 
 use crate::catalog::destination::Role;
@@ -84,7 +85,7 @@ pub(super) fn open_producer(
     name: &str,
 ) -> Result<Outcome, ErrorCode> {
     let owner = match name {
-        ANONYMOUS => logs.ensure_anonymous(context.namespace()),
+        ANONYMOUS => logs.ensure_anonymous(context.account()),
         _ => logs.catalog.destinations.client_key_of(context.namespace(), name).ok_or(ErrorCode::NotRegistered)?,
     };
     let client = logs.catalog.destinations.get_mut(owner);
@@ -102,5 +103,6 @@ pub(super) fn open_producer(
     if open as u64 >= u64::from(quota) {
         return Err(ErrorCode::TooManyProducers { quota });
     }
+    logs.catalog.check_count(context.acting, Resource::Producers)?;
     Ok(Outcome::ProducerOpened { producer: logs.catalog.add_producer(context, request_id, owner), registration })
 }

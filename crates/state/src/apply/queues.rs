@@ -5,7 +5,7 @@ use restante_proto::queue::{History, QueueSetting};
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset};
 
 use super::deletion;
-use crate::entry::context::{EffectSink, RequestError};
+use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::index::reason::ReleaseReason;
 use crate::logs::Logs;
 
@@ -14,19 +14,23 @@ const REDRIVEN_PER_ENTRY_MAX: usize = 2048;
 
 pub(super) fn update_queue(
     logs: &mut Logs<'_>,
-    namespace: NamespaceId,
+    context: CommandContext<'_>,
     name: &Name,
     changes: Vec<QueueSetting>,
+    emit: EffectSink<'_>,
 ) -> Result<Outcome, RequestError> {
+    let namespace = context.namespace();
     let key = logs.catalog.queue_key(namespace, name)?;
-    let settings =
-        logs.catalog.changed_settings(namespace, name, logs.catalog.queue(key)?.settings.clone(), changes)?;
+    let old = logs.catalog.queue(key)?.settings.clone();
+    let settings = logs.catalog.changed_settings(namespace, name, old.clone(), changes.clone())?;
+    logs.catalog.record_route(key, context.principal(), changes.iter().filter_map(QueueSetting::as_retry));
     logs.catalog.touch_destination(key);
     logs.catalog.destinations.change_policy(key, |details| {
         if let Some(queue) = &mut details.queue {
             queue.settings = settings;
         }
     });
+    logs.apply_queue_settings(key, &old, emit)?;
     logs.review_later(key);
     Ok(Outcome::Done)
 }

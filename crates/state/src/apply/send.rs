@@ -11,7 +11,7 @@ use restante_proto::{ErrorCode, Id, NamespaceId, Offset, ProducerId, SendOutcome
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::fanout::{self, Claims, NotSent, Outgoing};
-use super::{ack_and_send, remembered};
+use super::{ack_and_send, budget, remembered};
 use crate::catalog::destination::counted_bytes;
 use crate::catalog::producers::{SequenceCheck, combine_digests};
 use crate::entry::context::{CommandContext, EffectSink};
@@ -115,9 +115,10 @@ fn accepts_all(logs: &mut Logs<'_>, context: CommandContext<'_>, sends: &Sends<'
         && confirmed <= producer.last()
         && producer.last() - confirmed + count <= u64::from(logs.catalog.quotas.producer_max_in_flight);
     let fits = |logs: &Logs<'_>, key| !logs.catalog.lacks_capacity(key, sends.contents.len() as u64, count - 1);
-    let is_within_quota = |logs: &Logs<'_>, copies: usize| {
+    let budget = logs.catalog.budget(context.namespace(), None);
+    let is_within_quota = |copies: usize| {
         let bytes = counted_bytes(count, sends.contents.len() as u64).saturating_mul(copies as u64);
-        logs.catalog.reached_quota(context.namespace(), bytes).is_none()
+        budget.as_ref().is_none_or(|budget| budget.is_ample_for(bytes))
     };
     is_next
         && match sends.to {
@@ -131,19 +132,16 @@ fn accepts_all(logs: &mut Logs<'_>, context: CommandContext<'_>, sends: &Sends<'
                     let is_affordable =
                         |keyed| logs.work.fanout + fanout::fanout_work(logs, &route, keyed) <= FANOUT_ENTRY_MAX;
                     route.recipients.iter().all(|key| fits(logs, *key))
-                        && is_within_quota(logs, route.recipients.len() + usize::from(route.log.is_some()))
+                        && is_within_quota(route.recipients.len() + usize::from(route.log.is_some()))
                         && (is_affordable(sends.sizes.len()) || key_hashes(sends.sizes, sends.contents).is_empty())
                 })
             }
-            to => recipient(logs, context.namespace(), to).is_ok_and(|key| fits(logs, key)) && is_within_quota(logs, 1),
+            to => recipient(logs, context.namespace(), to).is_ok_and(|key| fits(logs, key)) && is_within_quota(1),
         }
 }
 
-/// The key of the inbox or queue that a run is for, unless the namespace has reached its storage quota.
+/// The key of the inbox or queue that a run is for.
 fn recipient(logs: &Logs<'_>, namespace: NamespaceId, to: &Target<'_>) -> Result<u32, SendRejection> {
-    if let Some(limit) = logs.catalog.reached_quota(namespace, 0) {
-        return Err(SendRejection::StorageQuota { limit });
-    }
     match to {
         Target::Client(name) => logs.catalog.destinations.key_of(namespace, name).ok_or(SendRejection::NoSuchClient),
         Target::Queue(name) => logs.catalog.destinations.queue_key(namespace, name).ok_or(SendRejection::NoSuchQueue),
@@ -198,12 +196,19 @@ fn send_run(
     }
     let is_queue = matches!(sends.to, Target::Queue(_));
     let full = if is_queue { SendRejection::QueueFull } else { SendRejection::InboxFull };
-    let recipient = match recipient(logs, context.namespace(), sends.to) {
-        Ok(recipient) if !logs.catalog.is_full(recipient, bytes, 0) => recipient,
-        found => {
-            let rejection = found.err().unwrap_or(full);
+    let admitted = recipient(logs, context.namespace(), sends.to).map_err(NotSent::from).and_then(|key| {
+        match logs.catalog.is_full(key, bytes, 0) {
+            true => Err(full.into()),
+            false => {
+                budget::admit_plain(logs, context.principal(), key, counted_bytes(count.into(), bytes)).map(|()| key)
+            }
+        }
+    });
+    let recipient = match admitted {
+        Ok(recipient) => recipient,
+        Err(rejection) => {
             let send = sends.outgoing(context, sender, digest);
-            return finish_send(logs, key, &send, Err(rejection.into()), false, emit);
+            return finish_send(logs, key, &send, Err(rejection), false, emit);
         }
     };
     logs.free_capacity(recipient, bytes, 0, emit)?;
@@ -248,8 +253,7 @@ fn publish_run(
     let digests: Vec<u64> = sends.digests().collect();
     let send = sends.outgoing(context, sender, digests.iter().copied().fold(0, combine_digests));
     // A subscriber that is too full for the smallest message is too full for all of them.
-    let route = fanout::route(logs, &send, sends.smallest(), &Claims::default());
-    match route.and_then(|route| fanout::store(logs, &send, &route, emit).map_err(NotSent::Read)) {
+    match fan_out(logs, &send, sends.smallest(), emit) {
         Ok(first) => {
             logs.catalog.producers.get_mut(key).push_run(digests.into_iter(), first);
             let (origin, count) = (context.origin, sends.sizes.len() as u32);
@@ -333,12 +337,12 @@ pub(super) fn send_with_options(
     };
     let sizes = &[contents.len() as u32];
     let send = Outgoing { context, producer, sequence, sender, digest, to, options, sizes, contents };
-    let row = options.idempotency_key.map(|hash| remembered::key_row(logs, sender, context.principal(), hash));
+    let row = options.idempotency_key.map(|hash| remembered::key_row(logs, sender, hash));
     let earlier = row.map(|row| remembered::check_key(logs, sender, row, digest)).transpose()?.flatten();
     let result = match (earlier, &send.to) {
         (Some(outcome), _) => Ok(outcome),
         (None, Target::AckAndSend(operation)) => ack_and_send::ack_and_send(logs, &send, operation, emit),
-        (None, _) => fan_out(logs, &send, emit),
+        (None, _) => fan_out(logs, &send, contents.len() as u64, emit),
     };
     if let (Some(row), None, Ok(outcome)) = (row, earlier, &result) {
         remembered::store_key(logs, sender, row, digest, *outcome);
@@ -351,10 +355,11 @@ pub(super) fn send_with_options(
     finish_send(logs, key, &send, result, duplicate, emit)
 }
 
-/// Routes and stores one message.
-fn fan_out(logs: &mut Logs<'_>, send: &Outgoing<'_>, emit: EffectSink<'_>) -> Result<SendOutcome, NotSent> {
-    let route = fanout::route(logs, send, send.contents.len() as u64, &Claims::default())?;
-    Ok(fanout::store(logs, send, &route, emit)?)
+/// Routes and stores a run, whose smallest content has `bytes` bytes.
+fn fan_out(logs: &mut Logs<'_>, send: &Outgoing<'_>, bytes: u64, emit: EffectSink<'_>) -> Result<SendOutcome, NotSent> {
+    let mut routed = [(send.clone(), fanout::route(logs, send, bytes, &Claims::default())?)];
+    budget::admit(logs, send, &mut routed, 0)?;
+    Ok(fanout::store(logs, send, &routed[0].1, emit)?)
 }
 
 /// Records the result of one message with the producer at `key`, and reports it.

@@ -3,13 +3,17 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use restante_proto::limits::{FANOUT_ENTRY_MAX, SESSION_COPIES_MAX, SESSION_SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_MAX};
+use restante_proto::limits::{
+    FANOUT_ENTRY_MAX, OBJECT_COST_BYTES, RESERVED_SUBSCRIPTIONS, SESSION_COPIES_MAX, SESSION_SUBSCRIPTIONS_MAX,
+    SUBSCRIPTIONS_MAX,
+};
 use restante_proto::queue::{LeaseStatus, QueueSetting, RetrySetting};
 use restante_proto::session::{Copied, Copies, Replay, SessionChange, SessionSubscription, Source, plain_filters};
 use restante_proto::{ConsumerId, ErrorCode, Name, Offset, ProducerId, Tag};
 
 use super::{attach, deletion, wills};
 use crate::catalog::sessions::{Link, Session};
+use crate::catalog::topics::Subscribed;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Response;
 use crate::index::log::{CopyKind, Span};
@@ -31,6 +35,8 @@ pub(super) fn update_session(
         .own_key(producer, context.principal())
         .filter(|key| logs.catalog.is_session_producer(*key));
     let key = logs.catalog.producers.get(own.ok_or(ErrorCode::AttachedElsewhere)?).owner;
+    // A check of a limit must not measure the session while it is out of its table.
+    logs.catalog.measure();
     let mut session = logs.catalog.take_session(key).ok_or(ErrorCode::AttachedElsewhere)?;
     let closing = match (&change, session.link) {
         (SessionChange::Close { delivered, .. }, Link::Connected(epoch)) => Some((epoch, *delivered)),
@@ -137,6 +143,9 @@ fn subscribe_session(
     if previous.is_none() && session.subscriptions.len() >= SESSION_SUBSCRIPTIONS_MAX {
         return Err(ErrorCode::TooManySubscriptions { limit: SESSION_SUBSCRIPTIONS_MAX as u64 }.into());
     }
+    if previous.is_none() && session.subscriptions.len() >= RESERVED_SUBSCRIPTIONS {
+        logs.catalog.check_storage(context.acting, OBJECT_COST_BYTES)?;
+    }
     let subscriber = match (source.queue().map_err(|bad| ErrorCode::Malformed(bad.to_string()))?, source) {
         (None, _) => key,
         (Some(queue), Source::Group { .. }) => ensure_group_queue(logs, context, queue)?,
@@ -154,14 +163,15 @@ fn subscribe_session(
         return Err(ErrorCode::TooManySubscriptions { limit: SUBSCRIPTIONS_MAX as u64 }.into());
     }
     if previous.is_none() {
-        logs.catalog.sessions.join(namespace, source);
+        logs.catalog.sessions.join(namespace, source, logs.catalog.destinations.get(key).log_id());
     }
     session.subscriptions.insert(source.clone(), subscription);
     let had_parent = previous.is_some_and(|previous| previous.includes_parent) && subscriber == key;
     let Some(filter) = source.filter() else { return Ok(()) };
+    let by = if subscriber == key { context.principal() } else { logs.catalog.namespace_account(namespace) };
     for filter in plain_filters(filter, subscription.includes_parent || had_parent) {
         match if subscriber == key { session.policy_of(filter) } else { Some(subscription.when_full) } {
-            Some(policy) => logs.catalog.add_filter(context, subscriber, filter, policy)?,
+            Some(when_full) => logs.catalog.add_filter(subscriber, filter, Subscribed { when_full, by }),
             None => logs.catalog.remove_filter(subscriber, filter),
         }
     }

@@ -2,16 +2,16 @@
 
 use std::io;
 
-use restante_proto::client::PresenceChange;
 use restante_proto::consumer::{Attach, Attached};
 use restante_proto::internal::{ANONYMOUS, is_reply_name};
 use restante_proto::session::{SessionState, Will, is_assigned_name};
-use restante_proto::{Epoch, ErrorCode};
+use restante_proto::{Epoch, ErrorCode, limits};
 
 use super::{deletion, inboxes, wills};
 use crate::catalog::attachment::{Admission, Attachment};
 use crate::catalog::sessions::{Link, Session};
-use crate::entry::actor::secure_hash;
+use crate::catalog::topics::Subscribed;
+use crate::entry::actor::{Principal, secure_hash};
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::validate::checked_name;
 use crate::index::reason::ReleaseReason;
@@ -42,6 +42,7 @@ pub(super) fn open_session(
     let existing = logs.catalog.destinations.key_of(context.namespace(), &name);
     attachment.admit(attach, Epoch(logs.catalog.latest_connection(existing).0), None)?;
     check_opening(logs, context, &name, existing)?;
+    let is_reserved = check_storage(logs, context, existing, &new)?;
     if let Some(key) = existing {
         wills::disconnect_session(logs, key, emit)?;
         let has_expired =
@@ -60,7 +61,11 @@ pub(super) fn open_session(
 
     let resumed = logs.catalog.take_session(key);
     let (is_resumed, epoch, acked) = (resumed.is_some(), attached.link.epoch, attached.acked);
-    let mut session = resumed.unwrap_or_else(|| Box::new(Session::new(found.is_none(), epoch)));
+    let mut session = resumed.unwrap_or_else(|| Box::new(Session::new(context.principal(), found.is_none(), epoch)));
+    session.is_reserved = is_reserved;
+    if let Some(user) = context.acting.as_owner().filter(|user| *user != session.owner) {
+        adopt(logs, key, &mut session, user);
+    }
     if let Some(row) = wills::delayed_will(logs, key, &session) {
         logs.cancel(row[0], (row[1], row[1]), ReleaseReason::Cancelled, &mut 1, emit)?;
     }
@@ -83,7 +88,7 @@ pub(super) fn open_session(
 }
 
 fn check_opening(
-    logs: &Logs<'_>,
+    logs: &mut Logs<'_>,
     context: CommandContext<'_>,
     name: &str,
     existing: Option<u32>,
@@ -94,27 +99,62 @@ fn check_opening(
         Some(key) if is_assigned_name(name) && logs.catalog.session(key).is_none() => {
             Err(ErrorCode::AlreadyRegistered { registration: logs.catalog.destinations.get(key).id })
         }
+        Some(key) if logs.catalog.has_foreign_session(context.acting, key) => Err(ErrorCode::NotOwner),
+        Some(key) if logs.catalog.session(key).is_none() && logs.catalog.is_foreign_client(context.acting, key) => {
+            Err(ErrorCode::NotOwner)
+        }
         Some(_) => Ok(()),
-        None => logs.catalog.check_registration_limit(context.namespace(), name),
+        None => logs.catalog.check_registration_limit(context.acting, name),
+    }
+}
+
+/// Checks that a connection fits the storage limits, and returns whether it needs the reserve for that. A client must
+/// connect to free space, so each user may have a few sessions beyond the limits, if they end with their connections.
+fn check_storage(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    client: Option<u32>,
+    new: &NewSession<'_>,
+) -> Result<bool, ErrorCode> {
+    if new.content.len() as u64 > limits::RESERVED_WILL_BYTES {
+        logs.catalog.check_storage(context.acting, new.content.len() as u64)?;
+    }
+    let has_reserve = match client.and_then(|key| logs.catalog.session(key)) {
+        Some(session) if !session.is_reserved => return Ok(false),
+        Some(_) => true,
+        None => logs.catalog.sessions.reserved_by(context.principal()) < limits::RESERVED_SESSIONS,
+    };
+    let bytes = limits::OBJECT_COST_BYTES + client.map_or(limits::DESTINATION_COST_BYTES, |_| 0);
+    match logs.catalog.check_storage(context.acting, bytes) {
+        Err(_) if has_reserve && new.expiry_ms == Some(0) => Ok(true),
+        checked => checked.map(|()| false),
+    }
+}
+
+/// Gives `user` a session that was made while authentication was off, so that its permissions apply from now on.
+fn adopt(logs: &mut Logs<'_>, key: u32, session: &mut Session, user: Principal) {
+    let previous = std::mem::replace(&mut session.owner, user);
+    for (filter, subscribed) in logs.catalog.config_mut(key).filters.clone() {
+        if subscribed.by == previous {
+            logs.catalog.add_filter(key, &filter, Subscribed { by: user, ..subscribed });
+        }
     }
 }
 
 /// Removes a disconnected session, and the client if it owns that. A will that is still delayed becomes due.
-fn end_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+pub(super) fn end_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
     let Some(mut session) = logs.catalog.take_session(key) else { return Ok(()) };
     // An operator may have cancelled the will.
     if let Some(row) = wills::delayed_will(logs, key, &session)
         && logs.unschedule(row)?.is_some()
         && let Some(stored) = &mut session.will
     {
-        wills::schedule_will(logs, key, stored, logs.catalog.time)?;
+        wills::schedule_will(logs, key, session.owner, stored, logs.catalog.time)?;
     }
     let deregisters = session.owns_registration;
     deletion::release_session(logs, key, session, emit)?;
     if deregisters {
-        logs.close_producers_of(key, emit);
-        logs.catalog.emit_presence(key, PresenceChange::Deregistered, emit);
-        deletion::remove_destination(logs, key, emit)?;
+        deletion::remove_client(logs, key, emit)?;
     }
     Ok(())
 }

@@ -6,10 +6,11 @@
 use std::io;
 
 use restante_proto::consumer::{Attach, Attached};
-use restante_proto::limits::CURSORS_MAX;
+use restante_proto::limits::{CURSORS_MAX, DESTINATION_COST_BYTES, OBJECT_COST_BYTES};
 use restante_proto::operation::Outcome;
 use restante_proto::retention::{Retention, Start};
-use restante_proto::{Epoch, ErrorCode, Name, NamespaceId, Offset};
+use restante_proto::usage::Resource;
+use restante_proto::{Epoch, ErrorCode, Id, Name, NamespaceId, Offset};
 
 use super::{deletion, remembered};
 use crate::catalog::attachment::{Admission, Attachment};
@@ -35,14 +36,14 @@ pub(super) fn set_retention(
     };
     retention.check()?;
     if logs.catalog.destinations.topic_key(namespace, name).is_none() {
-        logs.catalog.check_storage(namespace)?;
+        logs.catalog.check_storage(context.acting, DESTINATION_COST_BYTES)?;
     }
     logs.catalog.ensure_topic(context, name)?;
     let key = logs
         .catalog
         .destinations
         .topic_key(namespace, name)
-        .unwrap_or_else(|| logs.catalog.add_destination(context.id, Role::Topic, namespace, name.clone()));
+        .unwrap_or_else(|| logs.catalog.add_destination(context.id, Role::Topic, context.account(), name.clone()));
     let topic = logs.catalog.destination_mut(key).details_mut().topic.get_or_insert_default();
     if retention.last_per_key != topic.retention.last_per_key {
         topic.compact_from = retention.last_per_key.then_some(0);
@@ -53,7 +54,12 @@ pub(super) fn set_retention(
 }
 
 /// Deletes a topic's retained messages and cursors, if it has any.
-fn remove_topic_log(logs: &mut Logs<'_>, namespace: NamespaceId, name: &str, emit: EffectSink<'_>) -> io::Result<()> {
+pub(super) fn remove_topic_log(
+    logs: &mut Logs<'_>,
+    namespace: NamespaceId,
+    name: &str,
+    emit: EffectSink<'_>,
+) -> io::Result<()> {
     let Some(key) = logs.catalog.destinations.topic_key(namespace, name) else { return Ok(()) };
     let log = logs.catalog.destinations.get(key).log_id();
     for name in logs.catalog.cursors.by_log.remove(&log).unwrap_or_default().into_keys() {
@@ -73,14 +79,14 @@ pub(super) fn attach_cursor(
     emit: EffectSink<'_>,
 ) -> Result<Attached, RequestError> {
     // A deleted cursor is back at epoch 0, so the epoch alone would let a delayed copy create it again.
-    let is_copy = attach.expected == Epoch(0) && remembered::is_repeated(logs, new.request_id)?;
+    let is_copy = attach.expected == Epoch(0) && remembered::is_repeated(logs, context.acting, new.request_id)?;
     let key = logs.catalog.topic_log(context.namespace(), attach.name)?;
     let topic = logs.catalog.destinations.get(key);
     let cursor = logs.catalog.cursors.get(topic.log_id(), name);
     if !context.acting.may_use(cursor.and_then(|cursor| cursor.owner)) {
         return Err(ErrorCode::NotOwner.into());
     }
-    let epoch = Epoch(cursor.map_or(0, |cursor| logs.catalog.id_base.apply(restante_proto::Id(cursor.epoch)).0));
+    let epoch = Epoch(cursor.map_or(0, |cursor| logs.catalog.id_base.apply(Id(cursor.epoch)).0));
     match (new.admit(attach, epoch, cursor.and_then(|cursor| cursor.consumer.as_ref()))?, cursor) {
         (Admission::Resumed, Some(cursor)) => Ok(Attached::exclusive(topic.id, epoch, 0, Offset(cursor.position))),
         (_, None) if is_copy => Err(ErrorCode::NoSuchCursor.into()),
@@ -106,10 +112,15 @@ pub(super) fn place_cursor(
         }
         _ => logs.catalog.destinations.get(key).resolve_start(logs.index, start)?,
     };
+    let is_new = logs.catalog.cursors.get(log, name).is_none();
+    if is_new {
+        logs.catalog.check_new(context.acting, Resource::Cursors, OBJECT_COST_BYTES)?;
+    }
     let cursor = logs.catalog.cursors.entry(log, name);
     (cursor.position, cursor.epoch, cursor.consumer, cursor.last_seen) =
         (position, context.id.0, consumer, logs.catalog.time);
     cursor.owner = cursor.owner.or(context.acting.as_owner().filter(|_| opens));
+    cursor.account = cursor.owner.unwrap_or(if is_new { context.principal() } else { cursor.account });
     logs.catalog.changes.touch(DirtyKey::Cursor(log, name.clone()));
     emit(Effect::Changed { id });
     let epoch = Epoch(logs.catalog.id_base.apply(context.id).0);
@@ -117,19 +128,21 @@ pub(super) fn place_cursor(
 }
 
 /// Deletes a topic with its direct subscriptions, its retained messages and its delayed ones.
-pub(super) fn delete_topic(
+/// `by` is the deleting command. Returns whether there was anything to delete.
+pub(super) fn remove_topic(
     logs: &mut Logs<'_>,
-    context: CommandContext<'_>,
+    namespace: NamespaceId,
     name: &str,
+    by: Id,
     emit: EffectSink<'_>,
-) -> Result<Outcome, RequestError> {
-    let had_delayed = logs.drop_scheduled(topic_schedule(context.namespace(), Some(name)), context.id, emit)?;
+) -> io::Result<bool> {
+    let had_delayed = logs.drop_scheduled(topic_schedule(namespace, Some(name)), by, emit)?;
     let Some((id, topic)) =
-        logs.catalog.topics.id_of(context.namespace(), name).and_then(|id| Some((id, logs.catalog.topics.remove(id)?)))
+        logs.catalog.topics.id_of(namespace, name).and_then(|id| Some((id, logs.catalog.topics.remove(id)?)))
     else {
-        return if had_delayed { Ok(Outcome::Done) } else { Err(ErrorCode::NoSuchTopic.into()) };
+        return Ok(had_delayed);
     };
-    remove_topic_log(logs, context.namespace(), name, emit)?;
+    remove_topic_log(logs, namespace, name, emit)?;
     logs.catalog.changes.touch(DirtyKey::Topic(id));
     for (&subscriber, &(key, _)) in topic.subscribers() {
         if let Some(config) = &mut logs.catalog.destinations.get_mut(key).config {
@@ -137,5 +150,5 @@ pub(super) fn delete_topic(
         }
         logs.catalog.changes.touch(DirtyKey::Subscriber(id, subscriber));
     }
-    Ok(Outcome::Done)
+    Ok(true)
 }

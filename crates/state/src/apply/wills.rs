@@ -9,6 +9,7 @@ use restante_proto::{ProducerId, Sequence, Time};
 
 use super::fanout::{self, Outgoing};
 use crate::catalog::sessions::{Link, Session, StoredWill};
+use crate::entry::actor::Principal;
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::index::annotations::key_hashes;
 use crate::index::deadline::Deadline;
@@ -38,7 +39,7 @@ pub(super) fn store_will(
     };
     fanout::store_run(logs, &send, 1, false);
     let key = key_hashes(send.sizes, contents).pop().flatten();
-    Box::new(StoredWill { will, key, message: context.id, due: None })
+    Box::new(StoredWill { will, key, message: context.id, bytes: contents.len() as u32, due: None })
 }
 
 /// The row in the schedule of a will that waits for its delay to end.
@@ -48,7 +49,13 @@ pub(super) fn delayed_will(logs: &Logs<'_>, key: u32, session: &Session) -> Opti
 }
 
 /// Turns the copy that the session of `key` holds into a delayed publish.
-pub(super) fn schedule_will(logs: &mut Logs<'_>, key: u32, stored: &mut StoredWill, due: Time) -> io::Result<()> {
+pub(super) fn schedule_will(
+    logs: &mut Logs<'_>,
+    key: u32,
+    owner: Principal,
+    stored: &mut StoredWill,
+    due: Time,
+) -> io::Result<()> {
     let (client, span, deadline) =
         (logs.catalog.destinations.get(key), Span::single(stored.message), Deadline::elapsed(due));
     let Will { topic, last_value, ttl_ms, .. } = &stored.will;
@@ -58,7 +65,8 @@ pub(super) fn schedule_will(logs: &mut Logs<'_>, key: u32, stored: &mut StoredWi
     let extra = run.extra.as_mut().map(Arc::make_mut).ok_or_else(|| inconsistent("a will has no topic"))?;
     (extra.due, extra.expires_at) = (Some(due_at), (*ttl_ms > 0).then(|| deadline.plus_ms(*ttl_ms)));
     (run.timestamp, stored.due) = (timestamp, Some(due));
-    let delayed = Delayed { to, span, key: stored.key, history: None };
+    let delayed =
+        Delayed { to, span, key: stored.key, history: None, owner: Some(owner), was_due: None, backoff_from: None };
     logs.reserve_for(&delayed)?;
     logs.index.insert_delayed(deadline, delayed)
 }
@@ -93,7 +101,7 @@ pub(super) fn disconnect_session(logs: &mut Logs<'_>, key: u32, emit: EffectSink
         let after = |millis: u64| Time(now.0.saturating_add(millis));
         if let Some(stored) = &mut session.will {
             let delay_ms = stored.will.delay_ms.min(expiry_ms.unwrap_or(u64::MAX));
-            schedule_will(logs, key, stored, after(delay_ms))?;
+            schedule_will(logs, key, session.owner, stored, after(delay_ms))?;
         }
         session.link = Link::Disconnected { until: expiry_ms.map(after) };
     }

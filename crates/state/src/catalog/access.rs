@@ -12,6 +12,8 @@ use restante_proto::permission::{Action, Permission};
 use restante_proto::{AccessKind, ErrorCode, Id, Name, NamespaceId, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::tombstones::Tombstones;
+
 /// The roles that every namespace has.
 pub(crate) static BUILT_IN_ROLES: LazyLock<BTreeMap<Name, Vec<Permission>>> = LazyLock::new(|| {
     let on_all = |action: Action| action.kinds().iter().map(move |kind| Permission::on_all(action, *kind));
@@ -41,14 +43,16 @@ pub(crate) struct Summary {
     pub last_namespace: u32,
     /// The tokens that `InstallAdminToken` has installed, including revoked ones.
     pub installed: BTreeSet<TokenId>,
+    pub deleted_namespaces: Tombstones,
+    /// When a restore last revoked all credentials. No user accepts a certificate that was issued earlier.
+    pub credentials_revoked_at: Timestamp,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct NamespaceRecord {
     pub name: Name,
     pub quotas: NamespaceQuotas,
-    /// What its delayed publishes and broadcasts count against its storage quota. No destination holds them yet.
-    pub delayed_bytes: u64,
+    pub deleted_users: Tombstones,
 }
 
 #[derive(Debug)]
@@ -67,11 +71,15 @@ impl Namespace {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct User {
+    /// The id of the command that created it.
+    pub id: u64,
     /// In name order.
     pub roles: Vec<Name>,
     pub disabled: bool,
     /// The password's hash as a PHC string, and the id of the command that set it.
     pub password: Option<(String, u64)>,
+    /// A certificate that was issued before this time may be that of an earlier user of the same name.
+    pub certificates_from: Timestamp,
     pub created_at: Timestamp,
 }
 
@@ -97,7 +105,7 @@ impl Token {
 
     /// Whether its user is one of an identity provider, who is not the stored user of the same name.
     pub(super) fn is_external(&self) -> bool {
-        matches!(&self.kind, TokenKind::Session(login) | TokenKind::Ticket(login) if login.subject.claimed_roles.is_some())
+        matches!(&self.kind, TokenKind::Session(login) | TokenKind::Ticket(login) if login.subject.is_external())
     }
 
     pub(super) fn usage(&self) -> TokenUse {
@@ -136,7 +144,10 @@ impl Default for Access {
             tokens_by_removal: BTreeSet::new(),
         };
         let (name, quotas) = (constant(DEFAULT_NAMESPACE), NamespaceQuotas::default());
-        access.insert_namespace(NamespaceId::DEFAULT, NamespaceRecord { name, quotas, delayed_bytes: 0 });
+        access.insert_namespace(
+            NamespaceId::DEFAULT,
+            NamespaceRecord { name, quotas, deleted_users: Tombstones::default() },
+        );
         access
     }
 }

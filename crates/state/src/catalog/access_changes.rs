@@ -6,7 +6,8 @@ use std::fmt::Display;
 use restante_proto::access::{ADMIN, AccessChange, ListChange, NamespaceQuota, NamespaceQuotas, TokenKind};
 use restante_proto::auth::{TokenHash, TokenId};
 use restante_proto::limits::{
-    NAMESPACES_MAX, PERMISSIONS_PER_ROLE_MAX, ROLES_MAX, ROLES_PER_USER_MAX, TOKENS_PER_USER_MAX, USERS_MAX,
+    NAMESPACES_MAX, OBJECT_COST_BYTES, PERMISSIONS_PER_ROLE_MAX, ROLES_MAX, ROLES_PER_USER_MAX, TOKENS_PER_USER_MAX,
+    USERS_MAX,
 };
 use restante_proto::permission::Permission;
 use restante_proto::{AccessKind, ErrorCode, Id, Name, NameKind, NamespaceId, Timestamp};
@@ -15,7 +16,9 @@ use super::access::{
     AccessKey, BUILT_IN_ROLES, Namespace, NamespaceRecord, Token, TokenUse, User, constant, not_found,
 };
 use super::changes::DirtyKey;
+use super::charges::role_bytes;
 use super::objects::Catalog;
+use super::tombstones::Tombstones;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Effect;
 
@@ -100,6 +103,9 @@ impl Catalog {
         emit: EffectSink<'_>,
     ) -> Result<(), RequestError> {
         let (id, now) = (context.namespace(), self.utc);
+        if let added @ 1.. = self.bytes_added_by(id, &change) {
+            self.check_access_storage(context.acting, added)?;
+        }
         let namespace = self.access.namespaces.get_mut(&id).ok_or_else(|| not_found(AccessKind::Namespace, id.0))?;
         let key = match change {
             AccessChange::CreateUser { user, roles } => {
@@ -111,10 +117,20 @@ impl Catalog {
                     USERS_MAX,
                 )?;
                 let roles = namespace.changed_roles(&[], ListChange::Replace(roles))?;
-                namespace.users.insert(user.clone(), User { roles, disabled: false, password: None, created_at: now });
-                // A new user affects no connection, and users may be created by the million.
-                self.changes.touch(DirtyKey::Access(AccessKey::User(id, user)));
-                return Ok(());
+                let certificates_from = namespace.record.deleted_users.deleted_at(&user);
+                namespace.users.insert(
+                    user.clone(),
+                    User {
+                        id: context.id.0,
+                        roles,
+                        disabled: false,
+                        password: None,
+                        certificates_from,
+                        created_at: now,
+                    },
+                );
+                // A user of an identity provider with this name loses its `${user}` permissions.
+                AccessKey::User(id, user)
             }
             AccessChange::UpdateUser { user, roles, disabled } => {
                 let current = namespace.user_mut(&user)?.roles.clone();
@@ -129,6 +145,8 @@ impl Catalog {
             }
             AccessChange::DeleteUser { user } => {
                 namespace.users.remove(&user).ok_or_else(|| not_found(AccessKind::User, &user))?;
+                namespace.record.deleted_users.record_deletion(&user, now);
+                self.changes.touch(DirtyKey::Access(AccessKey::Namespace(id)));
                 self.remove_tokens(self.access.tokens_of(id, &user).map(|token| token.hash.id()).collect());
                 AccessKey::User(id, user)
             }
@@ -173,17 +191,36 @@ impl Catalog {
                 namespace.record.quotas = changed_quotas(namespace.record.quotas, quotas)?;
                 AccessKey::Namespace(id)
             }
-            AccessChange::DeleteNamespace { namespace } => self.delete_namespace(&namespace)?,
+            AccessChange::DeleteNamespace { namespace, with_contents } => {
+                self.delete_namespace(&namespace, with_contents)?
+            }
         };
         self.changes.touch(DirtyKey::Access(key));
         self.announce_change(emit);
         Ok(())
     }
 
+    /// The most that a change adds to the storage of the namespace `id`, in bytes.
+    fn bytes_added_by(&self, id: NamespaceId, change: &AccessChange) -> u64 {
+        match change {
+            AccessChange::CreateUser { .. } | AccessChange::AddToken { kind: TokenKind::Api { .. }, .. } => {
+                OBJECT_COST_BYTES
+            }
+            AccessChange::CreateRole { permissions, .. } => role_bytes(permissions),
+            AccessChange::UpdateRole { permissions: ListChange::Add(added), .. } => role_bytes(added) - role_bytes(&[]),
+            AccessChange::UpdateRole { role, permissions: ListChange::Replace(new) } => {
+                let current = self.access.namespaces.get(&id).and_then(|namespace| namespace.role(role));
+                current.map_or(0, |current| role_bytes(new).saturating_sub(role_bytes(current)))
+            }
+            _ => 0,
+        }
+    }
+
     /// Tells servers to check the logins and permissions of their connections again.
     fn announce_change(&mut self, emit: EffectSink<'_>) {
         self.access.summary.revision = self.access.summary.revision.wrapping_add(1);
         self.changes.touch(DirtyKey::Access(AccessKey::Summary));
+        self.recheck_suspended();
         emit(Effect::AccessChanged);
     }
 
@@ -252,7 +289,15 @@ impl Catalog {
             self.remove_tokens(self.access.tokens_of(namespace, &admin).map(|token| token.hash.id()).collect());
         }
         if let Some(default) = self.access.namespaces.get_mut(&namespace) {
-            let new = User { roles: Vec::new(), disabled: false, password: None, created_at };
+            let certificates_from = default.record.deleted_users.deleted_at(&admin);
+            let new = User {
+                id: added_by.0,
+                roles: Vec::new(),
+                disabled: false,
+                password: None,
+                certificates_from,
+                created_at,
+            };
             let user = default.users.entry(admin.clone()).or_insert(new);
             (user.roles, user.disabled) = (vec![admin.clone()], false);
             user.password.take_if(|_| is_locked_out);
@@ -282,12 +327,13 @@ impl Catalog {
             .checked_add(1)
             .ok_or(ErrorCode::TooMany { kind, limit: u32::MAX.into() })?;
         self.access.summary.last_namespace = id;
-        self.access.insert_namespace(NamespaceId(id), NamespaceRecord { name, quotas, delayed_bytes: 0 });
+        let deleted_users = Tombstones::with_floor(self.access.summary.deleted_namespaces.deleted_at(&name));
+        self.access.insert_namespace(NamespaceId(id), NamespaceRecord { name, quotas, deleted_users });
         Ok(AccessKey::Namespace(NamespaceId(id)))
     }
 
     /// The id of the namespace `name`, if it may be deleted.
-    pub(crate) fn deletable_namespace(&self, name: &Name) -> Result<NamespaceId, ErrorCode> {
+    pub(crate) fn deletable_namespace(&self, name: &Name, with_contents: bool) -> Result<NamespaceId, ErrorCode> {
         let id = self.access.namespace_id(name).ok_or_else(|| not_found(AccessKind::Namespace, name))?;
         let (names, topics) = (self.destinations.names(id), self.topics.count_in(id));
         let (clients, queues) = (names.client_count(), names.queue_count());
@@ -295,18 +341,21 @@ impl Catalog {
         if id == NamespaceId::DEFAULT {
             return in_use("the default namespace always exists".to_owned());
         }
-        if clients + queues + topics > 0 {
-            return in_use(format!("it has {clients} clients, {queues} queues and {topics} topics; delete them first"));
+        if clients + queues + topics > 0 && !with_contents {
+            return in_use(format!(
+                "it has {clients} clients, {queues} queues and {topics} topics; confirm that they are to be deleted too"
+            ));
         }
         Ok(id)
     }
 
-    /// Deletes a namespace whose reply inboxes and anonymous sender have been removed.
-    fn delete_namespace(&mut self, name: &Name) -> Result<AccessKey, ErrorCode> {
-        let id = self.deletable_namespace(name)?;
+    /// Deletes a namespace with its users, roles and tokens. Its other objects end with their accounts.
+    fn delete_namespace(&mut self, name: &Name, with_contents: bool) -> Result<AccessKey, ErrorCode> {
+        let id = self.deletable_namespace(name, with_contents)?;
         self.remove_tokens(self.access.tokens_from(id, None).map(|token| token.hash.id()).collect());
-        self.destinations.forget_namespace(id);
+
         self.access.by_name.remove(name);
+        self.access.summary.deleted_namespaces.record_deletion(name, self.utc);
         if let Some(Namespace { roles, users, .. }) = self.access.namespaces.remove(&id) {
             let roles = roles.into_keys().map(|role| AccessKey::Role(id, role));
             let keys = roles.chain(users.into_keys().map(|user| AccessKey::User(id, user)));

@@ -4,12 +4,14 @@
 
 use std::collections::BTreeSet;
 
+use restante_proto::usage::{ObjectKey, Resource};
 use restante_proto::{Id, IdBase, Name, NamespaceId, ProducerId, RegistrationId};
 
 use super::access::AccessKey;
 use super::destination::Destination;
 use super::producers::Producer;
 use super::topics::{Filter, TopicId};
+use crate::entry::actor::Principal;
 use crate::index::log::LogId;
 
 /// Removed objects that may still be in the checkpoint.
@@ -31,6 +33,24 @@ pub(crate) enum DirtyKey {
     Access(AccessKey),
     Session(LogId),
     LastValue(NamespaceId, Name),
+    Account(Principal),
+}
+
+/// An object other than a destination that may be charged to an account.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Charged {
+    Record(DirtyKey),
+    Producer(ProducerId),
+    DeadLetterRoute(LogId),
+}
+
+/// What a [`Charged`] object cost when it was last measured.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Charge {
+    pub owner: Principal,
+    pub resource: Resource,
+    pub key: ObjectKey,
+    pub bytes: u64,
 }
 
 /// Everything that changed since the last flush started.
@@ -38,8 +58,9 @@ pub(crate) enum DirtyKey {
 pub(crate) struct Changes {
     /// Keys of dirty clients. A key may have been freed or reused since.
     pub clients: Vec<u32>,
-    /// Keys of the destinations that the current entry has touched. See [`super::usage`].
+    /// Keys of the destinations, and the other objects, that have changed since they were measured.
     pub unmeasured: Vec<u32>,
+    pub uncharged: Vec<Charged>,
     pub producers: Vec<u32>,
     pub dirty_keys: BTreeSet<DirtyKey>,
     pub removed: Removed,
@@ -54,6 +75,7 @@ impl Changes {
     }
 
     pub fn touch(&mut self, dirty_key: DirtyKey) {
+        self.uncharged.push(Charged::Record(dirty_key.clone()));
         self.dirty_keys.insert(dirty_key);
     }
 
@@ -66,6 +88,7 @@ impl Changes {
     }
 
     pub fn producer_removed(&mut self, producer: ProducerId, base: IdBase) {
+        self.uncharged.push(Charged::Producer(producer));
         self.removed.producers.extend(Some(producer).filter(|id| base.strip(*id).index() <= self.taken_up_to));
     }
 

@@ -3,13 +3,15 @@
 use restante_proto::client::{PresenceChange, PresenceEvent};
 use restante_proto::consumer::Link;
 use restante_proto::internal::{is_reply_name, requester_of};
+use restante_proto::usage::Resource;
 use restante_proto::{Epoch, ErrorCode, Id, Name, NamespaceId, ProducerId, RegistrationId, RequestId, limits};
 
-use super::changes::DirtyKey;
+use super::changes::{Charged, DirtyKey};
 use super::destination::{Destination, Presence, Role};
 use super::objects::Catalog;
 use super::producers::Producer;
 use super::sessions::Session;
+use crate::entry::actor::Acting;
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::entry::effect::Effect;
 
@@ -71,6 +73,7 @@ impl Catalog {
             Some(name) if &*client.name != name || !context.acting.may_use(client.owner) => {
                 Err(ErrorCode::RegistrationEnded)
             }
+            Some(_) if self.check_session_inbox(context.acting, key).is_err() => Err(ErrorCode::NotOwner),
             _ if epoch != current => Err(ErrorCode::EpochMismatch { current }),
             Some(_) if client.inbox.consumer.as_ref().is_some_and(|it| it.is_pushed) => {
                 Err(ErrorCode::AttachedBySession)
@@ -91,7 +94,7 @@ impl Catalog {
     ) -> u32 {
         let role = if is_reply_name(name) { Role::ReplyInbox } else { Role::Client };
         let owner = context.acting.as_owner().filter(|_| role == Role::ReplyInbox);
-        let new = self.new_destination(context.id, role, context.namespace(), name.clone());
+        let new = self.new_destination(context.id, role, context.account(), name.clone());
         let key = self.destinations.insert(Destination { owner, assigned_server: server.clone(), ..new });
         self.touch_destination(key);
         self.emit_presence(key, PresenceChange::Registered, emit);
@@ -99,25 +102,27 @@ impl Catalog {
     }
 
     /// Checks that one more client or reply inbox fits. Each kind has its own limit, so neither crowds out the other.
-    pub(crate) fn check_registration_limit(&self, namespace: NamespaceId, name: &str) -> Result<(), ErrorCode> {
-        self.check_storage(namespace)?;
+    pub(crate) fn check_registration_limit(&mut self, acting: &Acting, name: &str) -> Result<(), ErrorCode> {
         let Some(requester) = requester_of(name) else {
             let quota = self.quotas.clients;
             return if self.destinations.count(Role::Client) < quota {
-                Ok(())
+                Ok(self.check_count(acting, Resource::Clients)?)
             } else {
                 Err(ErrorCode::TooManyClients { quota })
             };
         };
         for (count, limit) in [
-            (self.destinations.names(namespace).reply_inbox_count_of(requester), limits::REPLY_INBOXES_PER_CLIENT_MAX),
+            (
+                self.destinations.names(acting.actor.namespace).reply_inbox_count_of(acting.principal, requester),
+                limits::REPLY_INBOXES_PER_CLIENT_MAX,
+            ),
             (self.destinations.count(Role::ReplyInbox), limits::REPLY_INBOXES_MAX),
         ] {
             if count >= limit {
                 return Err(ErrorCode::TooManyRequesters { limit });
             }
         }
-        Ok(())
+        Ok(self.check_count(acting, Resource::ReplyInboxes)?)
     }
 
     /// Looks up a client or a reply inbox by id, if it belongs to `namespace`.
@@ -136,6 +141,7 @@ impl Catalog {
         let key =
             self.producers.insert(Producer::new(id, owner, context.principal(), client.id, request_id, self.time));
         client.producers.insert(request_id, key);
+        self.changes.uncharged.push(Charged::Producer(id));
         self.changes.touch_producer(key, self.producers.get_mut(key));
         id
     }
@@ -144,12 +150,9 @@ impl Catalog {
         self.sessions.by_log.get(&self.destinations.get(key).log_id()).map(|session| &**session)
     }
 
-    /// Removes the session of the client at `key`. Unless it ends, give it back with [`Self::put_session`].
+    /// Removes the session of the client at `key`. Give it back with [`Self::put_session`], or release it.
     pub(crate) fn take_session(&mut self, key: u32) -> Option<Box<Session>> {
-        let log = self.destinations.get(key).log_id();
-        let session = self.sessions.take(log)?;
-        self.changes.touch(DirtyKey::Session(log));
-        Some(session)
+        self.sessions.take(self.destinations.get(key).log_id())
     }
 
     pub(crate) fn put_session(&mut self, key: u32, session: Box<Session>) {
@@ -178,5 +181,26 @@ impl Catalog {
     /// The producer of the latest connection of the session at `key`, or 0 if the client has no session.
     pub(crate) fn latest_connection(&self, key: Option<u32>) -> ProducerId {
         key.and_then(|key| self.session(key)).map_or(Id(0), |session| self.id_base.apply(session.producer))
+    }
+
+    /// Whether the client at `key` has a session of another user than the actor.
+    pub(crate) fn has_foreign_session(&self, acting: &Acting, key: u32) -> bool {
+        !acting.may_use(self.session(key).map(|session| session.owner).filter(|owner| self.is_user(*owner)))
+    }
+
+    /// Whether the client at `key` was registered by another user, who is not an administrator. That user could read what a
+    /// session leaves in the inbox, and would be locked out of it meanwhile.
+    pub(crate) fn is_foreign_client(&self, acting: &Acting, key: u32) -> bool {
+        let creator = self.destinations.get(key).account;
+        let actor = self.accounts.get(creator).map(|account| &account.record.actor);
+        !acting.may_use(Some(creator))
+            && actor.is_some_and(|it| !self.access.is_deleted(it) && !self.access.is_admin(it))
+    }
+
+    /// Checks that the inbox at `key` is not that of another user's session, unless the actor is an administrator. It
+    /// holds what that user may subscribe to, and MQTT users often share one pattern of client ids.
+    pub(crate) fn check_session_inbox(&self, acting: &Acting, key: u32) -> Result<(), ErrorCode> {
+        let is_denied = self.has_foreign_session(acting, key) && !self.access.is_admin(&acting.actor);
+        if is_denied { Err(ErrorCode::NotOwner) } else { Ok(()) }
     }
 }

@@ -48,8 +48,8 @@ impl Lease {
 pub(crate) enum Life {
     /// It runs until it is detached or lost. One that polls was given messages once, and ends with its last lease.
     Running,
-    /// It has lost its connection, and ends at this time unless it resumes.
-    Lost { until: Time },
+    /// It lost its connection at `since`, and ends at `until` unless it resumes. `max_ms` caps the queue's grace period.
+    Lost { until: Time, since: Time, max_ms: u64 },
     /// It has ended at this time.
     Ended { at: Time },
 }
@@ -143,7 +143,7 @@ impl QueueConsumer {
     /// The values under which the indexes list it.
     fn filing(&self) -> Filing {
         let (due, ended) = match self.life {
-            Life::Lost { until } => (Some(self.check_at.map_or(until, |at| at.min(until))), None),
+            Life::Lost { until, .. } => (Some(self.check_at.map_or(until, |at| at.min(until))), None),
             Life::Ended { at } => (None, Some(at)),
             _ => (self.check_at, None),
         };

@@ -6,7 +6,6 @@ use restante_proto::{Name, Time};
 use serde::{Deserialize, Serialize};
 
 use super::attachment::Attachment;
-use super::destination::Destination;
 use super::meter::Meter;
 use crate::entry::actor::Principal;
 use crate::index::log::LogId;
@@ -23,16 +22,10 @@ pub(crate) struct Cursor {
     pub consumer: Option<Attachment>,
     /// The first user who opened it. No other can.
     pub owner: Option<Principal>,
+    /// The account of that user, or else of its creator.
+    pub account: Principal,
     pub last_seen: Time,
     pub meter: Meter,
-}
-
-impl Cursor {
-    /// Number of messages in `topic` after the cursor, or an upper bound if some were replaced or have expired.
-    pub fn lag(&self, topic: &Destination) -> u64 {
-        let log = &topic.inbox.log;
-        log.end().saturating_sub(self.position.max(log.floor())).min(log.len())
-    }
 }
 
 /// All cursors, by their topic's log and their name.

@@ -9,10 +9,8 @@ use std::sync::LazyLock;
 use rangemap::RangeSet;
 use restante_proto::client::ClientInfo;
 use restante_proto::internal::INTERNAL_REQUEST_ID_MIN;
-use restante_proto::limits::{
-    DESTINATION_COST_BYTES, IDEMPOTENCY_KEY_COST_BYTES, MESSAGE_OVERHEAD_BYTES, PRIORITY_MAX,
-};
-use restante_proto::queue::{History, QueueSettings, RetryPolicy, default_dead_letter_queue};
+use restante_proto::limits::{DESTINATION_COST_BYTES, MESSAGE_OVERHEAD_BYTES, PRIORITY_MAX};
+use restante_proto::queue::{History, QueueSettings, RetryPolicy};
 use restante_proto::retention::{Bookmark, Retention, Start};
 use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, RequestId, Time, Timestamp};
@@ -33,7 +31,8 @@ use crate::index::ready::ReadyTail;
 pub(crate) enum Role {
     Client,
     ReplyInbox,
-    /// It owns producers, idempotency keys and the last values of topics, and its log stays empty.
+    /// Each account has one for its anonymous producers and idempotency keys. That of the namespace's own account also
+    /// stores the last values of topics. Its log stays empty.
     Anonymous,
     Queue,
     Topic,
@@ -61,6 +60,10 @@ pub(crate) struct Details {
     pub retrying: u64,
     /// Number of stored idempotency keys that it has sent with.
     pub idempotency_keys: u64,
+    /// Part of the hash of those keys, so that raising it deletes them all.
+    pub key_generation: u64,
+    /// Who chose its dead-letter queue, unless that is the default one.
+    pub routed_by: Option<Principal>,
     /// An inbox's retry policy. That of a queue is in its settings.
     pub retry: RetryPolicy,
     /// The first and last offset that a purge has yet to cover.
@@ -78,6 +81,13 @@ impl Details {
     }
 }
 
+/// What a destination held when it was last measured.
+#[derive(Debug, Clone, Copy, Default, Serialize)]
+pub(crate) struct Accounted {
+    pub bytes: u64,
+    pub keys: u64,
+}
+
 /// A client, a queue or a retained topic.
 #[derive(Debug)]
 pub(crate) struct Destination {
@@ -85,6 +95,8 @@ pub(crate) struct Destination {
     pub role: Role,
     pub namespace: NamespaceId,
     pub name: Name,
+    /// The account that it and its messages are charged to.
+    pub account: Principal,
     /// The user who registered it, if it is a reply inbox.
     pub owner: Option<Principal>,
     /// Who attached under the inbox's current epoch.
@@ -106,9 +118,8 @@ pub(crate) struct Destination {
     pub config: Option<Box<ClientConfig>>,
     /// Number of delayed publishes and broadcasts from this client that are not due yet.
     pub scheduled: u32,
-    /// What it contributes to the stored bytes of its namespace.
-    pub accounted: u64,
-    /// Whether the current entry has touched it, so that `accounted` may be out of date.
+    pub accounted: Accounted,
+    /// Whether `accounted` may be out of date.
     pub is_unmeasured: bool,
     pub dirty: bool,
 }
@@ -189,22 +200,15 @@ impl Destination {
         self.queue().map_or(&self.details().retry, |queue| &queue.settings.retry)
     }
 
-    /// The name of its dead-letter queue, which may not exist.
-    pub fn dead_letter_queue(&self) -> Name {
-        let chosen = self.retry_policy().dead_letter_queue.clone();
-        chosen.unwrap_or_else(|| default_dead_letter_queue(&self.name, self.role != Role::Queue))
-    }
-
     pub fn topic(&self) -> Option<&RetainedTopic> {
         self.details().topic.as_ref()
     }
 
-    /// What the destination counts against the storage quota of its namespace, in bytes.
+    /// What the destination counts against storage quotas without its idempotency keys, in bytes.
     pub fn stored_bytes(&self) -> u64 {
         let inbox = &self.inbox;
         let messages = inbox.used_slots().saturating_add(inbox.retained.messages);
         counted_bytes(messages, inbox.used_bytes().saturating_add(inbox.retained.bytes))
-            .saturating_add(self.details().idempotency_keys.saturating_mul(IDEMPOTENCY_KEY_COST_BYTES))
             .saturating_add(DESTINATION_COST_BYTES)
     }
 

@@ -15,6 +15,7 @@ use slab::Slab;
 
 use super::destination::{Destination, Details, Role};
 use super::slabs::at_or_after;
+use crate::entry::actor::Principal;
 
 /// The keys of the destinations of one namespace.
 #[derive(Debug, Default)]
@@ -23,18 +24,16 @@ pub(crate) struct Names {
     inboxes: FxHashMap<Name, u32>,
     queues: BTreeMap<Name, u32>,
     topics: BTreeMap<Name, u32>,
-    anonymous: Option<u32>,
+
     /// The clients, for listings. Sends use `inboxes`, which is much faster with many clients.
     clients: BTreeMap<Name, u32>,
     /// The clients in registration order, for broadcasts.
     clients_by_id: BTreeMap<RegistrationId, u32>,
     reply_inboxes: BTreeMap<Name, u32>,
-    /// Number of reply inboxes of each requester that has any.
-    requesters: BTreeMap<Box<str>, u64>,
+    /// Number of reply inboxes of each account and requester that has any.
+    requesters: BTreeMap<(Principal, Box<str>), u64>,
     /// Number of queues and inboxes that have chosen each dead-letter queue.
     dead_letter_queues: BTreeMap<Name, u64>,
-    /// The sum of [`Destination::accounted`].
-    pub stored_bytes: u64,
 }
 
 impl Names {
@@ -46,8 +45,8 @@ impl Names {
         self.queues.len() as u64
     }
 
-    pub fn reply_inbox_count_of(&self, requester: &str) -> u64 {
-        self.requesters.get(requester).copied().unwrap_or(0)
+    pub fn reply_inbox_count_of(&self, account: Principal, requester: &str) -> u64 {
+        self.requesters.get(&(account, requester.into())).copied().unwrap_or(0)
     }
 
     /// The clients in registration order.
@@ -55,9 +54,8 @@ impl Names {
         self.clients_by_id.values().copied()
     }
 
-    /// The reply inboxes and the anonymous sender.
-    pub fn internal_keys(&self) -> Vec<u32> {
-        self.reply_inboxes.values().copied().chain(self.anonymous).collect()
+    fn is_empty(&self) -> bool {
+        self.inboxes.is_empty() && self.queues.is_empty() && self.topics.is_empty()
     }
 }
 
@@ -67,6 +65,8 @@ pub(crate) struct Destinations {
     destinations: Slab<Destination>,
     by_id: FxHashMap<RegistrationId, u32>,
     names: BTreeMap<NamespaceId, Names>,
+    /// The anonymous sender of each account.
+    anonymous: FxHashMap<Principal, u32>,
     /// Number of destinations of each [`Role`].
     counts: [u64; 5],
     /// The clients assigned to each server.
@@ -78,11 +78,6 @@ impl Destinations {
     pub fn names(&self, namespace: NamespaceId) -> &Names {
         static EMPTY: LazyLock<Names> = LazyLock::new(Names::default);
         self.names.get(&namespace).unwrap_or_else(|| &EMPTY)
-    }
-
-    /// Drops the indexes of a namespace that has no destinations.
-    pub fn forget_namespace(&mut self, namespace: NamespaceId) {
-        self.names.remove(&namespace);
     }
 
     /// Number of destinations with this role in all namespaces.
@@ -129,8 +124,8 @@ impl Destinations {
         self.names(namespace).topics.get(name).copied()
     }
 
-    pub fn anonymous_key(&self, namespace: NamespaceId) -> Option<u32> {
-        self.names(namespace).anonymous
+    pub fn anonymous_key(&self, account: Principal) -> Option<u32> {
+        self.anonymous.get(&account).copied()
     }
 
     /// Looks up a client, a queue or a retained topic.
@@ -144,14 +139,27 @@ impl Destinations {
     }
 
     /// Whether a destination with this role and name exists.
-    pub fn has(&self, role: Role, namespace: NamespaceId, name: &str) -> bool {
+    pub fn has(&self, role: Role, (namespace, account): (NamespaceId, Principal), name: &str) -> bool {
         let key = match role {
             Role::Client | Role::ReplyInbox => self.key_of(namespace, name),
-            Role::Anonymous => self.anonymous_key(namespace),
+            Role::Anonymous => self.anonymous_key(account),
             Role::Queue => self.queue_key(namespace, name),
             Role::Topic => self.topic_key(namespace, name),
         };
         key.is_some()
+    }
+
+    /// The first client, queue or retained topic after this one, by namespace and name.
+    pub fn next_with_role(&self, role: Role, after: Option<&(NamespaceId, Name)>) -> Option<u32> {
+        self.names.range(after.map_or(NamespaceId::DEFAULT, |after| after.0)..).find_map(|(namespace, names)| {
+            let index = match role {
+                Role::Queue => &names.queues,
+                Role::Topic => &names.topics,
+                _ => &names.clients,
+            };
+            let name = after.filter(|after| after.0 == *namespace).map(|(_, name)| name);
+            self.any_key(self.after(index, name).next()?.id)
+        })
     }
 
     /// Number of destinations of all roles.
@@ -253,7 +261,7 @@ impl Destinations {
     /// Adds a destination. Its name must be unused among those of its role in its namespace.
     pub fn insert(&mut self, destination: Destination) -> u32 {
         let (id, role, name) = (destination.id, destination.role, destination.name.clone());
-        let key = self.destinations.vacant_key() as u32;
+        let (key, account) = (self.destinations.vacant_key() as u32, destination.account);
         let names = self.names.entry(destination.namespace).or_default();
         if role.is_inbox() {
             self.by_server.entry(destination.assigned_server.clone()).or_default().insert(id);
@@ -266,15 +274,15 @@ impl Destinations {
         let existing = match role {
             Role::Client => names.clients_by_id.insert(id, key).or(names.clients.insert(name, key)),
             Role::ReplyInbox => {
-                *names.requesters.entry(requester_of(&name).unwrap_or_default().into()).or_default() += 1;
+                *names.requesters.entry((account, requester_of(&name).unwrap_or_default().into())).or_default() += 1;
                 names.reply_inboxes.insert(name, key)
             }
-            Role::Anonymous => names.anonymous.replace(key),
+            Role::Anonymous => self.anonymous.insert(account, key),
             Role::Queue => names.queues.insert(name, key),
             Role::Topic => names.topics.insert(name, key),
         };
         assert!(existing.is_none(), "a name has one destination");
-        self.measure(key);
+
         self.index_dead_letter_queue(key, 1);
         key
     }
@@ -286,18 +294,18 @@ impl Destinations {
         self.by_id.remove(&removed.id);
         self.counts[removed.role as usize] -= 1;
         let names = self.names.entry(removed.namespace).or_default();
-        names.stored_bytes = names.stored_bytes.wrapping_sub(removed.accounted);
+
         match removed.role {
             Role::Client => names.clients_by_id.remove(&removed.id).and(names.clients.remove(&removed.name)),
             Role::ReplyInbox => {
-                let requester = requester_of(&removed.name).unwrap_or_default();
+                let requester = &(removed.account, requester_of(&removed.name).unwrap_or_default().into());
                 match names.requesters.get_mut(requester) {
                     Some(count @ 2..) => *count -= 1,
                     _ => drop(names.requesters.remove(requester)),
                 }
                 names.reply_inboxes.remove(&removed.name)
             }
-            Role::Anonymous => names.anonymous.take(),
+            Role::Anonymous => self.anonymous.remove(&removed.account),
             Role::Queue => names.queues.remove(&removed.name),
             Role::Topic => names.topics.remove(&removed.name),
         };
@@ -305,25 +313,10 @@ impl Destinations {
             names.inboxes.remove(&removed.name);
             self.remove_from_server_index(&removed.assigned_server, removed.id);
         }
-        removed
-    }
-
-    /// Counts `bytes` more for a destination until it is measured.
-    #[inline]
-    pub fn add_usage(&mut self, key: u32, bytes: u64) {
-        let destination = &mut self.destinations[key as usize];
-        destination.accounted = destination.accounted.wrapping_add(bytes);
-        if let Some(names) = self.names.get_mut(&destination.namespace) {
-            names.stored_bytes = names.stored_bytes.wrapping_add(bytes);
+        if self.names(removed.namespace).is_empty() {
+            self.names.remove(&removed.namespace);
         }
-    }
-
-    /// Makes the usage of a destination exact, unless `key` was freed.
-    pub fn measure(&mut self, key: u32) {
-        let Some(destination) = self.try_get_mut(key) else { return };
-        destination.is_unmeasured = false;
-        let change = destination.stored_bytes().wrapping_sub(destination.accounted);
-        self.add_usage(key, change);
+        removed
     }
 
     /// Assigns a client to a server and updates the index.

@@ -4,16 +4,29 @@ use std::collections::BTreeMap;
 
 use restante_proto::limits::LAST_VALUES_MAX;
 use restante_proto::{MessageId, Name, NamespaceId};
+use serde::{Deserialize, Serialize};
 
-/// The message that is the last value of each topic.
+use crate::entry::actor::Principal;
+
+/// The last value of one topic.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct StoredValue {
+    pub message: MessageId,
+    /// The size of its content.
+    pub bytes: u32,
+    /// The account of its publisher.
+    pub owner: Principal,
+}
+
+/// The last value of each topic.
 #[derive(Debug, Default)]
 pub(crate) struct LastValues {
-    pub by_namespace: BTreeMap<NamespaceId, BTreeMap<Name, MessageId>>,
+    pub by_namespace: BTreeMap<NamespaceId, BTreeMap<Name, StoredValue>>,
     count: u64,
 }
 
 impl LastValues {
-    pub fn get(&self, namespace: NamespaceId, topic: &str) -> Option<MessageId> {
+    pub fn get(&self, namespace: NamespaceId, topic: &str) -> Option<StoredValue> {
         self.by_namespace.get(&namespace)?.get(topic).copied()
     }
 
@@ -23,8 +36,8 @@ impl LastValues {
     }
 
     /// Adds the value of a topic that has none.
-    pub fn insert(&mut self, namespace: NamespaceId, topic: Name, message: MessageId) {
-        self.by_namespace.entry(namespace).or_default().insert(topic, message);
+    pub fn insert(&mut self, namespace: NamespaceId, topic: Name, value: StoredValue) {
+        self.by_namespace.entry(namespace).or_default().insert(topic, value);
         self.count += 1;
     }
 

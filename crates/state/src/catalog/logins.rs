@@ -3,27 +3,24 @@
 use std::sync::Arc;
 
 use restante_proto::access::TokenKind;
-use restante_proto::auth::{AuthFailure, Login, Proof, Subject, TokenHash, split_login_name};
-use restante_proto::permission::{Action, Grants, Kind};
+use restante_proto::auth::{Actor, AuthFailure, Login, Proof, Subject, TokenHash, UserKind, split_login_name};
+use restante_proto::permission::Grants;
 use restante_proto::{Id, Name, NamespaceId, Timestamp};
 
 use super::access::{Access, Namespace, Token, TokenUse, User};
-use super::destination::{Destination, Role};
 
 fn check_expiry(expires_at: Option<Timestamp>, now: Timestamp) -> Result<(), AuthFailure> {
     expires_at.filter(|at| *at <= now).map_or(Ok(()), |at| Err(AuthFailure::Expired(at)))
 }
 
-pub(crate) fn stored_subject(namespace: NamespaceId, name: &Name) -> Arc<Subject> {
-    Arc::new(Subject { namespace, name: name.clone(), claimed_roles: None })
-}
-
 impl Namespace {
     /// The roles of a user of this namespace. Empty if it is disabled or does not exist.
     pub(crate) fn roles_of<'a>(&'a self, subject: &'a Subject) -> &'a [Name] {
-        match (self.users.get(&subject.name), &subject.claimed_roles) {
-            (Some(User { disabled: true, .. }), _) | (None, None) => &[][..],
-            (_, Some(roles)) | (Some(User { roles, .. }), None) => roles.as_slice(),
+        match (self.users.get(&subject.name), &subject.kind) {
+            (Some(User { disabled: true, .. }), _) => &[],
+            (_, UserKind::External(claims)) => &claims.roles,
+            (Some(user), UserKind::Stored(id)) if user.id == *id => &user.roles,
+            (_, UserKind::Stored(_)) => &[],
         }
     }
 }
@@ -36,7 +33,11 @@ impl Access {
         check_expiry(token.expires_at, now)?;
         let (proof, expires_at) = (Proof::Token(hash.id()), token.expires_at);
         let login = match &token.kind {
-            TokenKind::Api { user, .. } => Login { subject: stored_subject(token.namespace, user), proof, expires_at },
+            TokenKind::Api { user, .. } => Login {
+                subject: self.stored_subject(token.namespace, user).ok_or(AuthFailure::Revoked)?,
+                proof,
+                expires_at,
+            },
             TokenKind::Session(parent) => {
                 let expires_at = expires_at.into_iter().chain(parent.expires_at).min();
                 Login { subject: parent.subject.clone(), proof, expires_at }
@@ -57,10 +58,15 @@ impl Access {
     pub(crate) fn login_with_certificate(
         &self,
         common_name: &str,
+        issued_at: Timestamp,
         expires_at: Timestamp,
     ) -> Result<Login, AuthFailure> {
         let unknown = || AuthFailure::UnknownCertificateUser(common_name.chars().take(320).collect());
-        let (subject, _) = self.stored_user(common_name).ok_or_else(unknown)?;
+        let (subject, user) = self.stored_user(common_name).ok_or_else(unknown)?;
+        let from = user.certificates_from.max(self.summary.credentials_revoked_at);
+        if issued_at < from {
+            return Err(AuthFailure::CertificateTooOld(from));
+        }
         Ok(Login { subject, proof: Proof::Certificate, expires_at: Some(expires_at) })
     }
 
@@ -68,7 +74,7 @@ impl Access {
         let (namespace, name) = split_login_name(login_name);
         let namespace = self.namespace_id(namespace)?;
         let (name, user) = self.namespaces.get(&namespace)?.users.get_key_value(name)?;
-        Some((stored_subject(namespace, name), user))
+        Some((self.stored_subject(namespace, name)?, user))
     }
 
     /// See [`crate::StateMachine::check_login`].
@@ -87,7 +93,7 @@ impl Access {
                 |token: &&Token| token.namespace == login.subject.namespace && *token.user() == login.subject.name;
             let token = token.filter(is_own).ok_or(AuthFailure::UnknownToken)?;
             match &token.kind {
-                TokenKind::Api { .. } => return Ok(()),
+                TokenKind::Api { .. } => break,
                 TokenKind::Session(parent) | TokenKind::Ticket(parent) => {
                     (proof, below) = (parent.proof, token.added_by)
                 }
@@ -100,7 +106,7 @@ impl Access {
             Proof::Certificate => user.is_some(),
             Proof::Jwt | Proof::Token(_) => true,
         };
-        if is_current { Ok(()) } else { Err(AuthFailure::Revoked) }
+        if is_current && self.exists(&login.subject) { Ok(()) } else { Err(AuthFailure::Revoked) }
     }
 
     /// See [`crate::StateMachine::grants`].
@@ -116,16 +122,35 @@ impl Access {
     pub(crate) fn grants_of(&self, subject: &Arc<Subject>, namespace: NamespaceId) -> Grants {
         let home = self.namespaces.get(&subject.namespace).into_iter();
         let roles = home.flat_map(|home| home.roles_of(subject).iter().filter_map(|role| home.role(role)));
-        Grants::new(namespace, subject.clone(), roles.flatten())
+        // `${user}` would give a user of an identity provider the objects of the stored user with the same name.
+        let is_name_taken = subject.is_external() && self.user(subject.namespace, &subject.name).is_some();
+        Grants::new(namespace, subject.clone(), roles.flatten().filter(|it| !(is_name_taken && it.has_placeholder())))
     }
 
-    /// Whether a subscription that `subject` made would now show it messages of `filter` that it may not read.
-    ///
-    /// A subscription outlives a user who can no longer consume from its inbox or queue, such as an administrator who
-    /// set it up for others and has left.
-    pub(crate) fn is_suspended(&self, subject: &Arc<Subject>, subscriber: &Destination, filter: &str) -> bool {
-        let grants = self.grants_of(subject, subscriber.namespace);
-        let kind = if subscriber.role == Role::Queue { Kind::Queue } else { Kind::Client };
-        !grants.allows(Action::Subscribe, Kind::Topic, filter) && grants.allows(Action::Consume, kind, &subscriber.name)
+    pub(crate) fn grants_of_actor(&self, Actor { namespace, subject }: &Actor) -> Grants {
+        subject.as_ref().map_or_else(|| Grants::unrestricted(*namespace), |subject| self.grants_of(subject, *namespace))
+    }
+
+    pub(crate) fn is_admin(&self, actor: &Actor) -> bool {
+        self.grants_of_actor(actor).is_admin()
+    }
+
+    /// The current holder of a user name.
+    pub(crate) fn stored_subject(&self, namespace: NamespaceId, name: &Name) -> Option<Arc<Subject>> {
+        Some(Arc::new(Subject {
+            namespace,
+            name: name.clone(),
+            kind: UserKind::Stored(self.user(namespace, name)?.id),
+        }))
+    }
+
+    fn exists(&self, Subject { namespace, name, kind }: &Subject) -> bool {
+        let UserKind::Stored(id) = kind else { return true };
+        self.user(*namespace, name).is_some_and(|user| user.id == *id)
+    }
+
+    /// Whether the actor's user, or the namespace that it acts in, was deleted.
+    pub(crate) fn is_deleted(&self, actor: &Actor) -> bool {
+        !self.namespaces.contains_key(&actor.namespace) || actor.subject.as_ref().is_some_and(|it| !self.exists(it))
     }
 }

@@ -5,25 +5,30 @@
 
 pub(crate) mod access;
 mod access_changes;
+pub(crate) mod accounts;
 pub(crate) mod activity;
 pub(crate) mod attachment;
 pub(crate) mod changes;
+pub(crate) mod charges;
 mod clients;
 pub(crate) mod consumers;
 pub(crate) mod cursors;
 pub(crate) mod destination;
 mod destinations;
 pub(crate) mod inbox;
-mod last_values;
+pub(crate) mod last_values;
 pub(crate) mod logins;
 pub(crate) mod meter;
 mod objects;
+mod owners;
 pub(crate) mod producers;
 pub(crate) mod queues;
 pub(crate) mod servers;
 pub(crate) mod sessions;
+pub(crate) mod shares;
 mod slabs;
 mod subscriptions;
+mod tombstones;
 pub(crate) mod topics;
 mod usage;
 

@@ -6,11 +6,12 @@ use restante_proto::sharing::Address;
 use restante_proto::{ErrorCode, FeatureLevel, Id, IdBase, Name, NamespaceId, Quotas, Stamp, Time, Timestamp};
 
 use super::access::Access;
+use super::accounts::Accounts;
 use super::activity::Activity;
-use super::changes::Changes;
+use super::changes::{Changes, Charge, Charged};
 use super::consumers::Consumers;
 use super::cursors::Cursors;
-use super::destination::{Destination, Role};
+use super::destination::{Accounted, Destination, Role};
 use super::destinations::Destinations;
 use super::inbox::Inbox;
 use super::last_values::LastValues;
@@ -42,6 +43,10 @@ pub(crate) struct Catalog {
     pub malformed: u64,
     pub servers: Servers,
     pub access: Access,
+    pub accounts: Accounts,
+    pub(super) charges: BTreeMap<Charged, Charge>,
+    /// The deadline and ids of the delay timer at which an unfinished sweep continues.
+    pub sweep: Option<[u64; 3]>,
     pub destinations: Destinations,
     pub producers: Producers,
     pub topics: Topics,
@@ -117,11 +122,18 @@ impl Catalog {
     }
 
     /// Creates a destination with an empty log. `id` is without the cluster's id base.
-    pub(super) fn new_destination(&self, id: Id, role: Role, namespace: NamespaceId, name: Name) -> Destination {
+    pub(super) fn new_destination(
+        &self,
+        id: Id,
+        role: Role,
+        (namespace, account): (NamespaceId, Principal),
+        name: Name,
+    ) -> Destination {
         Destination {
             id: self.id_base.apply(id),
             role,
             namespace,
+            account,
             owner: None,
             attached_by: Principal::default(),
             assigned_server: name.clone(),
@@ -134,15 +146,15 @@ impl Catalog {
             details: None,
             config: None,
             scheduled: 0,
-            accounted: 0,
+            accounted: Accounted::default(),
             is_unmeasured: false,
             dirty: false,
         }
     }
 
     /// Adds a [`Self::new_destination`] and returns its key.
-    pub(crate) fn add_destination(&mut self, id: Id, role: Role, namespace: NamespaceId, name: Name) -> u32 {
-        let key = self.destinations.insert(self.new_destination(id, role, namespace, name));
+    pub(crate) fn add_destination(&mut self, id: Id, role: Role, account: (NamespaceId, Principal), name: Name) -> u32 {
+        let key = self.destinations.insert(self.new_destination(id, role, account, name));
         self.touch_destination(key);
         key
     }

@@ -175,6 +175,9 @@ pub(crate) struct Producers {
     /// Producers ordered by `last_checked`. Sends do not update this index; an active producer is refiled when it
     /// reaches the front.
     due: BTreeSet<(Time, ProducerId)>,
+    /// When the idle timeout was last shortened. Idle time counts from here at the earliest, because servers log a poll
+    /// for receipts only as often as the timeout requires.
+    pub idle_from: Time,
     /// How many of the producers are internal.
     internal: u64,
     /// Duplicate sends seen since this instance was created or loaded. A metric; not replicated.
@@ -242,14 +245,14 @@ impl Producers {
 
     /// The earliest time at which a producer may reach its idle timeout.
     pub fn next_due(&self, idle_ms: u64) -> Option<Time> {
-        self.due.first().map(|(checked, _)| Time(checked.0.saturating_add(idle_ms)))
+        self.due.first().map(|(checked, _)| Time(checked.0.max(self.idle_from.0).saturating_add(idle_ms)))
     }
 
     /// Checks the first producer in the idle order, if it is due. Returns its key and whether it has expired, and
     /// refiles it if not.
     pub fn check_next(&mut self, now: Time, idle_ms: u64) -> Option<(u32, bool)> {
         let (checked, id) = *self.due.first()?;
-        if checked.0.saturating_add(idle_ms) > now.0 {
+        if checked.0.max(self.idle_from.0).saturating_add(idle_ms) > now.0 {
             return None;
         }
         let key = self.by_id[&id];

@@ -2,11 +2,12 @@
 
 use std::io;
 
-use restante_proto::limits::{IN_FLIGHT_MAX, QUEUES_MAX};
+use restante_proto::limits::{DESTINATION_COST_BYTES, IN_FLIGHT_MAX, QUEUES_MAX};
 use restante_proto::operation::Outcome;
 use restante_proto::queue::{
     LeaseStatus, QueueSetting, QueueSettings, RetryPolicy, RetrySetting, default_dead_letter_queue,
 };
+use restante_proto::usage::Resource;
 use restante_proto::{ConsumerId, Epoch, ErrorCode, Id, Name, NamespaceId, Tag};
 
 use super::attachment::disconnect;
@@ -72,17 +73,24 @@ impl Catalog {
             let reason = "a queue's name must not end in .inbox, or it would share its dead-letter queue with a client";
             return Err(ErrorCode::InvalidSetting(reason.into()).into());
         }
-        let settings = self.changed_settings(namespace, &name, QueueSettings::default(), changes)?;
+        let settings = self.changed_settings(namespace, &name, QueueSettings::default(), changes.clone())?;
         if self.destinations.count(Role::Queue) >= QUEUES_MAX {
             return Err(ErrorCode::TooManyQueues { limit: QUEUES_MAX }.into());
         }
-        self.check_storage(namespace)?;
-        self.add_queue(context.id, namespace, name, settings);
+        self.check_new(context.acting, Resource::Queues, DESTINATION_COST_BYTES)?;
+        let key = self.add_queue(context.id, context.account(), name, settings);
+        self.record_route(key, context.principal(), changes.iter().filter_map(QueueSetting::as_retry));
         Ok(Outcome::Created)
     }
 
-    pub(crate) fn add_queue(&mut self, id: Id, namespace: NamespaceId, name: Name, settings: QueueSettings) -> u32 {
-        let key = self.add_destination(id, Role::Queue, namespace, name);
+    pub(crate) fn add_queue(
+        &mut self,
+        id: Id,
+        account: (NamespaceId, Principal),
+        name: Name,
+        settings: QueueSettings,
+    ) -> u32 {
+        let key = self.add_destination(id, Role::Queue, account, name);
         let queue = Box::new(Queue { settings, ..Queue::default() });
         self.destinations.change_policy(key, |details| details.queue = Some(queue));
         key
@@ -137,16 +145,19 @@ impl Catalog {
 
     pub(crate) fn update_inbox_retry(
         &mut self,
-        namespace: NamespaceId,
+        context: CommandContext<'_>,
         client: &str,
         changes: Vec<RetrySetting>,
     ) -> Result<Outcome, ErrorCode> {
+        let namespace = context.namespace();
         let key = self.destinations.client_key_of(namespace, client).ok_or(ErrorCode::NotRegistered)?;
+        self.check_session_inbox(context.acting, key)?;
         let mut policy = self.destinations.get(key).retry_policy().clone();
-        for change in changes {
-            self.check_retry_setting(namespace, &change)?;
-            policy.set(change)?;
+        for change in &changes {
+            self.check_retry_setting(namespace, change)?;
+            policy.set(change.clone())?;
         }
+        self.record_route(key, context.principal(), &changes);
         self.touch_destination(key);
         self.destinations.change_policy(key, |details| details.retry = policy);
         Ok(Outcome::Done)

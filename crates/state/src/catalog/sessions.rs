@@ -7,11 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use litemap::LiteMap;
+use restante_proto::limits::OBJECT_COST_BYTES;
 use restante_proto::session::{Copies, SessionSubscription, Source, Will, plain_filters};
 use restante_proto::sharing::WhenFull;
 use restante_proto::{Epoch, Id, MessageId, Name, NamespaceId, ProducerId, Time};
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::entry::actor::Principal;
 use crate::index::log::LogId;
 
 /// Whether a session has a connection.
@@ -32,6 +34,8 @@ pub(crate) struct StoredWill {
     /// The hash of its message's key.
     pub key: Option<u128>,
     pub message: MessageId,
+    /// The size of its message's content.
+    pub bytes: u32,
     /// `None` while the session holds the message. Otherwise that is a delayed publish, which is due at this time.
     pub due: Option<Time>,
 }
@@ -39,6 +43,10 @@ pub(crate) struct StoredWill {
 /// The session of one client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Session {
+    /// The account of its user.
+    pub owner: Principal,
+    /// Whether it was admitted beyond a storage limit.
+    pub is_reserved: bool,
     /// Whether it has registered the client, which then ends with it.
     pub owns_registration: bool,
     /// The producer of its latest connection.
@@ -85,8 +93,17 @@ impl Session {
         self.subscriptions.iter().filter(uses).map(|(_, subscription)| subscription.when_full).min()
     }
 
-    pub fn new(owns_registration: bool, epoch: Epoch) -> Self {
+    /// What it counts against storage quotas, in bytes. Its subscriptions to topics are objects of their own.
+    pub fn stored_bytes(&self) -> u64 {
+        let shared = self.subscriptions.keys().rev().take_while(|source| !matches!(source, Source::Topics(_))).count();
+        let will = self.will.as_ref().filter(|will| will.due.is_none()).map_or(0, |will| will.bytes);
+        (1 + shared as u64) * OBJECT_COST_BYTES + u64::from(will)
+    }
+
+    pub fn new(owner: Principal, owns_registration: bool, epoch: Epoch) -> Self {
         Self {
+            owner,
+            is_reserved: false,
             owns_registration,
             producer: ProducerId::default(),
             link: Link::Connected(epoch),
@@ -105,8 +122,9 @@ impl Session {
 pub(crate) struct Sessions {
     pub by_log: BTreeMap<LogId, Box<Session>>,
     due: BTreeSet<(Time, LogId)>,
-    /// Number of sessions in each [`Source::Group`].
-    members: BTreeMap<(NamespaceId, Name, Name), u64>,
+    /// The sessions in each [`Source::Group`], by the group's queue.
+    members: BTreeMap<(NamespaceId, Name), BTreeSet<LogId>>,
+    reserved: BTreeSet<(Principal, LogId)>,
 }
 
 impl Sessions {
@@ -117,35 +135,46 @@ impl Sessions {
 
     /// Adds a session that was read from a checkpoint.
     pub fn load(&mut self, namespace: NamespaceId, log: LogId, session: Box<Session>) {
-        session.subscriptions.keys().for_each(|source| self.join(namespace, source));
+        session.subscriptions.keys().for_each(|source| self.join(namespace, source, log));
         self.put(log, session);
     }
 
     pub fn put(&mut self, log: LogId, session: Box<Session>) {
         self.due.extend(session.due().map(|at| (at, log)));
+        self.reserved.extend(session.is_reserved.then_some((session.owner, log)));
         self.by_log.insert(log, session);
     }
 
     pub fn take(&mut self, log: LogId) -> Option<Box<Session>> {
         let session = self.by_log.remove(&log)?;
+        self.reserved.remove(&(session.owner, log));
         session.due().map(|at| self.due.remove(&(at, log)));
         Some(session)
     }
 
-    pub fn join(&mut self, namespace: NamespaceId, source: &Source) {
-        if let Source::Group { name, filter } = source {
-            *self.members.entry((namespace, name.clone(), filter.clone())).or_default() += 1;
+    /// Number of sessions of `owner` that were admitted beyond a storage limit.
+    pub fn reserved_by(&self, owner: Principal) -> u64 {
+        self.reserved.range((owner, LogId(0))..=(owner, LogId(u64::MAX))).count() as u64
+    }
+
+    /// The owners of the sessions in the group that `queue` belongs to, if there is one.
+    pub fn owners_in_group(&self, namespace: NamespaceId, queue: &Name) -> Option<impl Iterator<Item = Principal>> {
+        let members = self.members.get(&(namespace, queue.clone()))?;
+        Some(members.iter().filter_map(|log| Some(self.by_log.get(log)?.owner)))
+    }
+
+    pub fn join(&mut self, namespace: NamespaceId, source: &Source, member: LogId) {
+        if let (Source::Group { .. }, Ok(Some(queue))) = (source, source.queue()) {
+            self.members.entry((namespace, queue)).or_default().insert(member);
         }
     }
 
     /// Returns whether the last member has left a group.
-    pub fn leave(&mut self, namespace: NamespaceId, source: &Source) -> bool {
-        let Source::Group { name, filter } = source else { return false };
-        let group = (namespace, name.clone(), filter.clone());
-        match self.members.get_mut(&group) {
-            Some(count @ 2..) => *count -= 1,
-            _ => return self.members.remove(&group).is_some(),
-        }
-        false
+    pub fn leave(&mut self, namespace: NamespaceId, source: &Source, member: LogId) -> bool {
+        let (Source::Group { .. }, Ok(Some(queue))) = (source, source.queue()) else { return false };
+        let group = (namespace, queue);
+        let is_empty =
+            self.members.get_mut(&group).is_some_and(|members| members.remove(&member) && members.is_empty());
+        is_empty && self.members.remove(&group).is_some()
     }
 }

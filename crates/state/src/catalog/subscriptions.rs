@@ -3,18 +3,21 @@
 //! The log orders these changes with the messages: a publish reaches exactly those that are subscribed when it
 //! is applied.
 
-use restante_proto::limits::{FANOUT_MAX, SUBSCRIPTIONS_MAX, TOPICS_MAX};
+use restante_proto::limits::{FANOUT_MAX, OBJECT_COST_BYTES, SUBSCRIPTIONS_MAX, TOPICS_MAX};
 use restante_proto::operation::Outcome;
 use restante_proto::retention::OpenCursor;
 use restante_proto::sharing::{Address, WhenFull, is_topic};
+use restante_proto::usage::Resource;
 use restante_proto::{BadName, ErrorCode, Name, NameKind, NamespaceId, Offset};
 
 use super::changes::DirtyKey;
+use super::destination::Destination;
 use super::objects::Catalog;
 use super::topics::{ClientConfig, Filter, Subscribed, Topic, TopicId};
 use crate::entry::actor::Acting;
-use crate::entry::context::{CommandContext, EffectSink};
+use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Effect;
+use crate::index::ranks::Ranks;
 use crate::index::reason::ReleaseReason;
 
 impl Catalog {
@@ -35,7 +38,8 @@ impl Catalog {
         if self.topics.len() >= TOPICS_MAX {
             return Err(ErrorCode::TooManyTopics { limit: TOPICS_MAX });
         }
-        self.topics.insert(id, Topic::new(namespace, name));
+        self.check_new(context.acting, Resource::Topics, OBJECT_COST_BYTES)?;
+        self.topics.insert(id, Topic::new(context.account(), name));
         self.changes.touch(DirtyKey::Topic(id));
         Ok(id)
     }
@@ -73,8 +77,15 @@ impl Catalog {
         when_full: WhenFull,
     ) -> Result<Outcome, ErrorCode> {
         let key = self.subscriber_key(context.namespace(), subscriber)?;
+        NameKind::Filter.check(filter).map_err(malformed)?;
+        let subscribed = Subscribed { when_full, by: context.principal() };
         if !is_topic(filter) {
-            return self.add_filter(context, key, filter, when_full).map(|()| Outcome::Done);
+            if !self.config_mut(key).filters.contains_key(filter) {
+                self.check_subscription_limit(key)?;
+                self.check_storage(context.acting, OBJECT_COST_BYTES)?;
+            }
+            self.add_filter(key, filter, subscribed);
+            return Ok(Outcome::Done);
         }
         let subscriber = self.destinations.get(key).id;
         let existing = self.topics.id_of(context.namespace(), filter).and_then(|id| self.topics.get(id));
@@ -83,10 +94,10 @@ impl Catalog {
             if existing.is_some_and(|topic| topic.subscribers().len() >= FANOUT_MAX) {
                 return Err(ErrorCode::TopicFull { limit: FANOUT_MAX as u64 });
             }
+            self.check_storage(context.acting, OBJECT_COST_BYTES)?;
         }
         let id = self.ensure_topic(context, filter)?;
-        let subscribed = Subscribed { when_full, by: context.acting.actor.subject.clone() };
-        self.topics.subscribers_mut(id).ok_or(ErrorCode::NoSuchTopic)?.insert(subscriber, (key, subscribed.clone()));
+        self.topics.subscribers_mut(id).ok_or(ErrorCode::NoSuchTopic)?.insert(subscriber, (key, subscribed));
         self.config_mut(key).topics.insert(id, subscribed);
         self.changes.touch(DirtyKey::Subscriber(id, subscriber));
         Ok(Outcome::Done)
@@ -100,35 +111,29 @@ impl Catalog {
         filter: &str,
     ) -> Result<Outcome, ErrorCode> {
         let key = self.subscriber_key(namespace, subscriber)?;
-        let subscriber = self.destinations.get(key).id;
-        if let Some(id) = self.topics.id_of(namespace, filter)
+        self.remove_subscriber(key, filter);
+        self.remove_filter(key, filter);
+        Ok(Outcome::Done)
+    }
+
+    /// Removes the subscription of a client or a queue to a topic, if it exists.
+    pub(crate) fn remove_subscriber(&mut self, key: u32, topic: &str) {
+        let Destination { id: subscriber, namespace, .. } = *self.destinations.get(key);
+        if let Some(id) = self.topics.id_of(namespace, topic)
             && self.topics.subscribers_mut(id).is_some_and(|all| all.remove(&subscriber).is_some())
         {
             self.config_mut(key).topics.remove(&id);
             self.changes.touch(DirtyKey::Subscriber(id, subscriber));
         }
-        self.remove_filter(key, filter);
-        Ok(Outcome::Done)
     }
 
-    /// Adds a filter subscription of a client or a queue, or changes its policy.
-    pub(crate) fn add_filter(
-        &mut self,
-        context: CommandContext<'_>,
-        key: u32,
-        filter: &str,
-        when_full: WhenFull,
-    ) -> Result<(), ErrorCode> {
-        NameKind::Filter.check(filter).map_err(malformed)?;
-        if !self.config_mut(key).filters.contains_key(filter) {
-            self.check_subscription_limit(key)?;
-        }
-        let (subscriber, filter) = (self.destinations.get(key).id, Filter::from(filter));
-        let subscribed = Subscribed { when_full, by: context.acting.actor.subject.clone() };
-        self.config_mut(key).filters.insert(filter.clone(), subscribed.clone());
-        self.topics.subscribe(context.namespace(), filter.clone(), subscriber, key, subscribed);
+    /// Adds a filter subscription of a client or a queue, or replaces it. The filter must be valid.
+    pub(crate) fn add_filter(&mut self, key: u32, filter: &str, subscribed: Subscribed) {
+        let (&Destination { id: subscriber, namespace, .. }, filter) =
+            (self.destinations.get(key), Filter::from(filter));
+        self.config_mut(key).filters.insert(filter.clone(), subscribed);
+        self.topics.subscribe(namespace, filter.clone(), subscriber, key, subscribed);
         self.changes.touch(DirtyKey::Subscription(subscriber, filter));
-        Ok(())
     }
 
     /// Removes a filter subscription of a client or a queue, if it exists.
@@ -150,9 +155,10 @@ impl Catalog {
         topic: Option<&str>,
     ) -> (Vec<(u32, Option<WhenFull>)>, usize) {
         match topic {
-            Some(topic) => self.topics.recipients(namespace, topic, |subject, key| {
-                self.access.is_suspended(subject, self.destinations.get(key), topic)
-            }),
+            Some(topic) => self
+                .topics
+                .matches(namespace, topic)
+                .recipients(|subscribed, key| self.policy(subscribed, self.destinations.get(key), topic)),
             None => {
                 let clients = self.destinations.names(namespace).oldest_clients().take(FANOUT_MAX);
                 let clients: Vec<_> = clients.map(|key| (key, Some(WhenFull::Skip))).collect();
@@ -185,14 +191,17 @@ impl Catalog {
         open: &OpenCursor,
         up_to: Offset,
         close: bool,
-    ) -> Result<Outcome, ErrorCode> {
+        ranks: &Ranks,
+    ) -> Result<Outcome, RequestError> {
         let (key, position) = self.check_cursor(context.acting, open)?;
         let (log, end) = (self.destinations.get(key).log_id(), Offset(self.destinations.get(key).inbox.end()));
         if up_to > end {
-            return Err(ErrorCode::OffsetOutOfRange { end });
+            return Err(ErrorCode::OffsetOutOfRange { end }.into());
         }
+        let lag_at = |offset| ranks.count_after(&self.destinations.get(key).inbox.log, offset);
+        let passed = lag_at(position)?.saturating_sub(lag_at(up_to.0)?);
         let cursor = self.cursors.entry(log, &open.name);
-        cursor.meter.end(self.time, ReleaseReason::Acked, up_to.0.saturating_sub(position));
+        cursor.meter.end(self.time, ReleaseReason::Acked, passed);
         (cursor.position, cursor.last_seen) = (position.max(up_to.0), self.time);
         cursor.consumer.take_if(|_| close);
         self.changes.touch(DirtyKey::Cursor(log, open.name.clone()));
@@ -201,12 +210,11 @@ impl Catalog {
 
     pub(crate) fn delete_cursor(
         &mut self,
-        namespace: NamespaceId,
-        topic: &str,
+        topic: u32,
         name: &Name,
         emit: EffectSink<'_>,
     ) -> Result<Outcome, ErrorCode> {
-        let destination = self.destinations.get(self.topic_log(namespace, topic)?);
+        let destination = self.destinations.get(topic);
         self.cursors.remove(destination.log_id(), name).ok_or(ErrorCode::NoSuchCursor)?;
         self.changes.touch(DirtyKey::Cursor(destination.log_id(), name.clone()));
         emit(Effect::Changed { id: destination.id });

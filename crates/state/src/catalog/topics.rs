@@ -5,7 +5,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use litemap::LiteMap;
-use restante_proto::auth::Subject;
 use restante_proto::limits::FANOUT_MAX;
 use restante_proto::sharing::{InboxSettings, WhenFull};
 use restante_proto::{Id, Name, NamespaceId, RegistrationId};
@@ -13,6 +12,7 @@ use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 
 use super::meter::Observed;
+use crate::entry::actor::Principal;
 
 /// The [`Id`] of a topic.
 pub(crate) type TopicId = Id;
@@ -24,11 +24,11 @@ pub(crate) type Filter = Arc<str>;
 pub(crate) type Subscribers = BTreeMap<Id, (u32, Subscribed)>;
 
 /// One subscription, without its subscriber and its filter.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Subscribed {
     pub when_full: WhenFull,
-    /// The user who made it.
-    pub by: Option<Arc<Subject>>,
+    /// The account of its creator, or that of the namespace for a shared group.
+    pub by: Principal,
 }
 
 /// Recipient searches stop one past the fan-out limit, which is enough to detect that it is exceeded.
@@ -42,6 +42,7 @@ const CACHED_SUBSCRIPTIONS_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(crate) struct Topic {
+    pub account: Principal,
     pub namespace: NamespaceId,
     pub name: Name,
     /// Private, so that every change goes through [`Topics::subscribers_mut`], which clears the cache.
@@ -50,8 +51,8 @@ pub(crate) struct Topic {
 }
 
 impl Topic {
-    pub fn new(namespace: NamespaceId, name: Name) -> Self {
-        Self { namespace, name, subscribers: Subscribers::new(), observed: Observed::default() }
+    pub fn new((namespace, account): (NamespaceId, Principal), name: Name) -> Self {
+        Self { account, namespace, name, subscribers: Subscribers::new(), observed: Observed::default() }
     }
 
     pub fn subscribers(&self) -> &Subscribers {
@@ -66,12 +67,12 @@ pub(crate) struct Topics {
     by_name: BTreeMap<NamespaceId, BTreeMap<Name, TopicId>>,
     filters: BTreeMap<NamespaceId, Filters>,
     /// The matching subscriptions of recently published topics. Any change to a subscription clears this cache.
-    cache: FxHashMap<Box<str>, (NamespaceId, Matches)>,
+    cache: FxHashMap<Box<str>, (NamespaceId, Arc<Matches>)>,
 }
 
 /// The subscriptions that match a topic.
 #[derive(Debug, PartialEq, Eq)]
-struct Matches {
+pub(crate) struct Matches {
     /// The subscriber's id, its key and the subscription.
     subscriptions: Vec<(Id, u32, Subscribed)>,
     /// Number of lookups that the search took. A cache hit charges the same number to the entry's work budget, so
@@ -80,15 +81,22 @@ struct Matches {
 }
 
 impl Matches {
-    fn recipients(&self, is_suspended: impl Fn(&Arc<Subject>, u32) -> bool) -> (Vec<(u32, Option<WhenFull>)>, usize) {
-        let rank = |(id, key, Subscribed { when_full, by }): &(Id, u32, Subscribed)| {
-            (*id, by.as_ref().is_some_and(|by| is_suspended(by, *key)), *when_full, *key)
+    /// The keys of the subscribers, deduplicated and in id order, up to [`RECIPIENT_SEARCH_LIMIT`]. Each has the strictest
+    /// `policy` of its subscriptions that are not suspended, if there are any. Also returns the number of lookups, which
+    /// counts against the entry's work budget even if nothing matched.
+    pub fn recipients(
+        &self,
+        policy: impl Fn(Subscribed, u32) -> Option<WhenFull>,
+    ) -> (Vec<(u32, Option<WhenFull>)>, usize) {
+        let rank = |&(id, key, subscribed): &(Id, u32, Subscribed)| {
+            let policy = policy(subscribed, key);
+            (id, policy.is_none(), policy, key)
         };
         let mut found: Vec<_> = self.subscriptions.iter().map(rank).collect();
         found.sort();
         found.dedup_by_key(|(id, ..)| *id);
         let found = found.into_iter().take(RECIPIENT_SEARCH_LIMIT);
-        let found = found.map(|(_, is_suspended, when_full, key)| (key, (!is_suspended).then_some(when_full)));
+        let found = found.map(|(.., policy, key)| (key, policy));
         (found.collect(), self.lookups)
     }
 }
@@ -195,28 +203,20 @@ impl Topics {
         }
     }
 
-    /// The keys of a topic's direct and filter subscribers, deduplicated and in id order, up to
-    /// [`RECIPIENT_SEARCH_LIMIT`]. Each has the strictest policy of its subscriptions that are not suspended, if there
-    /// are any. Also returns the number of lookups, which counts against the entry's work budget even if nothing matched.
-    pub fn recipients(
-        &mut self,
-        namespace: NamespaceId,
-        topic: &str,
-        is_suspended: impl Fn(&Arc<Subject>, u32) -> bool,
-    ) -> (Vec<(u32, Option<WhenFull>)>, usize) {
+    /// The direct and filter subscriptions that match a topic.
+    pub fn matches(&mut self, namespace: NamespaceId, topic: &str) -> Arc<Matches> {
         if let Some((_, cached)) = self.cache.get(topic).filter(|(owner, _)| *owner == namespace) {
-            debug_assert_eq!(*cached, self.search(namespace, topic));
-            return cached.recipients(is_suspended);
+            debug_assert_eq!(**cached, self.search(namespace, topic));
+            return cached.clone();
         }
-        let matches = self.search(namespace, topic);
-        let recipients = matches.recipients(is_suspended);
+        let matches = Arc::new(self.search(namespace, topic));
         if matches.subscriptions.len() <= CACHED_SUBSCRIPTIONS_MAX {
             if self.cache.len() == CACHED_TOPICS_MAX {
                 self.cache.clear();
             }
-            self.cache.insert(topic.into(), (namespace, matches));
+            self.cache.insert(topic.into(), (namespace, matches.clone()));
         }
-        recipients
+        matches
     }
 
     fn search(&self, namespace: NamespaceId, topic: &str) -> Matches {
@@ -224,7 +224,7 @@ impl Topics {
         let prefixes_visited = self.visit_matches(namespace, topic, &mut |_, subscribers| {
             // The oldest N subscribers overall are among the oldest N of each filter.
             let oldest = subscribers.iter().take(RECIPIENT_SEARCH_LIMIT);
-            subscriptions.extend(oldest.map(|(id, (key, subscribed))| (*id, *key, subscribed.clone())));
+            subscriptions.extend(oldest.map(|(id, (key, subscribed))| (*id, *key, *subscribed)));
         });
         Matches { lookups: prefixes_visited + subscriptions.len(), subscriptions }
     }
@@ -308,7 +308,7 @@ mod tests {
     use restante_proto::sharing::{is_filter, is_topic, matches_filter};
 
     const NAMESPACE: NamespaceId = NamespaceId::DEFAULT;
-    const SKIP: Subscribed = Subscribed { when_full: WhenFull::Skip, by: None };
+    const SKIP: Subscribed = Subscribed { when_full: WhenFull::Skip, by: Principal(0) };
 
     #[test]
     fn recipients_are_exactly_the_matching_filters() {
@@ -328,7 +328,7 @@ mod tests {
         for name in ["a", "b", "a.b", "b.b", "a.b.a", "b.a.b.a", "c", "c.a", "a.b.c", ".", "a.", ".a", "a..b", "a%2Eb"]
         {
             assert!(is_topic(name));
-            let (found, lookups) = topics.recipients(NAMESPACE, name, |_, _| false);
+            let (found, lookups) = topics.matches(NAMESPACE, name).recipients(|it, _| Some(it.when_full));
             assert!(lookups > found.len());
             let expected = (0..filters.len()).filter(|n| matches_filter(name, &filters[*n]));
             assert_eq!(found, expected.map(|n| (n as u32, Some(WhenFull::Skip))).collect::<Vec<_>>(), "{name}");
@@ -342,8 +342,10 @@ mod tests {
     #[test]
     fn recipients_follow_every_change_to_a_subscription() {
         let mut topics = Topics::default();
-        let count = |topics: &mut Topics, namespace| topics.recipients(namespace, "a", |_, _| false).0.len();
-        topics.insert(Id(9), Topic::new(NAMESPACE, Name::new("a").unwrap()));
+        let count = |topics: &mut Topics, namespace| {
+            topics.matches(namespace, "a").recipients(|it, _| Some(it.when_full)).0.len()
+        };
+        topics.insert(Id(9), Topic::new((NAMESPACE, Principal(0)), Name::new("a").unwrap()));
         assert_eq!(count(&mut topics, NAMESPACE), 0);
         topics.subscribe(NAMESPACE, "*".into(), Id(1), 1, SKIP);
         assert_eq!(count(&mut topics, NAMESPACE), 1);
@@ -366,7 +368,8 @@ mod tests {
         }
         assert!(
             topics
-                .recipients(NAMESPACE, "a", |_, _| false)
+                .matches(NAMESPACE, "a")
+                .recipients(|it, _| Some(it.when_full))
                 .0
                 .into_iter()
                 .map(|(key, _)| key)

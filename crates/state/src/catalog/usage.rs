@@ -1,12 +1,9 @@
 //! What destinations and namespaces hold and send, and the limits on that.
-//!
-//! A destination's usage is measured again at the end of each entry that has touched it, so the sum for its namespace is
-//! exact between entries. Within an entry it only grows, by what is added.
 
 use restante_proto::access::NamespaceInfo;
 use restante_proto::history::{Sample, Subject};
 use restante_proto::sharing::{InboxSettings, Overflow};
-use restante_proto::{ErrorCode, ExceededQuota, Id, NamespaceId};
+use restante_proto::{ErrorCode, Id, NamespaceId};
 
 use super::activity::{Event, SampleKey, sum, unchanged};
 use super::destination::{Destination, Role, counted_bytes};
@@ -28,39 +25,13 @@ impl Limits {
 }
 
 impl Catalog {
-    /// What a namespace counts against its storage quota, in bytes.
-    fn namespace_bytes(&self, namespace: NamespaceId) -> u64 {
-        let delayed = self.access.namespaces.get(&namespace).map_or(0, |namespace| namespace.record.delayed_bytes);
-        self.destinations.names(namespace).stored_bytes.saturating_add(delayed)
-    }
-
-    /// The storage quota of a namespace, if it would be reached after `added` more bytes.
-    #[inline]
-    pub(crate) fn reached_quota(&self, namespace: NamespaceId, added: u64) -> Option<u64> {
-        let limit = self.access.namespaces.get(&namespace)?.record.quotas.storage_bytes?;
-        (self.namespace_bytes(namespace).saturating_add(added) >= limit).then_some(limit)
-    }
-
-    /// Checks that a namespace may get another destination.
-    pub(crate) fn check_storage(&self, namespace: NamespaceId) -> Result<(), ErrorCode> {
-        let reached = self.reached_quota(namespace, 0);
-        reached.map_or(Ok(()), |limit| Err(ErrorCode::QuotaExceeded(ExceededQuota::StorageBytes(limit))))
-    }
-
-    /// Measures the destinations that the entry has touched.
-    pub(crate) fn measure_touched(&mut self) {
-        while let Some(key) = self.changes.unmeasured.pop() {
-            self.destinations.measure(key);
-        }
-    }
-
     /// See [`crate::StateMachine::namespace_info`].
     pub(crate) fn namespace_info(&self, id: NamespaceId) -> Option<NamespaceInfo> {
         let (namespace, names) = (self.access.namespaces.get(&id)?, self.destinations.names(id));
         Some(NamespaceInfo {
             name: namespace.record.name.clone(),
             quotas: namespace.record.quotas,
-            stored_bytes: self.namespace_bytes(id),
+            stored_bytes: self.accounts.namespace(id).used(None),
             clients: names.client_count(),
             queues: names.queue_count(),
             topics: self.topics.count_in(id),

@@ -13,6 +13,7 @@ use super::serialize::{
 };
 use crate::catalog::Catalog;
 use crate::catalog::access::AccessKey;
+use crate::catalog::accounts::AccountKey;
 use crate::catalog::destination::Destination;
 use crate::catalog::topics::TopicId;
 use crate::index::Index;
@@ -73,6 +74,7 @@ enum DigestCursor {
     Session(LogId),
     /// The first last value in this namespace or a later one that follows the topic.
     LastValue(u64, Option<Name>),
+    Account(Bound<AccountKey>),
     Done,
 }
 
@@ -193,7 +195,7 @@ fn digest_at(catalog: &Catalog, index: &Index, progress_state: &mut DigestProgre
         DigestCursor::LastValue(namespace, ref after) => {
             let first = |id| catalog.last_values.by_namespace.range(NamespaceId(id)..).next();
             let Some((namespace, topics)) = u32::try_from(namespace).ok().and_then(first) else {
-                return (DigestCursor::Done, 0);
+                return (DigestCursor::Account(Bound::Unbounded), 0);
             };
             let after = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
             let Some((topic, message)) = topics.range::<Name, _>((after, Bound::Unbounded)).next() else {
@@ -201,6 +203,13 @@ fn digest_at(catalog: &Catalog, index: &Index, progress_state: &mut DigestProgre
             };
             last_value(*namespace, topic, *message, to);
             (DigestCursor::LastValue(namespace.0.into(), Some(topic.clone())), 1)
+        }
+        DigestCursor::Account(ref from) => {
+            let Some((_, account)) = catalog.accounts.range(from.clone()).next() else {
+                return (DigestCursor::Done, 0);
+            };
+            to.put(Kind::Account, Id::Numbers(&[]), account);
+            (DigestCursor::Account(Bound::Excluded(account.record.key())), 1)
         }
         DigestCursor::Done => (DigestCursor::Done, 0),
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::ControlFlow;
 
+use restante_proto::auth::{Actor, TokenId};
 use restante_proto::sharing::{InboxSettings, is_filter};
 use restante_proto::{BadName, FeatureLevel, Id, IdBase, Name, NamespaceId, ReplicaId, RequestId, Scope, ShardId};
 use rustc_hash::FxHashMap;
@@ -12,11 +13,12 @@ use super::values::{
     InboxRecord, MetaRecord, OwnedProducerRecord, ProgressRecord, RegistrationRecord, ServerRecord, TopicRecord,
 };
 use crate::catalog::Catalog;
-use crate::catalog::access::{Namespace, Token};
+use crate::catalog::access::{AccessKey, Namespace, Token};
+use crate::catalog::accounts::AccountRecord;
 use crate::catalog::activity::Activity;
-use crate::catalog::changes::Changes;
+use crate::catalog::changes::{Changes, Charged, DirtyKey};
 use crate::catalog::consumers::{QueueConsumer, Taken};
-use crate::catalog::destination::{Destination, Role};
+use crate::catalog::destination::{Accounted, Destination, Role};
 use crate::catalog::inbox::Inbox;
 use crate::catalog::meter::Observed;
 use crate::catalog::producers::Producer;
@@ -64,6 +66,9 @@ impl From<LoadError> for io::Error {
     }
 }
 
+/// The role, account, name and owner in a registration record.
+type Registration = (Role, (NamespaceId, Principal), Name, Option<Principal>);
+
 /// A partially loaded catalog.
 #[derive(Default)]
 pub(crate) struct Loader {
@@ -72,7 +77,7 @@ pub(crate) struct Loader {
     last_key: Vec<u8>,
     meta: bool,
     /// Registrations whose inbox record has not been read yet.
-    names: BTreeMap<Id, (Role, NamespaceId, Name, Option<Principal>)>,
+    names: BTreeMap<Id, Registration>,
     /// Interned server names.
     known_names: FxHashMap<Name, ()>,
 }
@@ -122,7 +127,9 @@ impl Loader {
                 self.catalog.quotas = record.quotas;
                 self.catalog.malformed = record.malformed;
                 self.catalog.stale_before = record.stale_before;
+                self.catalog.producers.idle_from = record.idle_from;
                 self.catalog.id_base = record.id_base;
+                self.catalog.sweep = record.sweep;
             }
             Kind::Progress => {
                 let ProgressRecord { boot, last } = records::decode_all(value).map_err(bad("progress"))?;
@@ -147,7 +154,7 @@ impl Loader {
                 let record = records::decode_all::<RegistrationRecord<'_>>(value).map_err(bad("registration"))?;
                 let name = Name::new(record.name)?;
                 let id = self.checked_id(ids, self.catalog.id_base)?;
-                self.names.insert(id, (record.role, record.namespace, name, record.owner));
+                self.names.insert(id, (record.role, (record.namespace, record.account), name, record.owner));
             }
             Kind::Inbox => {
                 let record = records::decode_all(value).map_err(bad("inbox"))?;
@@ -165,7 +172,7 @@ impl Loader {
                 if self.catalog.topics.id_of(record.namespace, &name).is_some() {
                     return Err(LoadError::Inconsistent("two topics have the same name"));
                 }
-                self.catalog.topics.insert(id, Topic::new(record.namespace, name));
+                self.catalog.topics.insert(id, Topic::new((record.namespace, record.account), name));
             }
             Kind::Subscriber => {
                 let subscribed = records::decode_all(value).map_err(bad("subscriber"))?;
@@ -229,8 +236,12 @@ impl Loader {
             }
             Kind::LastValue => {
                 let namespace = u32::try_from(records::id_at(ids, 0)).ok().map(NamespaceId);
-                let namespace =
-                    namespace.filter(|namespace| self.catalog.destinations.anonymous_key(*namespace).is_some());
+                let namespace = namespace.filter(|namespace| {
+                    self.catalog
+                        .destinations
+                        .anonymous_key(Principal::of(&Actor { namespace: *namespace, subject: None }))
+                        .is_some()
+                });
                 let namespace = namespace.ok_or(LoadError::Inconsistent("a last value has no namespace"))?;
                 let topic = Name::topic(&String::from_utf8_lossy(&ids[8..]))?;
                 self.catalog.last_values.insert(
@@ -239,10 +250,25 @@ impl Loader {
                     records::decode_all(value).map_err(bad("last value"))?,
                 );
             }
+            Kind::Account => {
+                let record: AccountRecord = records::decode_all(value).map_err(bad("account"))?;
+                let owner = Principal::of(&record.actor);
+                if owner.0.to_be_bytes() != ids {
+                    return Err(LoadError::Inconsistent("an account has another user than its key"));
+                }
+                self.catalog.accounts.insert(owner, record);
+            }
             Kind::Messages => self.messages = Some(records::decode_all(value).map_err(bad("messages"))?),
             Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => {}
-            Kind::Annotation | Kind::Chain | Kind::Ready | Kind::Schedule | Kind::IdempotencyKey | Kind::Request => {}
+            Kind::Annotation
+            | Kind::Chain
+            | Kind::Ready
+            | Kind::Rank
+            | Kind::Schedule
+            | Kind::IdempotencyKey
+            | Kind::Request => {}
         }
+        self.catalog.changes.uncharged.extend(charged(kind, ids));
         key.clone_into(&mut self.last_key);
         Ok(kind)
     }
@@ -295,7 +321,7 @@ impl Loader {
             return Err(LoadError::Inconsistent("a subscriber is in another namespace than its topic"));
         }
         if let Some(subscribers) = catalog.topics.subscribers_mut(id) {
-            subscribers.insert(registration, (key, subscribed.clone()));
+            subscribers.insert(registration, (key, subscribed));
         }
         config(catalog, key)?.topics.insert(id, subscribed);
         Ok(())
@@ -306,7 +332,7 @@ impl Loader {
         let key = catalog.destinations.any_key(registration);
         let key = key.ok_or(LoadError::Inconsistent("a subscription has no registration"))?;
         let filter: Filter = filter.into();
-        config(catalog, key)?.filters.insert(filter.clone(), subscribed.clone());
+        config(catalog, key)?.filters.insert(filter.clone(), subscribed);
         catalog.topics.subscribe(catalog.destinations.get(key).namespace, filter, registration, key, subscribed);
         Ok(())
     }
@@ -321,9 +347,9 @@ impl Loader {
     }
 
     fn inbox(&mut self, id: Id, record: InboxRecord<'_>) -> Result<(), LoadError> {
-        let (role, namespace, name, owner) =
+        let (role, (namespace, account), name, owner) =
             self.names.remove(&id).ok_or(LoadError::Inconsistent("an inbox has no registration"))?;
-        if self.catalog.destinations.has(role, namespace, &name) {
+        if self.catalog.destinations.has(role, (namespace, account), &name) {
             return Err(LoadError::Inconsistent("a name is registered twice"));
         }
         let details = record.details.as_deref();
@@ -348,7 +374,8 @@ impl Loader {
             namespace,
             owner,
             attached_by: record.attached_by,
-            accounted: 0,
+            account,
+            accounted: Accounted::default(),
             is_unmeasured: false,
             meter: record.meter.into_owned(),
             observed: Observed::default(),
@@ -362,7 +389,8 @@ impl Loader {
             scheduled: record.scheduled,
             dirty: false,
         };
-        self.catalog.destinations.insert(client);
+        self.catalog.changes.uncharged.extend(client.details().routed_by.map(|_| Charged::DeadLetterRoute(log.id())));
+        self.catalog.changes.unmeasured.push(self.catalog.destinations.insert(client));
         Ok(())
     }
 
@@ -411,6 +439,11 @@ impl Loader {
         if totals.into_iter().chain(record.summaries().map(|table| table.rows)).any(|n| n > COUNTER_MAX) {
             return Err(LoadError::Inconsistent("a total is out of range"));
         }
+        self.catalog.find_ending();
+        if !self.catalog.accounts.is_complete() {
+            return Err(LoadError::Inconsistent("an object has no account"));
+        }
+        self.catalog.accounts.changed.clear();
         self.catalog.changes = Changes::stored(self.catalog.applied);
         Ok((self.catalog, record))
     }
@@ -424,6 +457,26 @@ impl Loader {
         self.known_names.insert(name.clone(), ());
         Ok(name)
     }
+}
+
+/// The object in a valid record, unless it is a destination or is not charged to an account.
+fn charged(kind: Kind, ids: &[u8]) -> Option<Charged> {
+    let (id, name) = (records::id_at(ids, 0), || Name::new(std::str::from_utf8(ids.get(8..)?).ok()?).ok());
+    let namespace = NamespaceId(id as u32);
+    Some(Charged::Record(match kind {
+        Kind::Producer => return Some(Charged::Producer(Id(id))),
+        Kind::Topic => DirtyKey::Topic(Id(id)),
+        Kind::Subscriber => DirtyKey::Subscriber(Id(id), Id(records::id_at(ids, 1))),
+        Kind::Subscription => DirtyKey::Subscription(Id(id), name()?.as_str().into()),
+        Kind::Consumer => DirtyKey::Consumer(Id(id)),
+        Kind::Cursor => DirtyKey::Cursor(LogId(id), name()?),
+        Kind::Session => DirtyKey::Session(LogId(id)),
+        Kind::LastValue => DirtyKey::LastValue(namespace, name()?),
+        Kind::Role => DirtyKey::Access(AccessKey::Role(namespace, name()?)),
+        Kind::User => DirtyKey::Access(AccessKey::User(namespace, name()?)),
+        Kind::Token => DirtyKey::Access(AccessKey::Token(TokenId(id))),
+        _ => return None,
+    }))
 }
 
 /// A client's configuration, which must exist if any record refers to it.

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use restante_proto::records::Change;
-use restante_proto::{Id, IdBase, Time};
+use restante_proto::{Id, IdBase, Time, Timestamp};
 
 use super::values::{InboxRecord, MetaRecord, OwnedProducerRecord, ProducerRecord};
+use crate::catalog::access::{Summary, User};
 use crate::catalog::consumers::{Life, QueueConsumer};
 use crate::catalog::cursors::Cursor;
 use crate::catalog::sessions::{Link, Session};
@@ -62,7 +63,7 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
             if !consumer.has_ended() {
                 // The first entry returns its messages, without counting an attempt.
                 (consumer.attachment.server, consumer.life, consumer.started) =
-                    (None, Life::Lost { until: Time(0) }, 0);
+                    (None, Life::Lost { until: Time(0), since: Time(0), max_ms: 0 }, 0);
             }
             records::encode(&consumer)
         }
@@ -77,10 +78,12 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
             session.releasing.clear();
             records::encode(&session)
         }
-        Kind::LastValue
+        Kind::Account
+        | Kind::LastValue
         | Kind::Annotation
         | Kind::Chain
         | Kind::Ready
+        | Kind::Rank
         | Kind::Schedule
         | Kind::IdempotencyKey
         | Kind::Request
@@ -118,6 +121,10 @@ pub fn restored_record(key: &[u8], value: &Bytes, applied: u64) -> Result<Option
 pub struct IdRenewal {
     from: IdBase,
     to: IdBase,
+    /// The time as of which credentials are revoked, if they are.
+    revoked_at: Option<Timestamp>,
+    /// The access summary. A checkpoint has no such record until it first changes.
+    access: Summary,
     removals: Vec<Change>,
     puts: Vec<Change>,
 }
@@ -125,7 +132,13 @@ pub struct IdRenewal {
 impl IdRenewal {
     /// Starts a renewal to the base `to`.
     pub fn new(to: IdBase) -> Self {
-        Self { from: to, to, removals: Vec::new(), puts: Vec::new() }
+        Self { from: to, to, revoked_at: None, access: Summary::default(), removals: Vec::new(), puts: Vec::new() }
+    }
+
+    /// Also removes all tokens, sessions and passwords, and invalidates the certificates issued before `at`. Call it
+    /// before the first [`Self::record`].
+    pub fn revoke_credentials(&mut self, at: Timestamp) {
+        self.revoked_at = Some(at);
     }
 
     /// Reads the checkpoint's next record. Records must arrive in key order. Those after [`crate::last_catalog_key`]
@@ -161,9 +174,26 @@ impl IdRenewal {
             }
             Kind::Topic | Kind::Progress | Kind::Disk | Kind::Server | Kind::Retired => return Ok(()),
             Kind::Messages | Kind::Run | Kind::Span | Kind::Retained | Kind::Timer | Kind::Contents => return Ok(()),
-            Kind::Consumer | Kind::Cursor | Kind::Annotation | Kind::Chain | Kind::Ready => return Ok(()),
+            Kind::Account
+            | Kind::Consumer
+            | Kind::Cursor
+            | Kind::Annotation
+            | Kind::Chain
+            | Kind::Ready
+            | Kind::Rank => return Ok(()),
             Kind::Schedule | Kind::IdempotencyKey | Kind::Request | Kind::Session | Kind::LastValue => return Ok(()),
-            Kind::Access | Kind::Namespace | Kind::Role | Kind::User | Kind::Token => return Ok(()),
+            Kind::Access => {
+                self.access = records::decode_all(value)?;
+                return Ok(());
+            }
+            Kind::User if self.revoked_at.is_some() => {
+                (None, records::encode(&User { password: None, ..records::decode_all(value)? }))
+            }
+            Kind::Token if self.revoked_at.is_some() => {
+                self.removals.push(Change::Remove { key: key.to_vec() });
+                return Ok(());
+            }
+            Kind::Namespace | Kind::Role | Kind::User | Kind::Token => return Ok(()),
         };
         let mut new_key = key.to_vec();
         if let Some(position) = position {
@@ -178,6 +208,11 @@ impl IdRenewal {
 
     /// Returns the changes, which must be applied atomically and in order: a new key may equal an old one.
     pub fn finish(mut self) -> Vec<Change> {
+        if let Some(at) = self.revoked_at {
+            self.access.credentials_revoked_at = self.access.credentials_revoked_at.max(at);
+            let (key, head) = (records::key(Kind::Access, &[]), records::encode(&self.access));
+            self.puts.push(Change::Put { key, head, content: Bytes::new() });
+        }
         self.removals.append(&mut self.puts);
         self.removals
     }

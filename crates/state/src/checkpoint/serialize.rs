@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use restante_proto::records::Change;
 use restante_proto::sharing::InboxSettings;
-use restante_proto::{MessageId, NamespaceId, RegistrationId, ReplicaId};
+use restante_proto::{NamespaceId, RegistrationId, ReplicaId};
 use serde::Serialize;
 
 use super::values::{
@@ -16,6 +16,7 @@ use crate::catalog::access::AccessKey;
 use crate::catalog::changes::DirtyKey;
 use crate::catalog::cursors::Cursor;
 use crate::catalog::destination::Destination;
+use crate::catalog::last_values::StoredValue;
 use crate::catalog::producers::Producer;
 use crate::catalog::servers::{Progress, Servers};
 use crate::catalog::topics::{Subscribed, Topic, TopicId};
@@ -57,7 +58,9 @@ pub(crate) fn meta(catalog: &Catalog, to: &mut impl Records) {
         quotas: catalog.quotas,
         malformed: catalog.malformed,
         stale_before: catalog.stale_before,
+        idle_from: catalog.producers.idle_from,
         id_base: catalog.id_base,
+        sweep: catalog.sweep,
     };
     to.put(Kind::Meta, Id::Numbers(&[]), &record);
 }
@@ -87,8 +90,13 @@ pub(crate) fn membership(servers: &Servers, to: &mut impl Records) {
 }
 
 pub(crate) fn registration(client: &Destination, to: &mut impl Records) {
-    let record =
-        RegistrationRecord { namespace: client.namespace, owner: client.owner, role: client.role, name: &client.name };
+    let record = RegistrationRecord {
+        namespace: client.namespace,
+        account: client.account,
+        owner: client.owner,
+        role: client.role,
+        name: &client.name,
+    };
     to.put(Kind::Registration, Id::Numbers(&[client.id.0]), &record);
 }
 
@@ -133,7 +141,7 @@ pub(crate) fn messages(record: &IndexRecord, to: &mut impl Records) {
 }
 
 pub(super) fn topic(id: TopicId, topic: &Topic, to: &mut impl Records) {
-    let record = TopicRecord { namespace: topic.namespace, name: &topic.name };
+    let record = TopicRecord { namespace: topic.namespace, account: topic.account, name: &topic.name };
     to.put(Kind::Topic, Id::Numbers(&[id.0]), &record);
 }
 
@@ -149,8 +157,8 @@ pub(super) fn cursor(log: LogId, name: &str, cursor: &Cursor, to: &mut impl Reco
     to.put(Kind::Cursor, Id::Bytes(&named_id(log.0, name)), cursor);
 }
 
-pub(super) fn last_value(namespace: NamespaceId, topic: &str, message: MessageId, to: &mut impl Records) {
-    to.put(Kind::LastValue, Id::Bytes(&named_id(namespace.0.into(), topic)), &message);
+pub(super) fn last_value(namespace: NamespaceId, topic: &str, value: StoredValue, to: &mut impl Records) {
+    to.put(Kind::LastValue, Id::Bytes(&named_id(namespace.0.into(), topic)), &value);
 }
 
 /// Passes on a record of access control, if it exists, and returns its key.
@@ -240,10 +248,17 @@ pub(crate) fn dirty_key(catalog: &Catalog, dirty: &DirtyKey, to: &mut Vec<Change
             records::key(Kind::Session, &[log.0])
         }
         DirtyKey::LastValue(namespace, topic) => {
-            if let Some(message) = catalog.last_values.get(*namespace, topic) {
-                last_value(*namespace, topic, message, to);
+            if let Some(value) = catalog.last_values.get(*namespace, topic) {
+                last_value(*namespace, topic, value, to);
             }
             named_key(Kind::LastValue, namespace.0.into(), topic)
+        }
+        DirtyKey::Account(owner) => {
+            let ids = [(owner.0 >> 64) as u64, owner.0 as u64];
+            if let Some(account) = catalog.accounts.get(*owner) {
+                to.put(Kind::Account, Id::Numbers(&ids), &account.record);
+            }
+            records::key(Kind::Account, &ids)
         }
         DirtyKey::Settings(registration) => {
             catalog.destinations.find(*registration).into_iter().for_each(|client| settings(client, to));

@@ -22,8 +22,10 @@ pub(crate) struct MetaRecord {
     pub quotas: Quotas,
     pub malformed: u64,
     pub stale_before: Time,
+    pub idle_from: Time,
     pub id_base: IdBase,
     pub feature_level: FeatureLevel,
+    pub sweep: Option<[u64; 3]>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,6 +47,7 @@ pub(crate) struct ServerRecord<'a> {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RegistrationRecord<'a> {
     pub namespace: NamespaceId,
+    pub account: Principal,
     pub role: Role,
     pub owner: Option<Principal>,
     pub name: &'a str,
@@ -73,6 +76,7 @@ pub(crate) struct InboxRecord<'a> {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct TopicRecord<'a> {
     pub namespace: NamespaceId,
+    pub account: Principal,
     pub name: &'a str,
 }
 

@@ -12,7 +12,8 @@ use crate::catalog::Catalog;
 use crate::catalog::destination::Role;
 use crate::index::Index;
 use crate::index::annotations::{Annotation, ChainEnd};
-use crate::index::log::{LogId, Span};
+use crate::index::log::{CopyKind, LogId, Span};
+use crate::index::ranks::{RANK_LEVELS, RankNode};
 use crate::index::ready::ReadyRange;
 use crate::index::records::{self, BadRecord, Kind};
 use crate::index::remembered::{KeyedSend, RequestResult};
@@ -42,11 +43,13 @@ enum Relation {
     Ready,
     /// The last message of each key's chain is in the table of chains.
     Chains,
+    /// Each level of a topic's tree of offsets counts all of its messages.
+    Ranks,
     /// Each delayed message, remembered result and waiting retry has a timer.
     Timers,
 }
 
-const MISMATCHES: [&str; 9] = [
+const MISMATCHES: [&str; 10] = [
     "the runs do not match the spans and timers that refer to them",
     "the runs do not match the retained messages",
     "the runs do not match the stored contents",
@@ -55,6 +58,7 @@ const MISMATCHES: [&str; 9] = [
     "the logs do not match their annotations",
     "the queues do not match their ready ranges",
     "the chains of keys do not match the annotations",
+    "the topics do not match their counts by offset",
     "the timers do not match the rows that they act on",
 ];
 
@@ -117,7 +121,7 @@ impl Verifier {
                         self.subtract(Relation::PendingCopies, delayed.span.run.0, 1);
                         self.subtract(Relation::Timers, timed(TimerKind::Delay, fourth, third), 1);
                     }
-                    Timer::Retry { .. } | Timer::IdempotencyKey { .. } | Timer::Request => {
+                    Timer::Retry { .. } | Timer::IdempotencyKey { .. } | Timer::Request { .. } => {
                         self.subtract(Relation::Timers, timed(timer.kind(), third, fourth), 1);
                     }
                     _ => {}
@@ -138,6 +142,10 @@ impl Verifier {
             Kind::Chain => {
                 let ChainEnd(last) = decode(&mut self.found.chains, key, value)?;
                 self.subtract(Relation::Chains, first ^ third, last);
+            }
+            Kind::Rank => {
+                let node: RankNode = decode(&mut self.found.ranks, key, value)?;
+                self.subtract(Relation::Ranks, first, node.count_from(second, 0));
             }
             Kind::Ready => {
                 let ReadyRange(from) = decode(&mut self.found.ready, key, value)?;
@@ -168,6 +176,9 @@ impl Verifier {
         let before = before.ok_or(LoadError::Inconsistent("a span is empty or overlaps another"))?;
         self.last_span = [log.0, last];
         self.subtract(Relation::PendingCopies, span.run.0, count);
+        if span.copy == CopyKind::Retained {
+            self.add(Relation::Ranks, log.0, count * RANK_LEVELS);
+        }
         // The spans of a deregistered client remain until a trim has removed them.
         let catalog = &self.loader.catalog;
         if let Some(owner) = catalog.owner_of(log) {

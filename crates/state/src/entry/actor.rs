@@ -4,7 +4,7 @@
 //! does not know every id. So the state machine checks ids: it records who made each producer, consumer and cursor, and
 //! to any other actor they do not exist.
 
-use restante_proto::auth::Actor;
+use restante_proto::auth::{Actor, UserKind};
 use restante_proto::internal::{internal_request_id, is_internal_request_id};
 use restante_proto::{NamespaceId, RequestId};
 use serde::{Deserialize, Serialize};
@@ -15,15 +15,20 @@ use sha2::{Digest, Sha256};
 pub struct Principal(pub u128);
 
 impl Principal {
-    /// The principal of `actor`. A change of roles does not change it.
+    /// The principal of `actor`. A change of roles does not change it, but creating the user again does.
     pub fn of(actor: &Actor) -> Self {
         let namespace = actor.namespace.0.to_le_bytes();
         Self(match &actor.subject {
             None if actor.namespace == NamespaceId::DEFAULT => 0,
             None => secure_hash(&[&namespace]),
             Some(subject) => {
-                let is_external = [u8::from(subject.claimed_roles.is_some())];
-                secure_hash(&[&namespace, &subject.namespace.0.to_le_bytes(), &is_external, subject.name.as_bytes()])
+                let id = if let UserKind::Stored(id) = subject.kind { id } else { u64::MAX };
+                secure_hash(&[
+                    &namespace,
+                    &subject.namespace.0.to_le_bytes(),
+                    &id.to_le_bytes(),
+                    subject.name.as_bytes(),
+                ])
             }
         })
     }

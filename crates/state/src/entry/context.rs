@@ -40,6 +40,11 @@ impl CommandContext<'_> {
         self.acting.actor.namespace
     }
 
+    /// The account that the command's new objects are charged to, with its namespace.
+    pub fn account(self) -> (NamespaceId, Principal) {
+        (self.namespace(), self.principal())
+    }
+
     pub fn principal(self) -> Principal {
         self.acting.principal
     }

@@ -88,13 +88,13 @@ pub enum Effect<'a> {
         /// The closed producer.
         producer: ProducerId,
     },
-    /// An unacked message was removed from an inbox.
+    /// A message was removed from an inbox by something other than its consumer's ack.
     Withdrawn {
         /// The inbox.
         registration: RegistrationId,
         /// The message's offset.
         offset: Offset,
-        /// `true` if the message was dropped on overflow or purged, `false` if it expired.
+        /// `false` if the message expired.
         dropped: bool,
     },
     /// A delivery receipt was issued or is being resent.

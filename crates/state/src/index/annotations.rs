@@ -20,6 +20,8 @@ pub(crate) struct Annotation {
     pub history: Option<Box<History>>,
     /// In a queue, the time before which the message is not leased again.
     pub retry_at: Option<Time>,
+    /// When its last backoff began. `None` if the consumer chose the delay, which a new retry policy does not change.
+    pub backoff_from: Option<Time>,
     /// When the message was dead-lettered or redriven into this log.
     pub moved_at: Option<Time>,
 }

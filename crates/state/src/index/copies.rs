@@ -134,6 +134,7 @@ impl Index {
                 continue;
             }
             let Some(removed) = self.spans.remove_first(log, from, to)? else { break };
+            self.ranks.set_present(log, removed, false)?;
             if self.annotations.len() > 0 {
                 removed.offsets().try_for_each(|offset| self.remove_annotation(log, offset).map(drop))?;
                 *work_left = work_left.saturating_sub(removed.count() - 1);

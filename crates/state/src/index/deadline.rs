@@ -16,6 +16,9 @@ impl Deadline {
     /// The earliest deadline on each clock.
     pub const EARLIEST: [Self; 2] = [Self(0), Self(UTC_FLAG)];
 
+    /// The last deadline of all, which is never reached.
+    pub const NEVER: Self = Self(u64::MAX);
+
     pub fn is_utc(self) -> bool {
         self.0 & UTC_FLAG != 0
     }

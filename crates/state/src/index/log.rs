@@ -170,6 +170,14 @@ impl LogCounters {
         self.len
     }
 
+    /// Number of messages after `offset`, unless there may be gaps on both sides of it.
+    pub fn known_count_after(&self, offset: u64) -> Option<u64> {
+        if offset <= self.floor {
+            return Some(self.len);
+        }
+        (offset >= self.last_removed).then(|| self.end.saturating_sub(offset))
+    }
+
     /// Whether the counters are consistent with each other.
     pub fn is_valid(&self) -> bool {
         self.floor <= self.last_removed

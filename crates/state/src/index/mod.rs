@@ -6,6 +6,7 @@ pub(crate) mod annotations;
 mod copies;
 pub(crate) mod deadline;
 pub(crate) mod log;
+pub(crate) mod ranks;
 pub(crate) mod ready;
 pub(crate) mod reason;
 pub(crate) mod records;

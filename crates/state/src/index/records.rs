@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The version of the record format.
-pub const RECORDS_VERSION: u8 = 8;
+pub const RECORDS_VERSION: u8 = 9;
 
 /// The only shard.
 const SHARD: ShardId = Scope::DEFAULT.shard;
@@ -39,6 +39,7 @@ pub(crate) enum Kind {
     Token = 24,
     Session = 25,
     LastValue = 26,
+    Account = 27,
     /// Describes the message state. It is the last kind that a start loads.
     Messages = 31,
     Run = 32,
@@ -51,11 +52,12 @@ pub(crate) enum Kind {
     Schedule = 39,
     IdempotencyKey = 40,
     Request = 41,
+    Rank = 42,
     Contents = CONTENT_KIND,
 }
 
 impl Kind {
-    const ALL: [Self; 33] = [
+    const ALL: [Self; 35] = [
         Self::Meta,
         Self::Progress,
         Self::Disk,
@@ -77,6 +79,7 @@ impl Kind {
         Self::Token,
         Self::Session,
         Self::LastValue,
+        Self::Account,
         Self::Messages,
         Self::Run,
         Self::Span,
@@ -88,6 +91,7 @@ impl Kind {
         Self::Schedule,
         Self::IdempotencyKey,
         Self::Request,
+        Self::Rank,
         Self::Contents,
     ];
 }
@@ -154,8 +158,8 @@ pub(crate) fn split_key(key: &[u8]) -> Result<(Kind, &[u8]), BadRecord> {
         Kind::Progress | Kind::Registration | Kind::Inbox | Kind::Producer | Kind::Retired => 8,
         Kind::Topic | Kind::Settings | Kind::Consumer | Kind::Run | Kind::Contents => 8,
         Kind::Annotation | Kind::Schedule | Kind::IdempotencyKey | Kind::Request => 16,
-        Kind::Chain | Kind::Ready => 24,
-        Kind::Disk | Kind::Subscriber | Kind::Span | Kind::Retained => 16,
+        Kind::Chain | Kind::Ready | Kind::Rank => 24,
+        Kind::Account | Kind::Disk | Kind::Subscriber | Kind::Span | Kind::Retained => 16,
         Kind::Timer => 32,
         Kind::Subscription | Kind::Cursor | Kind::Role | Kind::User | Kind::LastValue => ids.len().max(9),
     };

@@ -10,7 +10,7 @@ use super::deadline::Deadline;
 use super::log::{LogId, Span};
 use super::records::Kind;
 use super::table::Row;
-use crate::entry::actor::secure_hash;
+use crate::entry::actor::{Principal, secure_hash};
 
 /// One delayed copy of a message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +20,12 @@ pub(crate) struct Delayed {
     pub key: Option<KeyHash>,
     /// Set if an inbox's consumer has nacked the message.
     pub history: Option<Box<History>>,
+    /// The account of its sender. `None` for a nacked message, which has already arrived once.
+    pub owner: Option<Principal>,
+    /// When it was due, if it is suspended. Its timer is then at [`Deadline::NEVER`].
+    pub was_due: Option<Deadline>,
+    /// When its last backoff began. `None` if the consumer chose the delay, which a new retry policy does not change.
+    pub backoff_from: Option<restante_proto::Time>,
 }
 
 /// The destination of a delayed message.

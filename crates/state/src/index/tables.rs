@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::annotations::{Annotation, ChainEnd};
 use super::log::{Located, Log, Span, Spans};
+use super::ranks::Ranks;
 use super::ready::ReadyRange;
 use super::records::Kind;
 use super::remembered::{KeyedSend, RequestResult};
@@ -26,6 +27,8 @@ use super::timers::{TimerCounts, Timers};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RetainedMessage {
     pub span: Span,
+    /// When the message was acked, or became a last value.
+    pub since: restante_proto::Time,
     /// When the message is evicted; `None` if there is no time limit.
     pub until: Option<restante_proto::Time>,
 }
@@ -61,6 +64,7 @@ pub(crate) struct IndexRecord {
     pub timers: Summary,
     pub annotations: Summary,
     pub chains: Summary,
+    pub ranks: Summary,
     pub ready: Summary,
     pub schedule: Summary,
     pub idempotency_keys: Summary,
@@ -68,7 +72,7 @@ pub(crate) struct IndexRecord {
 }
 
 impl IndexRecord {
-    pub fn summaries(&self) -> [Summary; 10] {
+    pub fn summaries(&self) -> [Summary; 11] {
         [
             self.runs,
             self.spans,
@@ -76,6 +80,7 @@ impl IndexRecord {
             self.timers,
             self.annotations,
             self.chains,
+            self.ranks,
             self.ready,
             self.schedule,
             self.idempotency_keys,
@@ -94,6 +99,7 @@ pub(crate) struct Index {
     pub timers: Timers,
     pub annotations: Table<2, Annotation>,
     pub chains: Table<3, ChainEnd>,
+    pub ranks: Ranks,
     pub ready: Table<3, ReadyRange>,
     pub schedule: Table<2, Due>,
     pub idempotency_keys: Table<2, KeyedSend>,
@@ -123,6 +129,7 @@ impl Index {
             timers: Timers::new(Table::open(store.clone(), record.timers), record.timer_counts),
             annotations: Table::open(store.clone(), record.annotations),
             chains: Table::open(store.clone(), record.chains),
+            ranks: Table::open(store.clone(), record.ranks),
             ready: Table::open(store.clone(), record.ready),
             schedule: Table::open(store.clone(), record.schedule),
             idempotency_keys: Table::open(store.clone(), record.idempotency_keys),
@@ -160,6 +167,9 @@ impl Index {
         let before = log.tail_len();
         let removed = log.remove_first(&mut self.spans, from, to);
         self.tail_spans -= before - log.tail_len();
+        if let Ok(Some(removed)) = removed {
+            self.ranks.set_present(log.id(), removed, false)?;
+        }
         removed
     }
 
@@ -179,6 +189,7 @@ impl Index {
             self.timers.table.len(),
             self.annotations.len(),
             self.chains.len(),
+            self.ranks.len(),
             self.ready.len(),
             self.schedule.len(),
             self.idempotency_keys.len(),
@@ -197,6 +208,7 @@ impl Index {
             + self.timers.table.changed_bytes()
             + self.annotations.changed_bytes()
             + self.chains.changed_bytes()
+            + self.ranks.changed_bytes()
             + self.ready.changed_bytes()
             + self.schedule.changed_bytes()
             + self.idempotency_keys.changed_bytes()
@@ -214,6 +226,7 @@ impl Index {
             timers: self.timers.table.summary(),
             annotations: self.annotations.summary(),
             chains: self.chains.summary(),
+            ranks: self.ranks.summary(),
             ready: self.ready.summary(),
             schedule: self.schedule.summary(),
             idempotency_keys: self.idempotency_keys.summary(),
@@ -232,6 +245,7 @@ impl Index {
             timers: self.timers.table.take_changes(out),
             annotations: self.annotations.take_changes(out),
             chains: self.chains.take_changes(out),
+            ranks: self.ranks.take_changes(out),
             ready: self.ready.take_changes(out),
             schedule: self.schedule.take_changes(out),
             idempotency_keys: self.idempotency_keys.take_changes(out),
@@ -247,6 +261,7 @@ impl Index {
         self.timers.table.changes_durable();
         self.annotations.changes_durable();
         self.chains.changes_durable();
+        self.ranks.changes_durable();
         self.ready.changes_durable();
         self.schedule.changes_durable();
         self.idempotency_keys.changes_durable();

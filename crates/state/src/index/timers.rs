@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::io;
 
-use restante_proto::{MessageId, Stamp, Time};
+use restante_proto::{MessageId, Name, NamespaceId, Stamp, Time};
 use serde::{Deserialize, Serialize};
 
 use super::deadline::Deadline;
@@ -15,6 +15,7 @@ use super::records::Kind;
 use super::schedule::{Delayed, Due};
 use super::store::inconsistent;
 use super::table::{Row, Table};
+use crate::entry::actor::Principal;
 
 /// The kinds of timer. Each has its own order and its own limit of work per entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +70,17 @@ impl TimerKey {
         Self::trim(LogId(schedule), u64::MAX - 1)
     }
 
+    /// The key of a [`Timer::Sweep`]. A log has at most one of each kind.
+    pub fn sweep(log: LogId, sweep: &Sweep) -> Self {
+        let kind = match sweep {
+            Sweep::Quotas { .. } => 0,
+            Sweep::InboxSize => 1,
+            Sweep::RetentionTime { .. } => 2,
+            Sweep::Retries { .. } => 3,
+        };
+        Self::trim(log, u64::MAX / 2 + kind)
+    }
+
     fn row(self) -> [u64; 4] {
         [self.kind as u64, self.deadline.0, self.ids[0], self.ids[1]]
     }
@@ -89,14 +101,29 @@ pub(crate) enum Timer {
     Review,
     /// Continues to cancel the delayed messages of a deleted destination, with ids in `from..=to`.
     Cancel { from: u64, to: u64 },
+    /// Continues to apply a changed setting.
+    Sweep(Sweep),
     /// Ends the backoff of a message in a queue.
     Retry { priority: u8 },
     /// Checks the age of a log's oldest message.
     Age,
     /// Forgets an idempotency key.
-    IdempotencyKey { sender: LogId },
+    IdempotencyKey { sender: LogId, generation: u64 },
     /// Forgets the result of an operation.
-    Request,
+    Request { owner: Principal },
+}
+
+/// What a changed setting has yet to be applied to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Sweep {
+    /// The destinations of the cluster, by role, namespace and name. Its timer belongs to no log.
+    Quotas { role: u8, after: Option<(NamespaceId, Name)> },
+    /// The messages beyond an inbox's limits.
+    InboxSize,
+    /// An inbox's acked messages from this offset on.
+    RetentionTime { from: u64 },
+    /// The messages that have failed, from this offset in a queue or from this message id in an inbox.
+    Retries { from: u64 },
 }
 
 impl Timer {
@@ -105,11 +132,11 @@ impl Timer {
             Self::Delay(_) => TimerKind::Delay,
             Self::Expiry { .. } => TimerKind::Expiry,
             Self::Retention => TimerKind::Retention,
-            Self::Trim { .. } | Self::Review | Self::Cancel { .. } => TimerKind::Trim,
+            Self::Trim { .. } | Self::Review | Self::Sweep(_) | Self::Cancel { .. } => TimerKind::Trim,
             Self::Retry { .. } => TimerKind::Retry,
             Self::Age => TimerKind::Age,
             Self::IdempotencyKey { .. } => TimerKind::IdempotencyKey,
-            Self::Request => TimerKind::Request,
+            Self::Request { .. } => TimerKind::Request,
         }
     }
 }

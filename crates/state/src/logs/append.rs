@@ -3,6 +3,7 @@
 use std::io;
 
 use restante_proto::Offset;
+use rustc_hash::FxHashSet;
 
 use super::work::Logs;
 use crate::catalog::destination::Role;
@@ -17,6 +18,8 @@ use crate::index::reason::ReleaseReason;
 pub(crate) struct Route {
     /// The inboxes and queues that get a copy, in the order of their ids.
     pub recipients: Vec<u32>,
+    /// The subscribers among them that would reject a publish instead of skipping it.
+    pub rejecting: FxHashSet<u32>,
     /// Those that get none because they are full, or their subscriptions are suspended.
     pub skipped: Vec<u32>,
     /// The log of the topic, if it is retained.
@@ -97,6 +100,7 @@ impl Logs<'_> {
     /// Links messages that were just appended to a topic's log to their keys. They are linked even if the topic keeps
     /// every message, so that it can change to keeping the last of each key.
     fn retain_published(&mut self, key: u32, new: Located, keys: &[Option<KeyHash>]) -> io::Result<()> {
+        self.index.ranks.set_present(self.catalog.destinations.get(key).log_id(), new, true)?;
         let replaces = self.catalog.destinations.get(key).topic().is_some_and(|topic| topic.retention.last_per_key);
         for (offset, hash) in new.offsets().zip(keys) {
             let previous = hash.map_or(Ok(0), |hash| self.link(key, offset, hash, 0))?;

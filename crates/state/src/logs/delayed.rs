@@ -4,6 +4,9 @@
 //! so an accepted message always arrives. The recipients of a publish or broadcast are resolved when it is due, and
 //! truncated to the oldest registrations if they exceed the fan-out limit by then.
 //!
+//! A message whose sender lacks the permission for it when it is due is **suspended**: it stays scheduled, at a deadline
+//! that is never reached. A **sweep** over the timers resumes such messages, and cancels those of deleted users.
+//!
 //! Each copy has a timer, and a row in the **schedule**, which lists the copies by destination. Due messages are
 //! delivered before an entry's commands, ordered by due time and then by acceptance.
 
@@ -11,16 +14,16 @@ use std::io;
 
 use restante_proto::limits::FANOUT_MAX;
 use restante_proto::operation::Outcome;
+use restante_proto::permission::{Action, Kind, Permission};
 use restante_proto::queue::History;
 use restante_proto::sharing::{Address, WhenFull};
-use restante_proto::{ErrorCode, Id, NamespaceId, Offset};
+use restante_proto::{ErrorCode, Id, NamespaceId, Offset, Sequence};
 
 use super::append::{Arrival, Route};
 use super::work::Logs;
-use crate::catalog::access::AccessKey;
-use crate::catalog::changes::DirtyKey;
-use crate::catalog::destination::counted_bytes;
+use crate::catalog::destination::{Role, counted_bytes};
 use crate::entry::context::{EffectSink, RequestError};
+use crate::index::deadline::Deadline;
 use crate::index::log::{CopyKind, Span};
 use crate::index::reason::ReleaseReason;
 use crate::index::schedule::{Delayed, DelayedTo};
@@ -32,6 +35,8 @@ const DELIVERED_PER_ENTRY_MAX: usize = 16_384;
 
 /// Maximum number of delayed messages that one command cancels.
 const CANCELLED_PER_COMMAND_MAX: u64 = 8192;
+/// Maximum number of delayed messages that the sweep visits in one entry.
+const SWEPT_PER_ENTRY_MAX: usize = 8192;
 
 impl Logs<'_> {
     /// Counts a delayed copy against its destination, or against its sender if it has no single destination.
@@ -44,13 +49,17 @@ impl Logs<'_> {
         | DelayedTo::Subscribers { sender: log, .. }
         | DelayedTo::LastValue { sender: log, .. }) = delayed.to;
         let bytes = self.index.content_bytes(delayed.span)? as u32;
-        let counted = counted_bytes(1, bytes.into());
-        if let Some(id) = delayed.to.namespace()
-            && let Some(namespace) = self.catalog.access.namespaces.get_mut(&id)
-        {
-            let total = &mut namespace.record.delayed_bytes;
-            *total = total.saturating_add_signed(counted as i64 * i64::from(by));
-            self.catalog.changes.touch(DirtyKey::Access(AccessKey::Namespace(id)));
+        if let Some(owner) = delayed.owner {
+            let counted = delayed.to.namespace().map_or(0, |_| counted_bytes(1, bytes.into()));
+            let add = |sum: &mut u64, amount: u64| *sum = sum.saturating_add_signed(amount as i64 * i64::from(by));
+            self.catalog.update_account(owner, |record| {
+                add(&mut record.delayed.count, 1);
+                add(&mut record.delayed.bytes, counted);
+                add(&mut record.suspended, delayed.was_due.is_some().into());
+                if record.delayed.count == 0 {
+                    record.cancelled_below = Id(0);
+                }
+            });
         }
         let Some(key) = self.catalog.owner_of(log) else { return Ok(()) };
         let destination = self.catalog.destination_mut(key);
@@ -66,9 +75,6 @@ impl Logs<'_> {
         let details = destination.details_mut();
         let count = if delayed.history.is_some() { &mut details.retrying } else { &mut details.delayed };
         *count = count.saturating_add_signed(by.into());
-        if by > 0 {
-            self.catalog.destinations.add_usage(key, counted);
-        }
         Ok(())
     }
 
@@ -76,11 +82,91 @@ impl Logs<'_> {
     pub(crate) fn deliver_due(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
         let mut work = 0;
         while work < DELIVERED_PER_ENTRY_MAX
-            && let Some((TimerKey { ids: [message, schedule], .. }, Timer::Delay(delayed))) =
+            && let Some((TimerKey { ids: [message, schedule], deadline, .. }, Timer::Delay(delayed))) =
                 self.index.timers.pop_due(TimerKind::Delay, self.catalog.stamp())?
         {
             self.index.schedule.remove([schedule, message])?;
-            work += 1 + self.deliver_delayed(delayed, emit)?;
+            work += 1;
+            // A will has no publish ack, and would be false if it came late.
+            let is_will =
+                delayed.to.namespace().is_some() && self.index.runs.get(delayed.span.run)?.sequence == Sequence(0);
+            let is_permitted = self.is_permitted(&delayed)?;
+            if self.is_cancelled(&delayed) || (is_will && (!is_permitted || self.is_overdrawn(&delayed))) {
+                self.change_reservation(&delayed, -1)?;
+                self.end_delayed(&delayed, ReleaseReason::Cancelled, emit)?;
+            } else if is_permitted {
+                work += self.deliver_delayed(delayed, emit)?;
+            } else {
+                self.change_reservation(&delayed, -1)?;
+                self.reschedule(Deadline::NEVER, Delayed { was_due: Some(deadline), ..delayed })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn reschedule(&mut self, due: Deadline, delayed: Delayed) -> io::Result<()> {
+        self.reserve_for(&delayed)?;
+        self.index.insert_delayed(due, delayed)
+    }
+
+    /// Whether the message was deleted with the other objects of its account.
+    fn is_cancelled(&self, delayed: &Delayed) -> bool {
+        let account = delayed.owner.and_then(|owner| self.catalog.accounts.get(owner));
+        account.is_some_and(|it| {
+            delayed.span.run < it.record.cancelled_below || self.catalog.access.is_deleted(&it.record.actor)
+        })
+    }
+
+    /// Whether the sender could send the message now. That its credential has expired does not count.
+    fn is_permitted(&self, delayed: &Delayed) -> io::Result<bool> {
+        let Some(account) = delayed.owner.and_then(|owner| self.catalog.accounts.get(owner)) else { return Ok(true) };
+        let grants = self.catalog.access.grants_of_actor(&account.record.actor);
+        Ok(match delayed.to {
+            DelayedTo::Log(log) => {
+                self.catalog.owner_of(log).map(|key| self.catalog.destinations.get(key)).is_none_or(|to| {
+                    let kind = if to.role == Role::Queue { Kind::Queue } else { Kind::Client };
+                    to.is_reply_inbox() || grants.allows(Action::Send, kind, &to.name)
+                })
+            }
+            _ => match self.index.runs.get(delayed.span.run)?.topic() {
+                Some(topic) => grants.allows(Action::Publish, Kind::Topic, topic),
+                None => grants.includes(&Permission::on_all(Action::Send, Kind::Client)),
+            },
+        })
+    }
+
+    /// Whether wills, which are accepted beyond the storage limits, have used up their reserve.
+    fn is_overdrawn(&mut self, will: &Delayed) -> bool {
+        let budget = will.to.namespace().and_then(|namespace| self.catalog.budget(namespace, None));
+        budget.is_some_and(|mut budget| !budget.claim_with_reserve(self.catalog, will.owner.unwrap_or_default(), 0))
+    }
+
+    /// Continues the sweep, if one was started. The next entry delivers the messages that it resumes.
+    pub(crate) fn sweep_delayed(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
+        let kind = TimerKind::Delay as u64;
+        while self.work.swept < SWEPT_PER_ENTRY_MAX
+            && let Some([deadline, message, schedule]) = self.catalog.sweep.take()
+            && let Some(([_, deadline, message, schedule], timer)) = self
+                .index
+                .timers
+                .table
+                .first([kind, deadline, message, schedule], [kind, u64::MAX, u64::MAX, u64::MAX])?
+                .map(|(row, timer)| (row, timer.into_owned()))
+            && let Timer::Delay(delayed) = timer
+        {
+            self.work.swept += 1;
+            let next = schedule.checked_add(1);
+            self.catalog.sweep =
+                Some(next.map_or([deadline, message.saturating_add(1), 0], |next| [deadline, message, next]));
+            if self.is_cancelled(&delayed) {
+                self.unschedule([schedule, message])?;
+                self.end_delayed(&delayed, ReleaseReason::Cancelled, emit)?;
+            } else if let Some(due) = delayed.was_due
+                && self.is_permitted(&delayed)?
+            {
+                self.unschedule([schedule, message])?;
+                self.reschedule(due, Delayed { was_due: None, ..delayed })?;
+            }
         }
         Ok(())
     }
@@ -104,7 +190,7 @@ impl Logs<'_> {
                 self.index.add_copies(Span { copy: CopyKind::Retained, ..span }, route.log.is_some().into())?;
                 self.distribute(arrival, &route, expires_at, emit)?;
                 if let DelayedTo::LastValue { change, .. } = to {
-                    self.change_last_value(namespace, span, change)?;
+                    self.change_last_value((namespace, delayed.owner.unwrap_or_default()), span, change)?;
                 }
                 // The schedule's own copy has ended, without an outcome.
                 self.index.release(span, None)?;
@@ -142,9 +228,17 @@ impl Logs<'_> {
             log: topic.and_then(|name| self.catalog.destinations.topic_key(namespace, name)),
             ..Route::default()
         };
+        let mut budget = self.catalog.budget(namespace, None);
         for (key, when_full) in subscribers.into_iter().take(FANOUT_MAX) {
-            let skips =
-                when_full.is_none_or(|when_full| when_full == WhenFull::Skip && self.catalog.is_full(key, bytes, 0));
+            let (owner, cost) = (self.catalog.destinations.get(key).account, counted_bytes(1, bytes));
+            // The first copy takes the place of the scheduled message.
+            let mut is_full = || {
+                self.catalog.is_full(key, bytes, 0)
+                    || budget.as_mut().is_some_and(|budget| {
+                        !budget.claim_with_reserve(self.catalog, owner, cost) && !route.recipients.is_empty()
+                    })
+            };
+            let skips = when_full.is_none_or(|when_full| when_full == WhenFull::Skip && is_full());
             if skips { &mut route.skipped } else { &mut route.recipients }.push(key);
         }
         for key in &route.recipients {

@@ -1,9 +1,8 @@
 //! The last values of topics, which MQTT calls retained messages.
 //!
-//! A last value is stored like an acked message that an inbox retains, under the anonymous sender of its namespace. So it
-//! counts against the storage quota, and a retention timer ends its TTL. Only the index by topic is in the catalog.
+//! A last value is stored like an acked message that an inbox retains, under the anonymous sender of its namespace. It is
+//! charged to its publisher, and a retention timer ends its TTL. Only the index by topic is in the catalog.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
 
@@ -14,6 +13,8 @@ use restante_proto::{Name, NamespaceId, Offset};
 use super::append::Arrival;
 use super::work::Logs;
 use crate::catalog::changes::DirtyKey;
+use crate::catalog::last_values::StoredValue;
+use crate::entry::actor::Principal;
 use crate::entry::context::EffectSink;
 use crate::index::log::Span;
 use crate::index::reason::ReleaseReason;
@@ -30,7 +31,7 @@ impl Logs<'_> {
     /// Changes the last value of the topic that the message in `span` is published to. The caller must hold a copy of it.
     pub(crate) fn change_last_value(
         &mut self,
-        namespace: NamespaceId,
+        (namespace, owner): (NamespaceId, Principal),
         span: Span,
         change: LastValue,
     ) -> io::Result<()> {
@@ -41,10 +42,9 @@ impl Logs<'_> {
         else {
             return Ok(());
         };
-        let holder = self.ensure_anonymous(namespace);
-        if let Some(previous) = self.catalog.last_values.get(namespace, &topic) {
-            self.evict_retained(holder, previous.0)?;
-        }
+        let account = self.catalog.namespace_account(namespace);
+        let holder = self.ensure_anonymous((namespace, account));
+        self.remove_last_value(namespace, &topic)?;
         if change == LastValue::Clear || !self.catalog.last_values.has_capacity_for(namespace, &topic) {
             return Ok(());
         }
@@ -55,20 +55,25 @@ impl Logs<'_> {
         let inbox = &mut self.catalog.destination_mut(holder).inbox;
         (inbox.retained.messages, inbox.retained.bytes) = (inbox.retained.messages + 1, inbox.retained.bytes + bytes);
         let log = inbox.log.id();
-        self.index.retained.insert([log.0, span.run.0], RetainedMessage { span, until });
+        self.index.retained.insert([log.0, span.run.0], RetainedMessage { span, since: self.catalog.time, until });
         if let Some(until) = until {
             self.index.timers.insert(retention_key(until, log, span.run.0), Timer::Retention);
         }
-        self.catalog.last_values.insert(namespace, topic.clone(), span.run);
+        self.catalog.last_values.insert(
+            namespace,
+            topic.clone(),
+            StoredValue { message: span.run, bytes: bytes as u32, owner },
+        );
         self.catalog.changes.touch(DirtyKey::LastValue(namespace, topic));
         Ok(())
     }
 
-    /// Removes the last values of a namespace that is being deleted. `holder` is its anonymous sender.
-    pub(crate) fn drop_last_values(&mut self, holder: u32) -> io::Result<()> {
-        let namespace = self.catalog.destinations.get(holder).namespace;
-        let messages = self.catalog.last_values.by_namespace.get(&namespace).into_iter().flat_map(BTreeMap::values);
-        messages.copied().collect::<Vec<_>>().into_iter().try_for_each(|message| self.evict_retained(holder, message.0))
+    /// Removes the last value of a topic, if it has one.
+    pub(crate) fn remove_last_value(&mut self, namespace: NamespaceId, topic: &str) -> io::Result<()> {
+        let Some(value) = self.catalog.last_values.get(namespace, topic) else { return Ok(()) };
+        let account = self.catalog.namespace_account(namespace);
+        let holder = self.ensure_anonymous((namespace, account));
+        self.evict_retained(holder, value.message.0)
     }
 
     /// Copies a bounded number of the last values that match a filter into the inbox at `key`, in the order of their
@@ -89,13 +94,14 @@ impl Logs<'_> {
         let start = from.unwrap_or(literal.unwrap_or(filter));
         let candidates = topics.range::<str, _>((Bound::Included(start), Bound::Unbounded));
         let (mut matching, mut next) = (Vec::new(), None);
-        for (examined, (topic, message)) in candidates.take_while(|(topic, _)| is_candidate(topic)).enumerate() {
+        for (examined, (topic, value)) in candidates.take_while(|(topic, _)| is_candidate(topic)).enumerate() {
             if examined == EXAMINED_PER_STEP_MAX || matching.len() == COPIED_PER_STEP_MAX {
                 next = Some(topic.clone());
                 break;
             }
             self.work.lookups += 1;
-            matching.extend(matches_subscription(topic, filter, includes_parent).then_some(Span::single(*message)));
+            matching
+                .extend(matches_subscription(topic, filter, includes_parent).then_some(Span::single(value.message)));
         }
         for span in matching {
             self.copy_last_value(key, span, emit)?;

@@ -20,6 +20,8 @@ use crate::index::store::inconsistent;
 
 /// Approximate limit on the leases that one entry examines for expiry. The next entry continues with the rest.
 const CHECKED_PER_ENTRY_MAX: u64 = 8192;
+/// The error that is recorded for the started messages of a consumer that ends without closing.
+const CONSUMER_DIED: &str = "the consumer died or lost its connection";
 
 /// Maximum number of old consumers that are forgotten whenever one ends.
 const FORGOTTEN_AT_ONCE_MAX: usize = 16;
@@ -225,8 +227,8 @@ impl Logs<'_> {
             && let Some(mut taken) = self.catalog.consumers.take(id)
         {
             work += 1 + taken.consumer.held;
-            if matches!(taken.consumer.life, Life::Lost { until } if until <= self.catalog.time) {
-                self.lapse(&mut taken, 1..u64::MAX, "the consumer died or lost its connection", unstarted, emit)?;
+            if matches!(taken.consumer.life, Life::Lost { until, .. } if until <= self.catalog.time) {
+                self.lapse(&mut taken, 1..u64::MAX, CONSUMER_DIED, unstarted, emit)?;
                 taken.consumer.life = Life::Ended { at: self.catalog.time };
             }
             let expired = taken.consumer.leases.iter().filter(|(_, lease)| lease.deadline <= self.catalog.time);
@@ -237,6 +239,15 @@ impl Logs<'_> {
             taken.consumer.check_at = taken.consumer.leases.iter().map(|(_, lease)| lease.deadline).min();
             self.put_consumer(taken);
         }
+        Ok(())
+    }
+
+    /// Ends a running consumer as if it had died.
+    pub(crate) fn evict_consumer(&mut self, id: Id, emit: EffectSink<'_>) -> io::Result<()> {
+        let Some(mut taken) = self.catalog.consumers.take(id) else { return Ok(()) };
+        self.lapse(&mut taken, 1..u64::MAX, CONSUMER_DIED, Ending::Lapse(&Nack::Release), emit)?;
+        self.catalog.unlink(&mut taken, Life::Ended { at: self.catalog.time }, emit);
+        self.put_consumer(taken);
         Ok(())
     }
 

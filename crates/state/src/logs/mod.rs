@@ -14,6 +14,7 @@ pub(crate) mod release;
 mod retention;
 mod retries;
 mod review;
+mod settings;
 pub(crate) mod work;
 
 pub(crate) use self::work::Logs;

@@ -56,7 +56,7 @@ impl Logs<'_> {
 
     /// The oldest messages that are not leased. While an older one is leased, the log's floor stays below it, so the
     /// search resumes where the last one ended instead of passing over the removed messages again.
-    pub(super) fn oldest_unleased(&mut self, key: u32) -> io::Result<Option<Located>> {
+    pub(crate) fn oldest_unleased(&mut self, key: u32) -> io::Result<Option<Located>> {
         let from = self.catalog.destinations.get(key).queue().map_or(0, |queue| queue.unleased_from);
         let found = self.first_unleased(key, from, u64::MAX)?;
         let Destination { inbox, details, .. } = self.catalog.destinations.get_mut(key);

@@ -39,7 +39,7 @@ impl Logs<'_> {
         retained.bytes += bytes;
         for offset in acked.first..=acked.last() {
             let span = acked.span.slice(offset - acked.first, 1);
-            self.index.retained.insert([log.0, offset], RetainedMessage { span, until });
+            self.index.retained.insert([log.0, offset], RetainedMessage { span, since: self.catalog.time, until });
             if let Some(until) = until {
                 self.index.timers.insert(retention_key(until, log, offset), Timer::Retention);
             }
@@ -49,20 +49,45 @@ impl Logs<'_> {
 
     /// Evicts an inbox's oldest retained messages until it is within its limits.
     pub(crate) fn trim_retained(&mut self, key: u32) -> io::Result<()> {
-        let max_messages = u64::from(self.catalog.inbox_settings(key).retain_messages);
-        loop {
-            let inbox = &self.catalog.destinations.get(key).inbox;
-            let (log, retained) = (inbox.log.id(), inbox.retained);
-            if retained.messages <= max_messages
-                && counted_bytes(retained.messages, retained.bytes) <= self.catalog.limits(key).max_bytes
-            {
-                return Ok(());
-            }
-            let oldest = self.index.retained.first([log.0, retained.from], [log.0, u64::MAX])?;
-            let ([_, offset], _) = oldest.ok_or_else(|| inconsistent("a retained message is missing"))?;
-            self.evict_retained(key, offset)?;
-            self.catalog.destination_mut(key).inbox.retained.from = offset.saturating_add(1);
+        while self.retains_too_much(key) {
+            self.evict_oldest_retained(key)?;
         }
+        Ok(())
+    }
+
+    pub(super) fn retains_too_much(&self, key: u32) -> bool {
+        let retained = self.catalog.destinations.get(key).inbox.retained;
+        retained.messages > u64::from(self.catalog.inbox_settings(key).retain_messages)
+            || counted_bytes(retained.messages, retained.bytes) > self.catalog.limits(key).max_bytes
+    }
+
+    pub(super) fn evict_oldest_retained(&mut self, key: u32) -> io::Result<()> {
+        let inbox = &self.catalog.destinations.get(key).inbox;
+        let LogId(log) = inbox.log.id();
+        let oldest = self.index.retained.first([log, inbox.retained.from], [log, u64::MAX])?;
+        let ([_, offset], _) = oldest.ok_or_else(|| inconsistent("a retained message is missing"))?;
+        self.evict_retained(key, offset)?;
+        self.catalog.destination_mut(key).inbox.retained.from = offset.saturating_add(1);
+        Ok(())
+    }
+
+    /// Evicts an acked message, or sets its timer, according to the inbox's current retention time.
+    pub(super) fn apply_retention_time(&mut self, key: u32, offset: u64) -> io::Result<()> {
+        let (log, retain_ms) =
+            (self.catalog.destinations.get(key).log_id(), self.catalog.inbox_settings(key).retain_ms);
+        let message = self.index.retained.get_mut([log.0, offset])?;
+        let message = message.ok_or_else(|| inconsistent("a retained message is missing"))?;
+        let until = (retain_ms > 0).then(|| Time(message.since.0.saturating_add(retain_ms)));
+        if until.is_some_and(|until| until <= self.catalog.time) {
+            return self.evict_retained(key, offset);
+        }
+        if let Some(old) = std::mem::replace(&mut message.until, until) {
+            self.index.timers.remove(retention_key(old, log, offset))?;
+        }
+        if let Some(until) = until {
+            self.index.timers.insert(retention_key(until, log, offset), Timer::Retention);
+        }
+        Ok(())
     }
 
     /// Evicts the retained messages whose retention time has ended.
@@ -70,8 +95,11 @@ impl Logs<'_> {
         for _ in 0..EVICTED_PER_ENTRY_MAX {
             let due = self.index.timers.pop_due(TimerKind::Retention, self.catalog.stamp())?;
             let Some((TimerKey { ids: [log, offset], .. }, _)) = due else { break };
-            if let Some(key) = self.catalog.owner_of(LogId(log)) {
-                self.evict_retained(key, offset)?;
+            let Some(key) = self.catalog.owner_of(LogId(log)) else { continue };
+            match self.catalog.destinations.get(key).role {
+                // The time may have been extended by a sweep that has not reached this message yet.
+                Role::Client => self.apply_retention_time(key, offset)?,
+                _ => self.evict_retained(key, offset)?,
             }
         }
         Ok(())
@@ -80,7 +108,8 @@ impl Logs<'_> {
     pub(super) fn evict_retained(&mut self, key: u32, offset: u64) -> io::Result<()> {
         let log = self.catalog.destinations.get(key).inbox.log.id();
         let removed = self.index.retained.remove([log.0, offset])?;
-        let RetainedMessage { span, until } = removed.ok_or_else(|| inconsistent("a retained message is missing"))?;
+        let RetainedMessage { span, until, .. } =
+            removed.ok_or_else(|| inconsistent("a retained message is missing"))?;
         if let Some(until) = until {
             self.index.timers.remove(retention_key(until, log, offset))?;
         }
@@ -101,6 +130,9 @@ impl Logs<'_> {
     fn forget_last_value(&mut self, namespace: NamespaceId, span: Span) -> io::Result<()> {
         if let Some(topic) = self.index.runs.get(span.run)?.topic().cloned() {
             self.catalog.last_values.remove(namespace, &topic);
+            // The account of a deleted namespace stays open for its last values.
+            let holder = self.catalog.namespace_account(namespace);
+            self.catalog.accounts.changed.insert(holder);
             self.catalog.changes.touch(DirtyKey::LastValue(namespace, topic));
         }
         Ok(())

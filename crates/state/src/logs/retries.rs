@@ -38,7 +38,9 @@ impl Logs<'_> {
                 if policy.is_exhausted(attempts) {
                     return self.dead_letter(key, found, emit);
                 }
-                (delay_ms.unwrap_or(policy.backoff_after(attempts)), LeaseStatus::Retrying)
+                let (backoff_ms, now) = (policy.backoff_after(attempts), self.catalog.time);
+                self.annotate(key, offset)?.backoff_from = delay_ms.is_none().then_some(now);
+                (delay_ms.unwrap_or(backoff_ms), LeaseStatus::Retrying)
             }
             Nack::DeadLetter { reason } => {
                 self.count_failure(key, offset, Some(reason))?;
@@ -85,6 +87,7 @@ impl Logs<'_> {
     fn return_to_inbox(&mut self, key: u32, found: Located, delay_ms: u64, emit: EffectSink<'_>) -> io::Result<()> {
         let destination = self.catalog.destinations.get(key);
         let (log, history) = (destination.log_id(), destination.history(self.index, found.first)?);
+        let backoff_from = destination.annotation(self.index, found.first)?.and_then(|it| it.backoff_from);
         if delay_ms > 0 && destination.details().retrying > 0 {
             // Replays and claims can put a message into an inbox twice, but the schedule has only one row for it.
             let id = found.span.first_message().0;
@@ -93,7 +96,15 @@ impl Logs<'_> {
         self.index.cancel_expiry(found.span, (log, found.first))?;
         self.index.add_copies(found.span, 1)?;
         self.remove_first(key, found.first, found.first, None)?;
-        let delayed = Delayed { to: DelayedTo::Log(log), span: found.span, key: None, history };
+        let delayed = Delayed {
+            to: DelayedTo::Log(log),
+            span: found.span,
+            key: None,
+            owner: None,
+            was_due: None,
+            history,
+            backoff_from,
+        };
         self.reserve_for(&delayed)?;
         match delay_ms {
             0 => self.deliver_delayed(delayed, emit).map(drop),
@@ -102,16 +113,18 @@ impl Logs<'_> {
     }
 
     /// Moves a message to the dead-letter queue. That queue takes it even if it is full, so the move cannot fail.
-    fn dead_letter(&mut self, key: u32, found: Located, emit: EffectSink<'_>) -> io::Result<LeaseStatus> {
+    pub(super) fn dead_letter(&mut self, key: u32, found: Located, emit: EffectSink<'_>) -> io::Result<LeaseStatus> {
         let destination = self.catalog.destinations.get(key);
-        let (namespace, origin, name) = (destination.namespace, destination.address(), destination.dead_letter_queue());
+        let (namespace, origin, name) =
+            (destination.namespace, destination.address(), self.catalog.dead_letter_queue(destination));
+        let account = (namespace, destination.account);
         let History { deliveries, attempts, last_error: error, .. } =
             *destination.history(self.index, found.first)?.unwrap_or_default();
         let target = self.catalog.destinations.queue_key(namespace, &name).unwrap_or_else(|| {
             let id = self.spare_id();
             self.catalog.add_queue(
                 id,
-                namespace,
+                account,
                 name,
                 QueueSettings { retry: RetryPolicy::UNLIMITED, ..QueueSettings::default() },
             )

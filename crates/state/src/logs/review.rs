@@ -220,6 +220,7 @@ impl Logs<'_> {
     pub(crate) fn continue_trims(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
         let mut work_left = TRIM_WORK_MAX;
         while work_left > 0
+            && !self.is_sweep_budget_spent()
             && let Some((TimerKey { ids: [log, to], .. }, timer)) =
                 self.index.timers.pop_due(TimerKind::Trim, self.catalog.stamp())?
         {
@@ -232,6 +233,7 @@ impl Logs<'_> {
                     self.index.drop_range(LogId(log), from, to, &mut work_left)?;
                     self.issue_due_receipts(emit);
                 }
+                (Timer::Sweep(sweep), _) => self.sweep(LogId(log), sweep, emit)?,
                 (Timer::Cancel { from, to }, _) => self.continue_dropping(log, (from, to), &mut work_left, emit)?,
                 _ => drop(self.to_review.insert(LogId(log))),
             }

@@ -7,7 +7,8 @@ use restante_proto::{Id, Name, NamespaceId, Offset};
 
 use crate::catalog::Catalog;
 use crate::catalog::activity::Event;
-use crate::catalog::destination::{Role, counted_bytes};
+use crate::catalog::destination::Role;
+use crate::entry::actor::Principal;
 use crate::entry::context::EffectSink;
 use crate::entry::effect::Effect;
 use crate::index::Index;
@@ -35,6 +36,12 @@ pub(crate) struct EntryWork {
     pub settled: u64,
     /// Messages that redrives have moved or skipped.
     pub redriven: usize,
+    /// Objects deleted from accounts.
+    pub deleted: u64,
+    /// Delayed messages that the sweep has visited.
+    pub swept: usize,
+    /// Destinations and messages that changed settings were applied to.
+    pub reconfigured: u64,
     /// Calls of `Logs::spare_id`.
     spare_ids: u16,
 }
@@ -82,11 +89,11 @@ impl<'a> Logs<'a> {
         }
     }
 
-    /// The key of a namespace's anonymous sender, which is added if it is missing.
-    pub(crate) fn ensure_anonymous(&mut self, namespace: NamespaceId) -> u32 {
-        self.catalog.destinations.anonymous_key(namespace).unwrap_or_else(|| {
+    /// The key of an account's anonymous sender, which is added if it is missing.
+    pub(crate) fn ensure_anonymous(&mut self, account: (NamespaceId, Principal)) -> u32 {
+        self.catalog.destinations.anonymous_key(account.1).unwrap_or_else(|| {
             let (id, name) = (self.spare_id(), Name::new(ANONYMOUS).expect("the constant is a valid name"));
-            self.catalog.add_destination(id, Role::Anonymous, namespace, name)
+            self.catalog.add_destination(id, Role::Anonymous, account, name)
         })
     }
 
@@ -98,7 +105,6 @@ impl<'a> Logs<'a> {
     /// The part of [`Self::append`] that all logs have in common, which is all that an inbox needs.
     pub(super) fn append_to_log(&mut self, key: u32, span: Span, bytes: u64, emit: EffectSink<'_>) -> Located {
         self.catalog.touch_destination(key);
-        self.catalog.destinations.add_usage(key, counted_bytes(span.count.into(), bytes));
         let destination = self.catalog.destinations.get_mut(key);
         destination.inbox.usage.backlog_bytes += bytes;
         self.index.tail_spans += 1;

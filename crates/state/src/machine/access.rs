@@ -1,17 +1,62 @@
 //! Logins, permissions and namespaces.
 
-use restante_proto::access::{NamespaceInfo, NamespaceQuotas};
-use restante_proto::auth::{AuthFailure, Login, TokenHash, TokenId};
+use restante_proto::access::{NamespaceInfo, NamespaceQuotas, TokenKind};
+use restante_proto::auth::{Actor, AuthFailure, Login, TokenHash, TokenId};
 use restante_proto::permission::Grants;
-use restante_proto::{Name, NamespaceId, Timestamp};
+use restante_proto::{ErrorCode, Name, NamespaceId, ProducerId, Timestamp};
 
 use super::state::StateMachine;
 use crate::catalog::access::TokenUse;
+use crate::entry::actor::Principal;
+
+/// How many credentials of each kind are stored, in all namespaces.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
+pub struct CredentialCounts {
+    /// API tokens.
+    pub tokens: u64,
+    /// Console sessions and stream tickets.
+    pub sessions: u64,
+    /// Users with a password.
+    pub passwords: u64,
+    /// Users, each of which may have client certificates. The cluster does not store those.
+    pub users: u64,
+}
 
 impl StateMachine {
+    /// Counts the stored credentials, including expired ones. Takes time proportional to their number.
+    pub fn credential_counts(&self) -> CredentialCounts {
+        let access = &self.catalog.access;
+        let users = || access.namespaces.values().flat_map(|namespace| namespace.users.values());
+        let tokens = access.tokens.values().filter(|token| matches!(token.kind, TokenKind::Api { .. })).count();
+        CredentialCounts {
+            tokens: tokens as u64,
+            sessions: (access.tokens.len() - tokens) as u64,
+            passwords: users().filter(|user| user.password.is_some()).count() as u64,
+            users: users().count() as u64,
+        }
+    }
+
     /// A namespace's quotas and usage.
     pub fn namespace_info(&self, id: NamespaceId) -> Option<NamespaceInfo> {
         self.catalog.namespace_info(id)
+    }
+
+    /// Checks that the holder of `grants`, who may consume from `client`, is not kept from it by a session.
+    ///
+    /// # Errors
+    /// [`ErrorCode::NotOwner`] if the client has a session of another user, unless the holder is an administrator.
+    pub fn check_inbox_reader(&self, grants: &Grants, client: &str) -> Result<(), ErrorCode> {
+        self.reader().check_inbox_reader(grants, client)
+    }
+
+    /// Whether the actor's stored objects still act with the claims of an older JWT. Any command of the actor renews them.
+    pub fn has_outdated_claims(&self, actor: &Actor) -> bool {
+        self.catalog.accounts.get(Principal::of(actor)).is_some_and(|account| account.record.is_outdated_by(actor))
+    }
+
+    /// Whether a producer belongs to the connection of a session, or `None` if it is closed.
+    pub fn is_session_producer(&self, id: ProducerId) -> Option<bool> {
+        self.catalog.producers.key(id).map(|key| self.catalog.is_session_producer(key))
     }
 
     /// The ids of all namespaces.
@@ -67,9 +112,14 @@ impl StateMachine {
     /// The login that a verified client certificate with this common name gives.
     ///
     /// # Errors
-    /// [`AuthFailure::UnknownCertificateUser`] if there is no such user.
-    pub fn login_with_certificate(&self, common_name: &str, expires_at: Timestamp) -> Result<Login, AuthFailure> {
-        self.catalog.access.login_with_certificate(common_name, expires_at)
+    /// [`AuthFailure::UnknownCertificateUser`] if there is no such user, or [`AuthFailure::CertificateTooOld`].
+    pub fn login_with_certificate(
+        &self,
+        common_name: &str,
+        issued_at: Timestamp,
+        expires_at: Timestamp,
+    ) -> Result<Login, AuthFailure> {
+        self.catalog.access.login_with_certificate(common_name, issued_at, expires_at)
     }
 
     /// Checks that a login is valid at the instant `now`.

@@ -1,6 +1,6 @@
 //! [`StateMachine`](crate::StateMachine): the crate's public interface.
 
-mod access;
+pub(crate) mod access;
 mod monitoring;
 mod queries;
 pub(crate) mod state;

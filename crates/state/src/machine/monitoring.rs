@@ -47,6 +47,9 @@ impl StateMachine {
 
     /// Calls `visit` for the items that `grants` may monitor, in name order from `from`. It stops once it has examined
     /// `budget` items, consumers and cursors, but examines at least one item. Returns the name after which to continue.
+    ///
+    /// # Errors
+    /// Fails if the lag of a cursor cannot be read from the checkpoint.
     pub fn scan(
         &self,
         grants: &Grants,
@@ -55,7 +58,7 @@ impl StateMachine {
         budget: usize,
         now: Time,
         visit: &mut dyn FnMut(Summary<'_>),
-    ) -> Option<Name> {
+    ) -> io::Result<Option<Name>> {
         self.reader().scan(grants, listing, from, budget, now, visit)
     }
 

@@ -5,10 +5,11 @@ use std::io;
 
 use restante_proto::client::{ClientInfo, Subscriber, TopicInfo};
 use restante_proto::consumer::Link;
+use restante_proto::limits::MESSAGE_OVERHEAD_BYTES;
 use restante_proto::permission::Grants;
 use restante_proto::query::{Answer, Query};
 use restante_proto::queue::LeaseStatus;
-use restante_proto::sharing::{Address, DeliveryOutcome, InboxSettings};
+use restante_proto::sharing::{AckAndSend, Address, Delivered, DeliveryOutcome, InboxSettings};
 use restante_proto::{
     ConsumerId, FeatureLevel, Id, Name, NamespaceId, Offset, Origin, ProducerId, Quotas, RegistrationId, ReplicaId,
     RequestId, SendOutcome, Sequence, Stamp, Tag, Time,
@@ -69,6 +70,8 @@ impl StateMachine {
     /// Whether an ack, purge, deletion or trim is unfinished. Every further entry continues it.
     pub fn is_trimming(&self) -> bool {
         self.index.timers.count(TimerKind::Trim) > 0
+            || self.catalog.sweep.is_some()
+            || !self.catalog.accounts.ending.is_empty()
     }
 
     /// The next timer in elapsed time. `now` converts the deadlines that are in UTC.
@@ -80,6 +83,7 @@ impl StateMachine {
             .chain(self.index.timers.next_due(now, self.catalog.quotas.idempotency_window_ms))
             .chain(self.catalog.consumers.next_due().map(|(due, _)| due))
             .chain(self.catalog.sessions.next_due().map(|(due, _)| due))
+            .chain(self.is_trimming().then_some(Time(0)))
             .min()
     }
 
@@ -419,5 +423,59 @@ impl StateMachine {
             .cursors
             .get(self.catalog.destinations.get(self.catalog.destinations.topic_key(namespace, topic)?).log_id(), name)?
             .owner
+    }
+
+    /// Whether `topic` has a last value.
+    pub fn has_last_value(&self, namespace: NamespaceId, topic: &str) -> bool {
+        self.catalog.last_values.get(namespace, topic).is_some()
+    }
+
+    /// Whether the retained topic `topic` has the cursor `name`.
+    pub fn has_cursor(&self, namespace: NamespaceId, topic: &str, name: &str) -> bool {
+        let log = self
+            .catalog
+            .destinations
+            .topic_key(namespace, topic)
+            .map(|key| self.catalog.destinations.get(key).log_id());
+        log.is_some_and(|log| self.catalog.cursors.get(log, name).is_some())
+    }
+
+    /// The bytes that the results of an ack-and-send would store, minus those of the message that it acks. It is 0 if the
+    /// delivery has ended, as it has for a resend, and `None` if this state does not know the delivery. It changes
+    /// only the cache of subscribers.
+    pub fn ack_and_send_growth(
+        &mut self,
+        namespace: NamespaceId,
+        principal: Principal,
+        operation: &AckAndSend,
+    ) -> Option<i64> {
+        let acked = match operation.ack {
+            Delivered::Lease { consumer, tag } => match self.lease_status(principal, consumer, tag) {
+                LeaseStatus::Leased => self.leased(consumer, tag, 1, usize::MAX).ok()?.pop(),
+                LeaseStatus::NotGranted => return None,
+                _ => return Some(0),
+            },
+            Delivered::Inbox { ref client, registration, offset, .. } => {
+                let client = self.catalog.destinations.get(self.catalog.destinations.key_of(namespace, client)?);
+                if client.id != registration || offset.0 > client.inbox.end() {
+                    return None;
+                }
+                match self.backlog(registration, offset, 1, usize::MAX).ok()?.pop() {
+                    Some(run) if run.deliveries.first.offset == offset => Some(run),
+                    _ => return Some(0),
+                }
+            }
+            // A topic keeps the messages that a cursor has passed.
+            Delivered::Cursor { .. } => None,
+        };
+        let freed = acked.map_or(0, |run| u64::from(run.deliveries.first.content_bytes) + MESSAGE_OVERHEAD_BYTES);
+        let stored = operation.results.iter().map(|result| {
+            let copies = match &result.to {
+                Address::Topic(topic) => self.catalog.subscribers(namespace, Some(topic.as_str())).0.len().max(1),
+                _ => 1,
+            };
+            u64::from(result.content_bytes) + copies as u64 * MESSAGE_OVERHEAD_BYTES
+        });
+        Some(stored.sum::<u64>() as i64 - freed as i64)
     }
 }

@@ -352,8 +352,17 @@ mod tests {
         let meta = |feature_level| {
             let state = StateMachine::new();
             let (time, quotas, id_base) = (state.stamp(), state.catalog.quotas, state.catalog.id_base);
-            let record =
-                MetaRecord { feature_level, applied: 9, time, quotas, malformed: 0, stale_before: Time(0), id_base };
+            let record = MetaRecord {
+                sweep: None,
+                feature_level,
+                applied: 9,
+                time,
+                quotas,
+                malformed: 0,
+                stale_before: Time(0),
+                idle_from: Time(0),
+                id_base,
+            };
             (key.clone(), records::encode(&record))
         };
         assert_eq!(load(&[meta(FeatureLevel(0))]), None);

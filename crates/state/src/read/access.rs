@@ -10,7 +10,6 @@ use restante_proto::{AccessKind, Name, NamespaceId};
 
 use super::pages::{Reader, page_of};
 use crate::catalog::access::{BUILT_IN_ROLES, Token, User, not_found};
-use crate::catalog::logins::stored_subject;
 use crate::entry::context::RequestError;
 
 /// The largest pages of users and of roles. Full ones must fit a frame.
@@ -114,7 +113,10 @@ impl Reader<'_> {
             }
             AccessQuery::Check { user: None, permission } => AccessAnswer::Check(grants.includes(permission)),
             AccessQuery::Check { user: Some(name), permission } => AccessAnswer::Check(
-                self.catalog.access.grants_of(&stored_subject(id, user(name)?.0), id).includes(permission),
+                self.catalog
+                    .access
+                    .stored_subject(id, user(name)?.0)
+                    .is_some_and(|it| self.catalog.access.grants_of(&it, id).includes(permission)),
             ),
         })
     }

@@ -13,6 +13,7 @@ use restante_proto::query::{
 };
 use restante_proto::retention::{Bookmark, Start};
 use restante_proto::sharing::{Address, InboxSettings};
+use restante_proto::usage::Resource;
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, Time};
 
 use super::pages::{MessagePage, Reader, capped, is_visible, page_of};
@@ -86,7 +87,8 @@ impl Reader<'_> {
                     .catalog
                     .destinations
                     .get(self.catalog.destinations.client_key_of(namespace, name).ok_or(ErrorCode::NotRegistered)?);
-                let (retry, dead_letter_queue) = (client.retry_policy().clone(), client.dead_letter_queue());
+                let (retry, dead_letter_queue) =
+                    (client.retry_policy().clone(), self.catalog.dead_letter_queue(client));
                 let (settings, retained) = self.inbox_settings_of(namespace, name).ok_or(ErrorCode::NotRegistered)?;
                 let (registration, stats) = (client.id, self.stats(client, now)?);
                 Answer::Inbox(Box::new(InboxInfo { registration, settings, retained, retry, dead_letter_queue, stats }))
@@ -157,22 +159,34 @@ impl Reader<'_> {
                 Answer::Subscribers(Page { items, more })
             }
             Query::Retained { client, after, limit } => {
+                self.check_inbox_reader(grants, client)?;
                 let (from, limit) = (Offset(after.0.saturating_add(1)), HTTP_INBOX_MESSAGES_MAX.min(*limit as usize));
                 let found = self.retained(namespace, client, from, limit, max_bytes)?;
                 let (registration, runs, more) = found.ok_or(ErrorCode::NotRegistered)?;
                 return Ok((Answer::Retained { registration, more }, runs));
             }
-            Query::Overview(_) | Query::History { .. } | Query::Backlog { .. } | Query::Presence { .. } => {
+            Query::Overview(_)
+            | Query::History { .. }
+            | Query::NamespaceStatus
+            | Query::Backlog { .. }
+            | Query::Presence { .. } => {
                 return Err(ErrorCode::Malformed("the state alone cannot answer this query".to_owned()).into());
             }
+            Query::Usage(query) => Answer::Usage(self.answer_usage(grants, query)?),
             Query::Quotas => Answer::Quotas(self.catalog.quotas),
             Query::Totals => Answer::Totals {
                 counters: self.index.counts.counters,
-                idempotency_keys: self.index.idempotency_keys.len(),
+                idempotency_keys: self.catalog.accounts.cluster.of(Resource::IdempotencyKeys).count,
                 idempotency_window_ms: self.catalog.quotas.idempotency_window_ms,
             },
         };
         Ok((answer, Vec::new()))
+    }
+
+    /// See [`crate::StateMachine::check_inbox_reader`].
+    pub(crate) fn check_inbox_reader(&self, grants: &Grants, client: &str) -> Result<(), ErrorCode> {
+        let key = self.catalog.destinations.client_key_of(grants.namespace(), client);
+        key.map_or(Ok(()), |key| self.catalog.check_session_inbox(&Acting::new(grants.actor().clone()), key))
     }
 
     pub(super) fn stats(&self, destination: &Destination, now: Time) -> io::Result<Stats> {
@@ -208,7 +222,7 @@ impl Reader<'_> {
             name: queue.name.clone(),
             id: queue.id,
             settings: queue.queue().map(|queue| queue.settings.clone()).unwrap_or_default(),
-            dead_letter_queue: queue.dead_letter_queue(),
+            dead_letter_queue: self.catalog.dead_letter_queue(queue),
             stats: self.stats(queue, now)?,
         })
     }
@@ -243,7 +257,7 @@ impl Reader<'_> {
         now: Time,
     ) -> io::Result<CursorInfo> {
         let (mut counters, mut rates) = (cursor.meter.counters(), cursor.meter.rates(now));
-        let ready = cursor.lag(topic);
+        let ready = self.index.ranks.count_after(&topic.inbox.log, cursor.position)?;
         counters.received = counters.acked.saturating_add(ready);
         rates.received_per_minute = topic.meter.rates(now).received_per_minute;
         let (oldest_age_ms, consumers) =
@@ -318,14 +332,14 @@ impl Reader<'_> {
             |(key, filter, _): &(u32, &str, &Subscribed)| (self.catalog.destinations.get(*key).id, filter.to_string());
         found.retain(|item| after.is_none_or(|(id, filter)| order(item) > (*id, filter.to_string())));
         found.sort_by_cached_key(order);
-        let subscriptions = found.into_iter().filter_map(|(key, filter, Subscribed { when_full, by })| {
+        let subscriptions = found.into_iter().filter_map(|(key, filter, subscribed)| {
             let (subscriber, filter) = (self.catalog.destinations.get(key), Name::new(filter).ok()?);
-            let suspended = by.as_ref().is_some_and(|by| self.catalog.access.is_suspended(by, subscriber, &filter));
+            let suspended = self.catalog.policy(*subscribed, subscriber, &filter).is_none();
             Some(Ok(Subscription {
                 subscriber: subscriber.address(),
                 subscriber_id: subscriber.id,
                 filter,
-                when_full: *when_full,
+                when_full: subscribed.when_full,
                 suspended,
             }))
         });

@@ -4,6 +4,7 @@ mod access;
 mod answers;
 pub(crate) mod overview;
 mod pages;
+mod usage;
 pub(crate) mod views;
 
 pub(crate) use self::pages::Reader;

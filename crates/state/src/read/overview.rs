@@ -1,6 +1,7 @@
 //! The steps of an [overview](restante_proto::overview), each short enough to run under the state's lock.
 //!
-//! [`crate::StateMachine::scan`] reads only memory. It yields what is needed to filter and rank, and
+//! [`crate::StateMachine::scan`] reads only memory, and a few rows for a cursor with gaps on both sides. It yields
+//! what is needed to filter and rank, and
 //! [`crate::StateMachine::overview_item`] then describes the few items that were chosen.
 
 use std::io;
@@ -14,6 +15,9 @@ use restante_proto::{Id, Name, NamespaceId, Time};
 use super::pages::{Reader, is_visible};
 use crate::catalog::cursors::Cursor;
 use crate::catalog::destination::{Destination, Role, counted_bytes};
+
+/// What a lag that is read from the index counts against the budget of a scan.
+const LAG_READ_WORK: usize = 128;
 
 /// When the oldest message of a log entered it, as far as memory tells.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,14 +64,14 @@ impl Summary<'_> {
     }
 }
 
-/// The figures of a cursor that are in memory.
+/// The figures of a cursor.
 #[derive(Debug, Clone, Copy)]
 pub struct CursorSummary<'a> {
     /// Its name.
     pub name: &'a Name,
     /// Number of retained messages after it.
     pub lag: u64,
-    /// Number of offsets that its commits have passed.
+    /// Number of messages that its commits have passed.
     pub acked: u64,
     /// The recent rate of those.
     pub acked_per_minute: u64,
@@ -99,7 +103,7 @@ impl Reader<'_> {
         budget: usize,
         now: Time,
         visit: &mut dyn FnMut(Summary<'_>),
-    ) -> Option<Name> {
+    ) -> io::Result<Option<Name>> {
         let (namespace, now, mut work) = (grants.namespace(), now.max(self.catalog.time), 0);
         let role = match listing {
             Listing::Queues => Role::Queue,
@@ -112,7 +116,9 @@ impl Reader<'_> {
                 if grants.allows(Action::Monitor, Kind::Topic, &topic.name) {
                     let sends = topic.observed.sends.as_deref();
                     visit(match self.catalog.destinations.topic_key(namespace, &topic.name) {
-                        Some(key) => Summary { id, ..self.summary(self.catalog.destinations.get(key), now, &mut work) },
+                        Some(key) => {
+                            Summary { id, ..self.summary(self.catalog.destinations.get(key), now, &mut work)? }
+                        }
                         None => Summary {
                             name: &topic.name,
                             id,
@@ -129,24 +135,24 @@ impl Reader<'_> {
                 }
                 work += 1;
                 if work >= budget {
-                    return Some(topic.name.clone());
+                    return Ok(Some(topic.name.clone()));
                 }
             }
-            return None;
+            return Ok(None);
         }
         for destination in self.catalog.destinations.range(namespace, role, from) {
             if is_visible(grants, destination) {
-                visit(self.summary(destination, now, &mut work));
+                visit(self.summary(destination, now, &mut work)?);
             }
             work += 1;
             if work >= budget {
-                return Some(destination.name.clone());
+                return Ok(Some(destination.name.clone()));
             }
         }
-        None
+        Ok(None)
     }
 
-    fn summary<'a>(&'a self, destination: &'a Destination, now: Time, work: &mut usize) -> Summary<'a> {
+    fn summary<'a>(&'a self, destination: &'a Destination, now: Time, work: &mut usize) -> io::Result<Summary<'a>> {
         let (mut stalled_ms, mut cursors) = (0, Vec::new());
         match destination.role {
             Role::Queue => {
@@ -154,17 +160,20 @@ impl Reader<'_> {
                 stalled_ms = stalls.map(|(stalled_ms, _)| stalled_ms).max().unwrap_or(0);
             }
             Role::Topic => {
-                cursors.extend(self.cursors_of(destination).map(|(name, cursor)| CursorSummary {
-                    name,
-                    lag: cursor.lag(destination),
-                    acked: cursor.meter.counters().acked,
-                    acked_per_minute: cursor.meter.rates(now).acked_per_minute,
-                }));
-                *work += cursors.len();
+                let log = &destination.inbox.log;
+                for (name, cursor) in self.cursors_of(destination) {
+                    *work += if log.known_count_after(cursor.position).is_some() { 1 } else { LAG_READ_WORK };
+                    cursors.push(CursorSummary {
+                        name,
+                        lag: self.index.ranks.count_after(log, cursor.position)?,
+                        acked: cursor.meter.counters().acked,
+                        acked_per_minute: cursor.meter.rates(now).acked_per_minute,
+                    });
+                }
             }
             Role::Client | Role::ReplyInbox | Role::Anonymous => {}
         }
-        Summary {
+        Ok(Summary {
             name: &destination.name,
             id: destination.id,
             depth: destination.depth(),
@@ -175,7 +184,7 @@ impl Reader<'_> {
             is_dead_letter_queue: self.catalog.destinations.is_dead_letter_queue(destination),
             stalled_ms,
             cursors,
-        }
+        })
     }
 
     /// The stall in milliseconds and the id of each consumer of a queue that holds leases.
@@ -281,7 +290,7 @@ impl Reader<'_> {
     }
 
     fn dead_letters(&self, grants: &Grants, of: &Destination) -> DeadLetters {
-        let queue = of.dead_letter_queue();
+        let queue = self.catalog.dead_letter_queue(of);
         let existing =
             self.catalog.destinations.queue_key(of.namespace, &queue).map(|key| self.catalog.destinations.get(key));
         let messages = existing.filter(|queue| is_visible(grants, queue)).map_or(0, Destination::depth);

@@ -1,7 +1,9 @@
 //! Namespaces, the ownership of ids, logins and the storage quota.
 
+mod owners;
+
 use restante_proto::access::{AccessChange, ListChange, NamespaceQuota, TokenKind};
-use restante_proto::auth::{Actor, AuthFailure, Login, Proof, Subject, TokenHash};
+use restante_proto::auth::{Actor, AuthFailure, Claims, Login, Proof, Subject, TokenHash, UserKind};
 use restante_proto::client::SendFailure;
 use restante_proto::consumer::{Attach, Attached, Link};
 use restante_proto::internal::ANONYMOUS;
@@ -24,7 +26,14 @@ fn name(text: &str) -> Name {
 }
 
 fn user(namespace: NamespaceId, user: &str) -> Actor {
-    Actor { namespace, subject: Some(Arc::new(Subject { namespace, name: name(user), claimed_roles: None })) }
+    Actor {
+        namespace,
+        subject: Some(Arc::new(Subject {
+            namespace,
+            name: name(user),
+            kind: UserKind::External(Claims::permanent(vec![name("app")])),
+        })),
+    }
 }
 
 fn server(namespace: NamespaceId) -> Actor {
@@ -205,23 +214,6 @@ fn denied_sends_consume_their_sequences_but_keep_earlier_outcomes() {
 }
 
 #[test]
-fn subscription_is_suspended_while_its_user_could_read_it_without_permission() {
-    let (mut fixture, alice, publisher) = (Fixture::default(), user(DEFAULT, "alice"), server(DEFAULT));
-    fixture.add_user("alice", &["consume client:${user}", "subscribe topic:>", "subscribe topic:public"]);
-    let (inbox, producer) = (fixture.register_as(&alice, "alice"), fixture.open_as(&publisher));
-    fixture.subscribe_as(&alice, "alice", ">");
-    let permissions = ListChange::Remove(vec!["subscribe topic:>".parse().unwrap()]);
-    fixture.change(DEFAULT, AccessChange::UpdateRole { role: name("alice"), permissions }).unwrap();
-    for topic in ["secret", "public"] {
-        fixture.send_as(&publisher, producer, Target::Topic(topic), SendOptions::default());
-    }
-    assert_eq!(Vec::from_iter(fixture.pending(inbox).into_iter().map(|message| message.topic)), [Some(name("public"))]);
-    fixture.change(DEFAULT, AccessChange::DeleteUser { user: name("alice") }).unwrap();
-    fixture.send_as(&publisher, producer, Target::Topic("secret"), SendOptions::default());
-    assert_eq!(fixture.pending(inbox).len(), 2, "the subscription outlives its user");
-}
-
-#[test]
 fn listings_show_only_what_the_user_may_monitor() {
     let mut fixture = Fixture::default();
     fixture.add_user("b", &["consume client:${user}", "monitor client:d*", "monitor client:d1", "monitor queue:b"]);
@@ -291,11 +283,50 @@ fn user_of_an_identity_provider_does_not_replace_the_sessions_of_its_namesake() 
     fixture.add_user("alice", &[]);
     let token = fixture.add_token(0, TokenKind::Api { user: name("alice"), description: String::new() });
     let session = fixture.add_token(1, TokenKind::Session(token));
-    let subject = Arc::new(Subject { namespace: DEFAULT, name: name("alice"), claimed_roles: Some(Vec::new()) });
+    let subject = Arc::new(Subject {
+        namespace: DEFAULT,
+        name: name("alice"),
+        kind: UserKind::External(Claims::permanent(Vec::new())),
+    });
     let external = Login { subject, proof: Proof::Jwt, expires_at: None };
     (2..TOKENS_PER_USER_MAX as u8 + 4)
         .for_each(|number| drop(fixture.add_token(number, TokenKind::Session(external.clone()))));
     assert_eq!(fixture.login_error(&session), None);
+}
+
+#[test]
+fn jwt_loses_the_placeholder_to_a_stored_user_of_its_name() {
+    let mut fixture = Fixture::default();
+    fixture.add_user("device", &["consume client:${user}", "send queue:jobs"]);
+    let kind = UserKind::External(Claims::permanent(vec![name("device")]));
+    let subject = Arc::new(Subject { namespace: DEFAULT, name: name("alice"), kind });
+    let login = Login { subject, proof: Proof::Jwt, expires_at: None };
+    let permissions = |state: &StateMachine| state.grants(&login, DEFAULT, Timestamp(0)).unwrap().describe();
+    assert_eq!(permissions(&fixture.state), ["send queue:jobs", "consume client:alice"]);
+    let revision = fixture.state.access_revision();
+    fixture.change(DEFAULT, AccessChange::CreateUser { user: name("alice"), roles: Vec::new() }).unwrap();
+    assert_eq!(permissions(&fixture.state), ["send queue:jobs"]);
+    assert_ne!(fixture.state.access_revision(), revision, "open connections are checked again");
+}
+
+#[test]
+fn reused_name_does_not_revive_certificates() {
+    let mut fixture = Fixture::with_acme();
+    let create = |user| AccessChange::CreateUser { user: name(user), roles: Vec::new() };
+    let accepts =
+        |state: &StateMachine, user, at| state.login_with_certificate(user, Timestamp(at), Timestamp::MAX).is_ok();
+    fixture.time = 10;
+    for change in [create("ann"), AccessChange::DeleteUser { user: name("ann") }, create("ann"), create("bob")] {
+        fixture.change(ACME, change).unwrap();
+    }
+    assert!(!accepts(&fixture.state, "acme/ann", 9) && accepts(&fixture.state, "acme/ann", 10));
+    assert!(accepts(&fixture.state, "acme/bob", 1), "a certificate may be older than the first user of its name");
+
+    fixture.time = 20;
+    fixture.change(DEFAULT, AccessChange::DeleteNamespace { namespace: name("acme"), with_contents: false }).unwrap();
+    fixture.change(DEFAULT, AccessChange::CreateNamespace { namespace: name("acme"), quotas: Vec::new() }).unwrap();
+    fixture.change(NamespaceId(2), create("bob")).unwrap();
+    assert!(!accepts(&fixture.state, "acme/bob", 19) && accepts(&fixture.state, "acme/bob", 20));
 }
 
 #[test]
@@ -328,7 +359,7 @@ fn revoked_admin_token_is_not_installed_again() {
 fn storage_quota_stops_a_run_at_the_same_message_as_single_sends() {
     let (mut fixture, acme) = (Fixture::with_acme(), server(ACME));
     let (inbox, producer) = (fixture.register_as(&acme, "bob"), fixture.open_as(&acme));
-    let limit = 2 * DESTINATION_COST_BYTES + 3 * (MESSAGE_OVERHEAD_BYTES + 1);
+    let limit = DESTINATION_COST_BYTES + 3 * (MESSAGE_OVERHEAD_BYTES + 1);
     let quotas = vec![NamespaceQuota::StorageBytes(Some(limit))];
     fixture.change(DEFAULT, AccessChange::UpdateNamespace { namespace: name("acme"), quotas }).unwrap();
     let (sequence, confirmed, to) = (Sequence(1), Sequence(0), Target::Client("bob"));
@@ -343,7 +374,7 @@ fn storage_quota_stops_a_run_at_the_same_message_as_single_sends() {
     fixture.register("carol");
     fixture.request_as(&acme, attach(3, "bob", 0, 10));
     fixture.run_as(&acme, ack(inbox, 1, 3, &[]), b"");
-    assert_eq!(fixture.state.namespace_info(ACME).unwrap().stored_bytes, 2 * DESTINATION_COST_BYTES);
+    assert_eq!(fixture.state.namespace_info(ACME).unwrap().stored_bytes, DESTINATION_COST_BYTES);
 }
 
 #[test]
@@ -354,7 +385,7 @@ fn deleted_namespace_leaves_nothing_and_takes_no_late_command() {
     fixture.change(ACME, AccessChange::AddToken { hash: hash(1), kind, expires_at: None }).unwrap();
     assert!(fixture.change(DEFAULT, AccessChange::RevokeToken { token: hash(1).id() }).is_err());
     let (_, producer) = (fixture.register_as(&acme, "bob"), fixture.open_as(&acme));
-    let delete = || AccessChange::DeleteNamespace { namespace: name("acme") };
+    let delete = || AccessChange::DeleteNamespace { namespace: name("acme"), with_contents: false };
     assert!(matches!(fixture.change(DEFAULT, delete()), Err(ErrorCode::InUse { .. })));
     fixture.request_as(&acme, samples::deregister(fixture.new_id(), "bob", None));
     fixture.change(DEFAULT, delete()).unwrap();

@@ -4,4 +4,5 @@ mod cluster;
 mod fixture;
 mod monitoring;
 mod rules;
+mod settings;
 mod work;

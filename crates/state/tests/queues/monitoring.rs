@@ -17,9 +17,12 @@ const NAMESPACE: NamespaceId = NamespaceId::DEFAULT;
 /// What a scan says about the oldest message of each queue, and whether it is a dead-letter queue.
 fn scan(fixture: &Fixture) -> Vec<(Oldest, bool)> {
     let (grants, mut found) = (Grants::unrestricted(NAMESPACE), Vec::new());
-    fixture.state.scan(&grants, Listing::Queues, Bound::Unbounded, usize::MAX, Time(0), &mut |queue| {
-        found.push((queue.oldest, queue.is_dead_letter_queue))
-    });
+    fixture
+        .state
+        .scan(&grants, Listing::Queues, Bound::Unbounded, usize::MAX, Time(0), &mut |queue| {
+            found.push((queue.oldest, queue.is_dead_letter_queue))
+        })
+        .expect("a readable checkpoint");
     found
 }
 

@@ -6,6 +6,7 @@
 //! identity        cluster, server name and replica id; absent until the server joins
 //! addresses       the server's name, port and peers at its last start; only a source of defaults
 //! restored        present if the state came from a backup
+//! secured         present if the data must not be served without authentication
 //! admin-token     the hash of an admin token, from `restante auth recover` until it is installed
 //! log/            the write-ahead log
 //! checkpoint/     the state: the index `state.redb` and the message segments `<number>.msg`
@@ -16,17 +17,18 @@
 mod addresses;
 mod quarantine;
 mod restore;
+mod secured;
 
 use std::any::Any;
-use std::fmt;
-use std::io;
 use std::sync::Arc;
+use std::{fmt, io};
 
 use rand::Rng as _;
 use serde::{Deserialize, Serialize};
 
 pub use self::addresses::Addresses;
 pub use self::restore::{RestoreGuard, RestoreInfo};
+pub use self::secured::{is_secured, set_secured};
 use crate::small_file::{self, FileKind, ReadError};
 use restante_proto::client::QuarantineInfo;
 use restante_proto::peer::BootstrapRecord;
@@ -38,11 +40,11 @@ use restante_runtime::Disk;
 /// server removes it afterwards.
 pub const ADMIN_TOKEN_FILE: &str = "admin-token";
 const MANIFEST: &str = "manifest";
-const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 6 };
+const MANIFEST_KIND: FileKind = FileKind { magic: *b"RSTDATA\n", format: 7 };
 const IDENTITY: &str = "identity";
 const IDENTITY_KIND: FileKind = FileKind { magic: *b"RSTIDEN\n", format: 1 };
 /// The top-level entries of a data directory. Any other entry means that the directory is not one.
-const KNOWN_ENTRIES: [&str; 13] = [
+const KNOWN_ENTRIES: [&str; 15] = [
     addresses::FILE,
     addresses::TEMPORARY_FILE,
     ADMIN_TOKEN_FILE,
@@ -56,6 +58,8 @@ const KNOWN_ENTRIES: [&str; 13] = [
     "quarantine",
     restore::FILE,
     "restored.new",
+    secured::FILE,
+    secured::TEMPORARY_FILE,
 ];
 
 /// An error while opening a data directory.

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use super::addresses;
+use super::{addresses, secured};
 use crate::small_file;
 use restante_proto::client::QuarantineInfo;
 use restante_runtime::{Disk, OpenMode};
@@ -14,12 +14,20 @@ const DIRECTORY: &str = "quarantine";
 const MARKER_FILE: &str = "setting-aside";
 const REASON_FILE: &str = "reason.txt";
 /// Entries that are never moved.
-const NOT_MOVED: [&str; 5] = ["lock", DIRECTORY, MARKER_FILE, addresses::FILE, addresses::TEMPORARY_FILE];
+const NOT_MOVED: [&str; 7] = [
+    "lock",
+    DIRECTORY,
+    MARKER_FILE,
+    addresses::FILE,
+    addresses::TEMPORARY_FILE,
+    secured::FILE,
+    secured::TEMPORARY_FILE,
+];
 /// Entries that a file system creates at the root of a volume.
 pub const IGNORED: [&str; 1] = ["lost+found"];
 
 /// The only files in a quarantine taken before the server joined any cluster.
-const PRE_CLUSTER_FILES: [&str; 2] = ["manifest", REASON_FILE];
+const PRE_CLUSTER_FILES: [&str; 3] = ["manifest", REASON_FILE, secured::FILE];
 
 /// Returns the path of the latest quarantined data that may have belonged to a cluster.
 ///
@@ -124,6 +132,8 @@ pub fn finish(disk: &dyn Disk) -> io::Result<()> {
     if !disk.list(&to)?.iter().any(|name| name == REASON_FILE) {
         small_file::write_plain(disk, &to, &format!("{to}/{REASON_FILE}"), reason.as_bytes())?;
     }
+    // A backup can be made from the quarantined data.
+    secured::copy_to(disk, &to)?;
     let names = disk.list(&to)?;
     for name in disk.list("")? {
         if NOT_MOVED.contains(&name.as_str()) || IGNORED.contains(&name.as_str()) {

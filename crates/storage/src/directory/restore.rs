@@ -9,8 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::quarantine;
-use super::{DataDirectory, OpenError};
+use super::{DataDirectory, OpenError, quarantine};
 use crate::small_file::{self, FileKind, ReadError};
 use restante_proto::{ClusterId, frame};
 use restante_runtime::Disk;
@@ -31,12 +30,14 @@ pub struct RestoreInfo {
     pub applied: u64,
     /// Time of the restore in Unix milliseconds. Informational.
     pub restored_unix_ms: u64,
+    /// Whether the backup's credentials are revoked when the new cluster bootstraps.
+    pub revokes_credentials: bool,
 }
 
 impl RestoreInfo {
-    /// Returns the value that servers compare before bootstrapping. It combines the digest and the starting index.
+    /// Returns the value that servers compare before bootstrapping. It combines everything that decides their state.
     pub fn key(&self) -> u128 {
-        self.backup ^ u128::from(self.applied)
+        self.backup ^ u128::from(self.applied) ^ (u128::from(self.revokes_credentials) << 64)
     }
 }
 

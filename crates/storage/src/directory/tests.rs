@@ -17,7 +17,11 @@ fn identity() -> Identity {
         cluster: ClusterId(9),
         name,
         replica_id: 1,
-        bootstrap: Some(BootstrapRecord { members: vec![member], settings: Default::default() }),
+        bootstrap: Some(BootstrapRecord {
+            members: vec![member],
+            settings: Default::default(),
+            created_at: Default::default(),
+        }),
     }
 }
 
@@ -178,4 +182,16 @@ fn reports_damage_newer_formats_and_foreign_directories() {
     assert!(matches!(open(&foreign), Err(OpenError::NotADataDirectory { example, .. }) if example == "thesis.tex"));
     let foreign: Arc<dyn Disk> = Arc::new(foreign);
     assert!(DataDirectory::quarantine_and_open(foreign, "no").is_err());
+}
+
+#[test]
+fn directory_and_its_quarantined_data_stay_secured() {
+    let root = tempfile::tempdir().unwrap();
+    let disk = Arc::new(RealDisk::new(root.path()).unwrap());
+    let mut directory = DataDirectory::open(disk.clone()).unwrap();
+    super::set_secured(&*disk, true).unwrap();
+    directory.quarantine("a test").unwrap();
+    assert!(!directory.has_quarantined_data(), "the mark is not data of a cluster");
+    let moved = root.path().join("quarantine").join(&disk.list("quarantine").unwrap()[0]);
+    assert!(super::is_secured(&*disk).unwrap() && super::is_secured(&RealDisk::read_only(moved).unwrap()).unwrap());
 }

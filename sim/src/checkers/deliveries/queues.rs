@@ -70,7 +70,11 @@ fn check_start(arrival: Arrival<'_, '_>, id: Id, tag: Tag, grant: &Grant<'_>) ->
     let is_redelivered = grant.stored.history.deliveries > 0;
     let due = if is_redelivered { at } else { audit.moment(at.at + audit.round_trip) };
     let is_reported = audit.state(due.known).consumers.get(&id).is_none_or(|it| tag <= it.started);
-    let is_excused = || !is_redelivered && (record.ended().at <= due.at || may_be_interrupted(audit, record, at, due));
+    let is_end = |event: &Event| matches!(event, Event::ConsumerEnded { consumer, .. } if *consumer == id);
+    let is_deleted = || audit.log.deletions_between(grant.state, due.known).any(is_end);
+    let is_excused = || {
+        !is_redelivered && (record.ended().at <= due.at || is_deleted() || may_be_interrupted(audit, record, at, due))
+    };
     arrival.require(is_reported || is_excused(), Guarantee::Honest, "the start of a job was not reported")
 }
 

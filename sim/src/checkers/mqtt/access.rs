@@ -12,6 +12,7 @@ use restante_proto::{ErrorCode, Timestamp};
 use super::socket::{Moment, Socket};
 use super::{Checked, Pair};
 use crate::checkers::audit::ensure;
+use crate::checkers::authorized::{may_be_reached, rivals};
 use crate::checkers::logins::log_in;
 use crate::guarantee::Guarantee;
 use crate::history::Applied;
@@ -28,7 +29,7 @@ impl<'a> Socket<'a> {
     fn clock(&self, during: Range<Duration>) -> [Timestamp; 2] {
         let ledger = &self.audit.history.ledger;
         let last = ledger[..ledger.partition_point(|entry| entry.at <= during.start)].last();
-        let Some(entry) = last.filter(|entry| !self.is_disturbed(entry.at..during.end)) else {
+        let Some(entry) = last.filter(|entry| !self.has_met_fault(entry.at..during.end)) else {
             return [Timestamp(0), Timestamp::MAX];
         };
         [during.start.saturating_sub(self.round_trip), during.end + self.round_trip].map(|at| {
@@ -68,6 +69,22 @@ impl<'a> Socket<'a> {
         codes
     }
 
+    /// Whether the server may have closed the socket by the time `at`, to give its place in the namespace's quota of
+    /// connections to another user.
+    pub(super) fn may_be_evicted(&self, at: Duration) -> bool {
+        let Self { audit, opened, closed, .. } = self;
+        at + self.round_trip >= closed.at
+            && self.logins(opened.applied..=closed.applied, opened.at..closed.at).any(|(state, login)| {
+                login.is_ok_and(|actor| {
+                    let quotas = &state.namespaces[&actor.namespace].quotas;
+                    quotas.connections.is_some()
+                        && !state.meets(&actor, &Need::ClusterAdmin)
+                        && may_be_reached(audit, quotas, closed.at)
+                        && !rivals(audit, &actor, closed.at).is_empty()
+                })
+            })
+    }
+
     /// Whether a quota of connections applied to the CONNECT. None applies to an administrator of the cluster.
     pub(super) fn may_exceed_connections(&self) -> bool {
         let mut logins =
@@ -82,12 +99,12 @@ impl<'a> Socket<'a> {
 }
 
 impl Pair<'_> {
-    /// A server accepts no CONNECT while the MQTT connections of its namespace use up the quota.
+    /// A server accepts no CONNECT while the MQTT connections of its user use up the quota, unless another user has
+    /// twice as many, which is possible after the quota was lowered.
     pub(super) fn check_connection_quota(&self, all: &[Self]) -> Checked {
         let (socket, attach) = (self.socket, &self.stay.attach);
-        let neighbours = all.iter().filter(|it| {
-            it.stay.attach.origin == attach.origin && it.stay.attach.actor.namespace == attach.actor.namespace
-        });
+        let neighbours =
+            all.iter().filter(|it| it.stay.attach.origin == attach.origin && it.stay.attach.actor == attach.actor);
         let open = neighbours
             .filter(|it| {
                 it.stay.attach.position < socket.opened.applied
@@ -97,6 +114,7 @@ impl Pair<'_> {
         let is_full = |state: &Model| {
             let quota = state.namespaces.get(&attach.actor.namespace).and_then(|it| it.quotas.connections);
             quota.is_some_and(|quota| open as u64 >= quota)
+                && rivals(socket.audit, attach.actor, attach.at).len() < 2 * (open + 1)
                 && (attach.actor.subject.is_none() || !state.meets(attach.actor, &Need::ClusterAdmin))
         };
         ensure(!socket.states(socket.applied_by(socket.opened.at)..=attach.position).all(is_full), || {

@@ -12,6 +12,7 @@ use super::handshake::expiry_ms;
 use super::socket::disconnect;
 use super::stay::End;
 use super::{Checked, Pair};
+use crate::checkers::log::deletes_by_account;
 use crate::guarantee::Guarantee::{Available, Honest};
 use crate::history::{Hangup, brief};
 
@@ -29,13 +30,16 @@ impl Pair<'_> {
             reasons.push((Code::ProtocolError, sent.at));
         }
         if let Some(end) = stay.end.filter(|end| end.position < applied && !self.is_own(end)) {
-            let is_fenced = end.step.events.iter().any(|event| matches!(event, Event::Fenced { .. }));
+            let mut events =
+                end.step.events.iter().filter(|it| it.place().is_some_and(|it| it.id == stay.session.registration));
+            let is_fenced = events.any(|event| matches!(event, Event::Fenced { .. }));
             reasons.push((if is_fenced { Code::SessionTakenOver } else { Code::ServerBusy }, end.at));
         }
         for entry in ledger.get(stay.attach.position..applied).unwrap_or_default() {
             for (step, event) in entry.steps.iter().flat_map(|step| step.events.iter().map(move |event| (step, event)))
             {
-                if let Event::ConsumerEnded { consumer, cause: Ending::QueueDeleted, .. } = event
+                if let Event::ConsumerEnded { consumer, cause, .. } = event
+                    && (*cause == Ending::QueueDeleted || deletes_by_account(step))
                     && stay.consumers.iter().any(|own| own.id == *consumer)
                     && (stay.own(step).is_none() || event.place().is_some_and(|it| self.has_named(&it.address)))
                 {
@@ -70,7 +74,11 @@ impl Pair<'_> {
             .flat_map(|it| &it.events);
         let is_closed = events
             .any(|it| matches!(it, Event::ProducerClosed { producer, .. } if *producer == self.stay.session.producer));
-        codes.extend(is_closed.then_some(Code::ServerBusy));
+        // A session that is deleted is disconnected before its client is deregistered.
+        let is_deleted = self.stay.end.is_some_and(|end| {
+            end.position < applied && (deletes_by_account(end.step) || matches!(end.step.cause, Cause::EndOfEntry))
+        });
+        codes.extend((is_closed || is_deleted).then_some(Code::ServerBusy));
         let is_disturbed = socket.is_disturbed(socket.opened.at..at);
         if is_disturbed {
             codes.extend([Code::ServerBusy, Code::ServerShuttingDown]);

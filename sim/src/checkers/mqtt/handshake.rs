@@ -7,7 +7,7 @@ use restante_proto::auth::{Actor, AuthFailure, Credentials};
 use restante_proto::command::{Command, decode_content, encode_content};
 use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::permission::{Action, Kind};
-use restante_proto::session::{ASSIGNED_PREFIX, is_assigned_name};
+use restante_proto::session::{ASSIGNED_PREFIX, is_assigned_name, is_private_name, private_name};
 use restante_proto::sharing::Address;
 use restante_proto::{Epoch, ErrorCode, Name};
 
@@ -29,11 +29,14 @@ fn code_of(error: &ErrorCode) -> Option<Code> {
         ErrorCode::Unauthenticated(AuthFailure::WrongPassword | AuthFailure::UnknownToken) => {
             Code::BadUserNameOrPassword
         }
-        ErrorCode::Unauthenticated(_) | ErrorCode::PermissionDenied { .. } | ErrorCode::NotFound { .. } => {
-            Code::NotAuthorized
-        }
+        ErrorCode::Unauthenticated(_)
+        | ErrorCode::PermissionDenied { .. }
+        | ErrorCode::NotFound { .. }
+        | ErrorCode::NotOwner => Code::NotAuthorized,
         ErrorCode::ReservedName | ErrorCode::AlreadyRegistered { .. } => Code::ClientIdentifierNotValid,
-        ErrorCode::QuotaExceeded(_) | ErrorCode::TooManyClients { .. } => Code::QuotaExceeded,
+        ErrorCode::QuotaExceeded(_) | ErrorCode::ShareExceeded(_) | ErrorCode::TooManyClients { .. } => {
+            Code::QuotaExceeded
+        }
         _ => return None,
     })
 }
@@ -46,7 +49,11 @@ impl Socket<'_> {
         };
         let assigned = self.connack().and_then(|(_, connack)| connack.properties.assigned_client_id.as_deref());
         let client = self.options.client.as_deref().or(assigned);
-        client.map_or(is_assigned_name(attach.name), |client| client == attach.name)
+        let private =
+            logged.actor.subject.as_ref().zip(self.options.client.as_ref()).filter(|_| is_private_name(attach.name));
+        let is_random = is_assigned_name(attach.name) && !is_private_name(attach.name);
+        (client.map_or(is_random, |client| client == attach.name)
+            || private.is_some_and(|(user, id)| private_name(user, id).as_str() == attach.name))
             && attach.transport == Transport::Push(self.server)
             && logged.position >= self.opened.applied
             && self.connack().is_none_or(|(moment, _)| {
@@ -63,8 +70,14 @@ impl Socket<'_> {
         (ConsumerSource::Session { is_clean, expiry_ms, will: will.map(|(will, _)| Box::new(will.clone())) }, content)
     }
 
+    /// The name of the session, unless the server chooses a random one.
+    fn session_name(&self, state: &Model, actor: &Actor) -> Option<Name> {
+        self.options.client.as_ref().map(|id| state.session_name(actor, id, expiry_ms(self.options.expiry_s)))
+    }
+
     fn needs(&self, state: &Model, actor: &Actor) -> Vec<Need> {
-        let client = self.options.client.as_deref().unwrap_or(ASSIGNED_PREFIX);
+        let name = self.session_name(state, actor);
+        let client = name.as_deref().unwrap_or(ASSIGNED_PREFIX);
         let (source, content) = self.request(state, actor, client);
         let session = state.inbox(actor.namespace, client).and_then(|inbox| state.sessions.get(&inbox.id));
         let expected = Epoch(session.map_or(0, |session| session.producer.0));
@@ -137,6 +150,12 @@ impl Pair<'_> {
         let Some(latest) = states.clone().next() else {
             return Err(fail(Authorized, "a session was opened for another login than that of its CONNECT"));
         };
+        if !states
+            .clone()
+            .any(|state| socket.session_name(state, logged.actor).is_none_or(|it| it.as_str() == attach.name))
+        {
+            return Err(fail(Authorized, "the name of a session does not follow from the permissions"));
+        }
         let actual = (attach.source.clone(), logged.content.clone());
         if !states.clone().any(|state| socket.request(state, logged.actor, attach.name) == actual) {
             let describe = |(source, content): (ConsumerSource, Bytes)| {

@@ -124,7 +124,7 @@ pub(crate) fn publish_of(topic: TopicName, headers: &Headers, payload: Bytes) ->
             ("mqtt-qos", _) => publish.qos_pid = qos_pid(value.parse().unwrap_or(2).min(2), Pid::default()),
             ("mqtt-retain", _) => publish.retain = value == "true",
             ("mqtt-payload-format", _) => properties.payload_is_utf8 = Some(true),
-            // Only `reply-to` may name an inbox, because the permission is checked for that header.
+            // Only `reply-to` may name an inbox.
             ("mqtt-response-topic", _) if value.starts_with("$inbox/") => {}
             ("mqtt-response-topic", _) => properties.response_topic = value.try_into().ok(),
             ("mqtt-correlation-data", _) => properties.correlation_data = STANDARD.decode(value).ok().map(Bytes::from),

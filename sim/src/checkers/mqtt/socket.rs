@@ -114,8 +114,13 @@ impl<'a> Socket<'a> {
         self.connack().is_some_and(|(_, connack)| connack.reason_code == v5::ConnectReasonCode::Success)
     }
 
-    /// Whether a fault may have broken or delayed the socket in this period.
+    /// Whether a fault or an eviction may have broken or delayed the socket in this period.
     pub fn is_disturbed(&self, during: Range<Duration>) -> bool {
+        self.has_met_fault(during.clone()) || self.may_be_evicted(during.end)
+    }
+
+    /// Like [`Self::is_disturbed`], for faults alone.
+    pub(super) fn has_met_fault(&self, during: Range<Duration>) -> bool {
         self.audit
             .history
             .health

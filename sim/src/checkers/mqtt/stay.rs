@@ -32,21 +32,15 @@ pub(super) struct Logged<'a> {
 impl<'a> Logged<'a> {
     /// The commands of the log, from the entry at `position` on.
     pub fn since(ledger: &'a [Arc<Applied>], position: usize) -> impl Iterator<Item = Self> {
-        ledger.iter().enumerate().skip(position).flat_map(|(position, entry)| {
-            entry.steps.iter().filter_map(move |step| {
-                let Cause::Command(applied) = &step.cause else { return None };
-                let (command, content) = applied.command();
-                Some(Self {
-                    position,
-                    at: entry.at,
-                    origin: applied.origin,
-                    actor: &applied.actor,
-                    command,
-                    content,
-                    step,
-                })
-            })
-        })
+        let entries = ledger.iter().enumerate().skip(position);
+        entries
+            .flat_map(|(position, entry)| entry.steps.iter().filter_map(move |step| Self::of(position, entry.at, step)))
+    }
+
+    fn of(position: usize, at: Duration, step: &'a Step) -> Option<Self> {
+        let Cause::Command(applied) = &step.cause else { return None };
+        let (command, content) = applied.command();
+        Some(Self { position, at, origin: applied.origin, actor: &applied.actor, command, content, step })
     }
 
     fn result(&self) -> Option<&'a Result<Response, ErrorCode>> {
@@ -99,14 +93,19 @@ impl<'a> Stay<'a> {
     /// The stays of a run, oldest first.
     pub fn all(ledger: &'a [Arc<Applied>]) -> Vec<Self> {
         let mut stays = Vec::<Self>::new();
-        for logged in Logged::since(ledger, 0) {
-            for event in &logged.step.events {
+        let entries = ledger.iter().enumerate();
+        for (position, at, step) in
+            entries.flat_map(|(position, it)| it.steps.iter().map(move |step| (position, it.at, step)))
+        {
+            // No command ends a session whose user was deleted before it opened. It ends with its entry.
+            for event in &step.events {
                 if let Event::Session { place, change: SessionEvent::Disconnected | SessionEvent::Deregistered } = event
                     && let Some(stay) = stays.iter_mut().rfind(|stay| stay.session.registration == place.id)
                 {
-                    stay.end.get_or_insert(End { position: logged.position, at: logged.at, step: logged.step });
+                    stay.end.get_or_insert(End { position, at, step });
                 }
             }
+            let Some(logged) = Logged::of(position, at, step) else { continue };
             if let Command::Attach(Attach { name, source: ConsumerSource::Session { expiry_ms, .. }, .. }) =
                 logged.command
             {

@@ -153,9 +153,14 @@ impl<'a> Pair<'a> {
                 (SessionChange::Unsubscribe(source), None) => {
                     Some(current.remove(source).map_or(0x11, |_| 0)).filter(|_| self.socket.is_v5())
                 }
-                (_, Some(ErrorCode::QuotaExceeded(_) | ErrorCode::TooManySubscriptions { .. })) => {
-                    self.failure_code(0x97)
-                }
+                (
+                    _,
+                    Some(
+                        ErrorCode::QuotaExceeded(_)
+                        | ErrorCode::ShareExceeded(_)
+                        | ErrorCode::TooManySubscriptions { .. },
+                    ),
+                ) => self.failure_code(0x97),
                 _ => self.failure_code(0x8f),
             };
             self.check_code(&request, code)?;

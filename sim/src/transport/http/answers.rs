@@ -1,5 +1,6 @@
 //! Rebuilds the answer to a query from its response.
 
+use restante_proto::Timestamp;
 use restante_proto::access::AccessQuery;
 use restante_proto::overview::Listing;
 use restante_proto::query::{Answer, Query, Stats};
@@ -81,6 +82,11 @@ fn translate(query: &Query, json: &Value) -> Decoded<Value> {
         Query::Scheduled { .. } => json!({ "Scheduled": scheduled(json)? }),
         Query::Totals => json!({ "Totals": json }),
         Query::Quotas => json!({ "Quotas": json }),
+        Query::Usage(query) => json!({ "Usage": super::usage::answer(query, json)? }),
+        Query::NamespaceStatus => {
+            let health = json!({ "health": variant(text(&json["health"])), "problems": [] });
+            json!({ "NamespaceStatus": merge(json.clone(), health) })
+        }
         Query::Access(query) => json!({ "Access": access(query, json)? }),
         Query::Overview(query) => json!({ "Overview": {
             "total": json["total"],
@@ -176,7 +182,11 @@ fn cursor(cursor: &Value) -> Decoded<Value> {
 }
 
 fn scheduled(json: &Value) -> Decoded<Value> {
-    let item = |it: &Value| Ok(json!({ "id": it["id"], "to": address(&it["to"]), "due": instant(&it["deliver_at"])? }));
+    let item = |it: &Value| {
+        let due = instant(&it["deliver_at"])?;
+        require(it["suspended"] == (due == Timestamp::MAX), "exactly the suspended messages are never due", it)?;
+        Ok(json!({ "id": it["id"], "to": address(&it["to"]), "due": due }))
+    };
     let next = optional(&json["next"], |next| {
         let (high, low) = text(next).split_at_checked(16).unwrap_or_default();
         Ok([hexadecimal(high)?, hexadecimal(low)?])

@@ -35,7 +35,7 @@ pub(super) fn error(request: &Request, status: u16, json: &Value) -> Error {
         (422, reason) => (reason, "rejected"),
         (429, _) => {
             let throttled = json!({ "Unauthenticated": "Throttled" });
-            return one_of(json!(["TooManyClients", "TooManyProducers", "QuotaExceeded", throttled]));
+            return one_of(json!(["TooManyClients", "TooManyProducers", "QuotaExceeded", "ShareExceeded", throttled]));
         }
         (504, _) => ("unknown", "unknown"),
         _ => return malformed(&format!("{status} is documented for {}", request.route), json).into(),

@@ -20,6 +20,7 @@ mod request;
 mod sending;
 mod socket;
 mod sources;
+mod usage;
 mod views;
 mod websocket;
 

@@ -52,6 +52,7 @@ fn cluster_field(quota: &ClusterQuota) -> Field {
         ClusterQuota::ProducerMaxInFlight(value) => (4, "producer_max_in_flight", json!(value)),
         ClusterQuota::ProducerIdleMs(value) => (5, "producer_idle_ms", json!(value)),
         ClusterQuota::IdempotencyWindowMs(value) => (6, "idempotency_window_ms", json!(value)),
+        ClusterQuota::StorageBytes(value) => (7, "storage_bytes", json!(value)),
     }
 }
 
@@ -148,7 +149,8 @@ pub(super) fn request(operation: &Operation, is_terse: bool) -> Option<Request> 
         DeleteCursor { topic, name } => route!("DELETE /v1/topics/{topic}/cursors/{cursor}", topic, name),
         CancelScheduled { to, id } => route!("DELETE /v1/scheduled").query(destination(to)).query(json!({ "id": id })),
         UpdateQuotas(quotas) => route!("PATCH /v1/quotas").exact_body(object(quotas, cluster_field)),
-        Access(change) => access_request(change)?,
+        DeleteObjects { user, resource, key } => super::usage::deletion(user, *resource, key.as_ref()),
+        Access(change) => access_request(change, is_terse)?,
         Register { name, server } => {
             route!("POST /v1/clients").body(json!({ "name": name, "server": (!is_terse).then_some(server) }))
         }
@@ -177,7 +179,7 @@ fn drain(server: &str, is_drained: bool) -> Request {
     }
 }
 
-fn access_request(change: &AccessChange) -> Option<Request> {
+fn access_request(change: &AccessChange, is_terse: bool) -> Option<Request> {
     use AccessChange::*;
     Some(match change {
         CreateUser { user, roles } => route!("POST /v1/users").body(json!({ "name": user, "roles": roles })),
@@ -209,7 +211,8 @@ fn access_request(change: &AccessChange) -> Option<Request> {
         UpdateNamespace { namespace, quotas } => {
             route!("PATCH /v1/namespaces/{namespace}/quotas", namespace).exact_body(object(quotas, namespace_field))
         }
-        DeleteNamespace { namespace } => route!("DELETE /v1/namespaces/{namespace}", namespace),
+        DeleteNamespace { namespace, with_contents } => route!("DELETE /v1/namespaces/{namespace}", namespace)
+            .query(json!({ "with_contents": (*with_contents || !is_terse).then_some(with_contents) })),
         SetPasswordHash { .. } | AddToken { .. } | InstallAdminToken { .. } => return None,
     })
 }
@@ -243,7 +246,9 @@ pub(super) async fn operate(api: &Api, operation: &Operation) -> Outcome {
         CreateTopic { .. } if !is_created => return rejected(json!("TopicExists")),
         Register { .. } if !is_created => return rejected(json!("AlreadyRegistered")),
         Register { .. } => json!("Registered"),
-        DeleteQueue { .. } | Purge(_) | CancelScheduled { .. } => json!({ "Removed": pick(json, "messages=removed") }),
+        DeleteQueue { .. } | Purge(_) | CancelScheduled { .. } | DeleteObjects { .. } => {
+            json!({ "Removed": pick(json, "messages=removed") })
+        }
         Redrive { .. } => json!({ "Redriven": merge(pick(json, "moved skipped"), json!({ "next": null })) }),
         NackInbox { .. } => json!({ "Nacked": json["status"] }),
         OpenProducer { .. } => json!({ "ProducerOpened": pick(json, "producer registration") }),

@@ -15,11 +15,11 @@ const STATUSES: [(u64, &str); 13] = [
     (404, "invalid not_found not_registered not_retained no_such_client no_such_queue no_such_topic"),
     (404, "no_such_cursor no_such_server no_such_message"),
     (408, "slow_body ping_timeout"),
-    (409, "too_many_inboxes too_many_scheduled too_many_servers"),
+    (409, "too_many_inboxes too_many_scheduled too_many_servers share_exceeded"),
     (410, "producer_closed"),
     (413, "too_large"),
     (422, "key_reused"),
-    (429, "throttled quota_exceeded"),
+    (429, "throttled quota_exceeded share_exceeded"),
     (
         503,
         "no_leader permissions_changed stopping drained disk_full busy too_many_connections too_many_push_connections \
@@ -122,9 +122,17 @@ impl Problem {
             "too_many_in_flight" | "gap" => return Failure::Invalid(self.to_string()),
             "epoch_mismatch" => json!({ "EpochMismatch": { "current": self.json["epoch"] } }),
             code @ ("throttled" | "other_namespace") => json!({ "Unauthenticated": variant(code) }),
+            "share_exceeded" => self.share_exceeded(),
             "not_granted" => json!("InvalidSetting"),
             code => json!(variant(code)),
         }))
+    }
+
+    /// The legacy routes do not say which limit was reached.
+    fn share_exceeded(&self) -> Value {
+        let Some(scope) = self.json["scope"].as_str().map(variant) else { return json!("ShareExceeded") };
+        let resource = self.json["kind"].as_str().filter(|kind| *kind != "storage-bytes");
+        json!({ "ShareExceeded": { "resource": resource, "scope": scope, "limit": self.json["limit"] } })
     }
 
     /// The outcome of a send that got this error.
@@ -141,6 +149,7 @@ impl Problem {
                 };
                 json!({ "Recipients": { "unknown": bits("no_such_client"), "full": bits("inbox_full") } })
             }
+            ("share_exceeded", _) => self.share_exceeded(),
             (code, _) => json!(variant(code)),
         };
         Ok(Known::partly(json!({ "Rejected": rejection })))

@@ -8,6 +8,7 @@ use restante_proto::overview::{Listing, OverviewQuery, Sort};
 use restante_proto::query::Query;
 use restante_proto::retention::Start;
 use restante_proto::sharing::Address;
+use restante_proto::usage::UsageQuery;
 use restante_proto::{Offset, limits};
 use serde_json::{Value, json};
 
@@ -38,6 +39,7 @@ pub(super) fn restrict(query: &mut Query) -> Option<()> {
         | Backlog { limit, .. }
         | Retained { limit, .. }
         | Overview(OverviewQuery { limit, .. })
+        | Usage(UsageQuery::Accounts { limit, .. } | UsageQuery::Objects { limit, .. })
         | Access(Users { limit, .. } | Roles { limit, .. } | Tokens { limit, .. } | Namespaces { limit, .. }) => {
             *limit = (*limit).clamp(1, max);
         }
@@ -90,6 +92,8 @@ pub(super) fn request(query: &Query, is_terse: bool) -> Option<Request> {
             .query(page(json!(after.map(|(high, low)| format!("{high:016x}{low:016x}"))), limit)),
         Totals => route!("GET /v1/totals"),
         Quotas => route!("GET /v1/quotas"),
+        Usage(query) => super::usage::request(query),
+        NamespaceStatus => route!("GET /v1/status/namespace"),
         Overview(query) => overview_request(query, is_terse)?,
         History { subject, points } => {
             route!("GET /v1/history").query(json!({ "points": points })).query(match subject {

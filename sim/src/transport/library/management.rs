@@ -11,6 +11,7 @@ use restante_proto::query::{Answer, Page, Query, Scheduled};
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::retention::{Bookmark, Retention};
 use restante_proto::sharing::{Address, WhenFull};
+use restante_proto::usage::{UsageAnswer, UsageQuery};
 use restante_proto::{Name, Offset, limits};
 use serde_json::json;
 
@@ -33,6 +34,7 @@ pub(super) async fn operate(client: &Client, operation: Operation) -> Result<Kno
         Purge(Address::Queue(name)) => removed(client.queue(&name).purge().await?),
         Purge(Address::Topic(name)) => removed(client.topic(&name).purge().await?),
         CancelScheduled { to, id } => removed(client.cancel_scheduled(to, id).await?),
+        DeleteObjects { user, resource, key } => removed(client.delete_objects(user.as_ref(), resource, key).await?),
         Redrive { queue, to, from: Offset(0), up_to: None } => {
             let total = client.queue(&queue).redrive(to.as_deref()).await?;
             Outcome::Redriven { moved: total.moved, skipped: total.skipped, next: None }
@@ -119,7 +121,8 @@ async fn change_access(client: &Client, change: AccessChange) -> Result<(), Erro
         RevokeToken { token } => access.revoke_token(token).await,
         CreateNamespace { namespace, quotas } => access.create_namespace(&namespace, &quotas).await,
         UpdateNamespace { namespace, quotas } => access.set_quotas(&namespace, &quotas).await,
-        DeleteNamespace { namespace } => access.delete_namespace(&namespace).await,
+        DeleteNamespace { namespace, with_contents: false } => access.delete_namespace(&namespace).await,
+        DeleteNamespace { namespace, with_contents: true } => access.delete_namespace_with_contents(&namespace).await,
         other => client.operate(Operation::Access(other)).await.map(drop),
     }
 }
@@ -184,6 +187,14 @@ pub(super) async fn query(client: &Client, query: Query, wait: Duration) -> Resu
         Overview(query) => Answer::Overview(client.overview(query).await?),
         History { subject, points } => Answer::History(client.history(subject, points).await?),
         Quotas => Answer::Quotas(client.admin().quotas().await?),
+        Usage(UsageQuery::Namespace) => Answer::Usage(UsageAnswer::Namespace(client.usage().await?)),
+        Usage(UsageQuery::Accounts { after: None, limit: ALL }) => {
+            Answer::Usage(UsageAnswer::Accounts(page(client.accounts().await?)))
+        }
+        Usage(UsageQuery::Objects { user, resource, after: None, limit: ALL }) => {
+            Answer::Usage(UsageAnswer::Objects(page(client.objects(user.as_ref(), resource).await?)))
+        }
+        NamespaceStatus => Answer::NamespaceStatus(client.namespace_status().await?),
         Clients { after: None, limit: ALL } => Answer::Clients(page(client.clients().await?)),
         Topics { after: None, limit: ALL } => Answer::Topics(page(client.topics().await?)),
         other => return query_messages(client, other, wait).await,

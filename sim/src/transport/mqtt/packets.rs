@@ -197,13 +197,13 @@ pub(super) fn disconnect(publishes_will: bool, expiry_s: Option<u32>) -> v5::Dis
 /// The errors that the failure code of a CONNACK, a SUBACK or a DISCONNECT can stand for.
 pub(super) fn failure(code: u8) -> Failure {
     let errors: &[&str] = match code {
-        0x80 => &["PermissionDenied", "NoSuchQueue", "QuotaExceeded"],
+        0x80 => &["PermissionDenied", "NoSuchQueue", "QuotaExceeded", "ShareExceeded"],
         0x85 => &["ReservedName", "AlreadyRegistered"],
         0x86 => &["Unauthenticated"],
-        0x87 => &["PermissionDenied", "Unauthenticated", "NotFound"],
+        0x87 => &["PermissionDenied", "Unauthenticated", "NotFound", "NotOwner"],
         0x8e => &["EpochMismatch"],
         0x8f => &["NoSuchQueue"],
-        0x97 => &["QuotaExceeded", "TooManyClients"],
+        0x97 => &["QuotaExceeded", "ShareExceeded", "TooManyClients"],
         0x98 => &["PermissionsChanged", "NoSuchQueue"],
         _ => return Failure::Closed(format!("the server sent the reason code {code:#04x}")),
     };

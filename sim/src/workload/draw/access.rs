@@ -2,10 +2,10 @@
 
 use restante_broker::hash_token;
 use restante_model::Namespace;
+use restante_proto::Name;
 use restante_proto::access::{ADMIN, APP, AccessChange, ListChange, MONITOR, NamespaceQuota, TokenKind};
 use restante_proto::auth::{Credentials, DEFAULT_NAMESPACE, Secret, TokenHash, TokenId};
 use restante_proto::permission::{self, Kind, Permission};
-use restante_proto::{Name, limits};
 
 use super::Draw;
 use crate::history::{Action, Connect, Observation, Reply};
@@ -70,9 +70,9 @@ impl<'a> Draw<'a> {
             },
             2 * changes => DeleteRole { role },
             4 * changes => RevokeToken { token: self.token_id() },
-            3 * namespaces => CreateNamespace { quotas: self.namespace_quotas(), namespace },
-            5 * self.on(Quotas) => UpdateNamespace { quotas: self.namespace_quotas(), namespace },
-            3 * namespaces * self.on(Deletion) => DeleteNamespace { namespace },
+            3 * namespaces => CreateNamespace { quotas: self.namespace_quotas(&namespace), namespace },
+            5 * self.on(Quotas) => UpdateNamespace { quotas: self.namespace_quotas(&namespace), namespace },
+            3 * namespaces * self.on(Deletion) => DeleteNamespace { namespace, with_contents: self.chance(0.3) },
             forgeries => SetPasswordHash { user, hash: None },
             forgeries => AddToken {
                 hash: TokenHash([1; 32]),
@@ -97,10 +97,10 @@ impl<'a> Draw<'a> {
         })
     }
 
-    fn namespace_quotas(&mut self) -> Vec<NamespaceQuota> {
+    fn namespace_quotas(&mut self, namespace: &Name) -> Vec<NamespaceQuota> {
         let quota = |draw: &mut Self| {
             variant!(draw, NamespaceQuota {
-                3 => StorageBytes(draw.maybe(0.7, |it| 6 * limits::DESTINATION_COST_BYTES + 2 * it.byte_limit())),
+                3 => StorageBytes(draw.maybe(0.7, |it| it.storage_limit(Some(namespace)).max(1))),
                 1 => Connections(draw.maybe(0.7, |it| it.usually(&[3, 100], &[0]))),
                 1 => MessagesPerSecond(draw.maybe(0.7, |it| it.usually(&[30, 1000], &[0]))),
             })

@@ -15,8 +15,8 @@ use crate::plan::Feature::{
 };
 use crate::workload::elapsed;
 
-/// Headers that the cluster only passes on. Most become properties in MQTT 5.
-const HEADERS: [(&str, &str); 15] = [
+/// Headers that the cluster passes on. Most become properties in MQTT 5.
+const HEADERS: [(&str, &str); 17] = [
     ("color", "red"),
     ("color", "blue"),
     ("Note", "a \"b\", é"),
@@ -28,6 +28,8 @@ const HEADERS: [(&str, &str); 15] = [
     (CORRELATION_ID, "c7"),
     ("mqtt-response-topic", "jobs/eu"),
     ("mqtt-response-topic", "$inbox/ann"),
+    ("mqtt-response-topic", "$queue/jobs"),
+    ("mqtt-response-topic", "$queue/%6aobs.dlq"),
     ("mqtt-user-reply-to", "bob"),
     ("mqtt-user-mqtt-qos", "0"),
     ("mqtt-correlation-data", "/wA="),

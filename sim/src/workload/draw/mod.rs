@@ -44,7 +44,7 @@ use crate::plan::{EPOCH_MS, Feature, Plan};
 use crate::rng::SeededRng;
 
 /// A duration that outlasts every run, in milliseconds. Such a timer must not delay earlier ones.
-const LONG_MS: u64 = 2 * 60 * 60 * 1000;
+pub(super) const LONG_MS: u64 = 2 * 60 * 60 * 1000;
 
 /// Everything that a draw depends on.
 pub(super) struct Draw<'a> {

@@ -1,6 +1,6 @@
 //! MQTT sessions, wills and subscriptions.
 
-use restante_model::Role;
+use restante_model::{Owner, Role};
 use restante_proto::permission::{self, Kind};
 use restante_proto::session::{Replay, Source, Will};
 
@@ -39,12 +39,16 @@ impl Draw<'_> {
         }
     }
 
-    /// Whether `connect` asks for a session with a login or a client id that is not allowed.
+    /// Whether `connect` asks for a session with a login or a client id that is not allowed, or for another user's.
     pub(in crate::workload) fn is_refused_session(&self, connect: &Connect) -> bool {
         let Some(session) = &connect.session else { return false };
         let Ok(actor) = log_in(connect, self.model, self.model.now.utc) else { return true };
         let is_allowed = |action| session.client.iter().all(|id| self.model.permits(&actor, action, Kind::Client, id));
-        !(is_allowed(permission::Action::Manage) && is_allowed(permission::Action::Consume))
+        if !(is_allowed(permission::Action::Manage) && is_allowed(permission::Action::Consume)) {
+            return session.expiry_s > 0;
+        }
+        let inbox = session.client.as_ref().and_then(|client| self.model.inbox(actor.namespace, client));
+        inbox.and_then(|it| self.model.sessions.get(&it.id)).is_some_and(|it| !Owner::of(&actor).may_use(&it.owner))
     }
 
     fn will(&mut self) -> Will {

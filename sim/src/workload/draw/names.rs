@@ -5,6 +5,7 @@ use restante_proto::internal::ANONYMOUS;
 use restante_proto::queue::default_dead_letter_queue;
 use restante_proto::retention::{Bookmark, OpenCursor, Start};
 use restante_proto::sharing::Address;
+use restante_proto::usage::{AccountUser, ObjectKey, Resource};
 use restante_proto::{Epoch, Id, Name, Offset};
 
 use super::Draw;
@@ -127,6 +128,18 @@ impl<'a> Draw<'a> {
     pub(super) fn id(&mut self, of: Option<&Destination>) -> Id {
         let own = of.map(|it| it.id).filter(|_| !self.uses(StaleHandles, 0.1));
         own.or_else(|| self.any(self.model.destinations.keys().copied())).unwrap_or(Id(1))
+    }
+
+    /// Mostly the account, the kind and the key of an object that exists.
+    pub(super) fn object(&mut self) -> (Option<AccountUser>, Resource, ObjectKey) {
+        loop {
+            let (kind, namespace) = (self.pick(&Resource::ALL), self.namespace);
+            match self.any(self.model.holdings(kind).into_iter().filter(|it| it.owner.namespace == namespace)) {
+                Some(held) => return (held.owner.user, kind, held.object.map(|it| it.key).unwrap_or_default()),
+                None if self.chance(0.1) => return (None, kind, ObjectKey::default()),
+                None => {}
+            }
+        }
     }
 
     /// Mostly the offset of a pending message.

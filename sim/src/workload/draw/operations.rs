@@ -31,6 +31,7 @@ impl Draw<'_> {
         let updates = if self.all(Role::Queue).any(is_paused) { 24 } else { 8 };
         let updated = self.name_where(Role::Queue, is_paused);
         let ((subscriber, filter), (delayed_to, delayed)) = (self.subscription(), self.scheduled());
+        let (user, resource, key) = self.object();
         let access = 24 * self.on(AccessChanges) + 4 * self.on(Namespaces) + 2 * self.on(Quotas);
         variant!(self, Operation {
             self.on(Queues) * self.demand(Role::Queue) => CreateQueue {
@@ -90,6 +91,7 @@ impl Draw<'_> {
             },
             2 * self.on(Topics) => CreateTopic { topic: self.topic() },
             2 * self.on_topics() * deletion => DeleteTopic { topic: self.topic() },
+            8 * deletion => DeleteObjects { user, resource, key: self.maybe(0.6, |_| key) },
             self.on(Queries) => ReadClock,
             self.on(Users) => Membership(self.membership_change()),
         })
@@ -134,6 +136,13 @@ impl Draw<'_> {
     /// A limit that a few messages reach.
     pub(super) fn byte_limit(&mut self) -> u64 {
         self.message_limit() * (self.plan.payload.end() + limits::MESSAGE_OVERHEAD_BYTES)
+    }
+
+    /// A limit for a namespace, or else for the cluster, at which that or a share of it is full after a few messages.
+    pub(super) fn storage_limit(&mut self, namespace: Option<&Name>) -> u64 {
+        let limited = self.model.namespaces.keys_where(|it| namespace.is_none_or(|name| it.name == *name));
+        let stored: u64 = limited.into_iter().map(|id| self.model.stored_bytes(id)).sum();
+        stored * self.pick(&[2, 3, 3, 4, 5]) / 3 + self.byte_limit()
     }
 
     /// The duration of a lease. A prompt consumer can mostly ack within it.
@@ -224,6 +233,7 @@ impl Draw<'_> {
             1 => ProducerMaxInFlight(self.usually(&[2, 4, 64], &[0, limits::PRODUCER_IN_FLIGHT_MAX + 1])),
             // A producer must outlast the time between its opening and its first send.
             1 => ProducerIdleMs(self.millis() + self.plan.round_trip().as_millis() as u64),
+            3 => StorageBytes(self.maybe(0.7, |it| it.storage_limit(None))),
             2 * self.on(IdempotencyKeys) => IdempotencyWindowMs(self.millis()),
         })
     }

@@ -6,6 +6,7 @@ use restante_proto::auth::Actor;
 use restante_proto::history::Subject;
 use restante_proto::overview::{Listing, OverviewQuery, Sort};
 use restante_proto::query::{Answer, Query};
+use restante_proto::usage::UsageQuery;
 use restante_proto::{Name, limits};
 
 use super::Draw;
@@ -53,6 +54,8 @@ impl Draw<'_> {
             4 => Overview(self.overview(limit)),
             1 => History { subject: self.subject(), points: self.usually(&[1, 3], &[0]) },
             1 => Quotas,
+            5 => Usage(self.usage_query(limit)),
+            1 => NamespaceStatus,
             3 => Clients { after: self.after(Self::client), limit },
             2 * topics => Topics { after: self.after(Self::topic), limit },
             2 * topics => Subscribers { topic: self.topic(), after: self.after(|_| subscriber_id), limit },
@@ -76,6 +79,15 @@ impl Draw<'_> {
 
     fn presence_cursor(&mut self) -> u64 {
         self.model.id_base.0 + self.model.applied.saturating_sub(self.pick(&[0, 0, 5, 50]))
+    }
+
+    fn usage_query(&mut self, limit: u32) -> UsageQuery {
+        let (user, resource, key) = self.object();
+        variant!(self, UsageQuery {
+            1 => Namespace,
+            2 => Accounts { after: self.after(|_| user), limit },
+            3 => Objects { user, resource, after: self.after(|_| key), limit },
+        })
     }
 
     fn access_query(&mut self, limit: u32) -> AccessQuery {

@@ -124,6 +124,9 @@ class Access(Handle):
         """Changes the given quotas of a namespace. Idempotent."""
         self._request("set_quotas", namespace, quotas)
 
-    def delete_namespace(self, name: str) -> None:
-        """Deletes a namespace with its users, roles and tokens. It must have no clients, queues or topics."""
-        self._request("delete_namespace", name)
+    def delete_namespace(self, name: str, *, with_contents: bool = False) -> None:
+        """Deletes a namespace with its users, roles and tokens.
+
+        With `with_contents`, its clients, queues and topics are deleted too. Otherwise it must have none.
+        """
+        self._request("delete_namespace", name, with_contents)

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Header, Validation};
 use parking_lot::Mutex;
-use restante_proto::auth::{AuthFailure, DEFAULT_NAMESPACE, Login, Proof, Secret, Subject};
+use restante_proto::auth::{AuthFailure, Claims, DEFAULT_NAMESPACE, Login, Proof, Secret, Subject, UserKind};
 use restante_proto::limits::{HELLO_BYTES_MAX, ROLES_PER_USER_MAX};
 use restante_proto::{Name, Timestamp};
 use restante_runtime as runtime;
@@ -44,6 +44,8 @@ pub struct JwtClaims {
     pub namespace: Name,
     /// The claimed and the default roles.
     pub roles: BTreeSet<Name>,
+    /// The `iat` claim, or 0.
+    pub issued_at: Timestamp,
     /// The `nbf` claim.
     pub not_before: Option<Timestamp>,
     /// The `exp` claim.
@@ -108,6 +110,7 @@ impl JwtSettings {
             namespace,
             roles: claimed.chain(self.default_roles.iter().cloned()).collect(),
             not_before: claims.contains_key("nbf").then(|| time("nbf")).transpose()?,
+            issued_at: time("iat").unwrap_or_default(),
             expires_at: time("exp")?,
         })
     }
@@ -133,7 +136,8 @@ impl JwtClaims {
         if roles.len() > ROLES_PER_USER_MAX {
             return Err(invalid(format!("it claims more than {ROLES_PER_USER_MAX} roles of the namespace")));
         }
-        let subject = Arc::new(Subject { namespace, name: self.user.clone(), claimed_roles: Some(roles) });
+        let kind = UserKind::External(Claims { roles, issued_at: self.issued_at, expires_at: self.expires_at });
+        let subject = Arc::new(Subject { namespace, name: self.user.clone(), kind });
         current(state, Login { subject, proof: Proof::Jwt, expires_at: Some(self.expires_at) }, now)
     }
 }

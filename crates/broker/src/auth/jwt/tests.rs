@@ -170,7 +170,7 @@ fn login_follows_the_given_clock_and_keeps_the_roles_that_exist() {
     let groups = (0..40).map(|number| format!("a{number}")).chain(["monitor".to_owned()]);
     claims.roles = groups.map(|role| Name::new(&role).unwrap()).collect();
     let login = claims.login(&state, Timestamp(440_000)).unwrap();
-    assert_eq!(login.subject.claimed_roles, Some(vec![Name::new("monitor").unwrap()]));
+    assert_eq!(login.subject.claimed_roles().unwrap(), [Name::new("monitor").unwrap()]);
     claims.namespace = Name::new("shop").unwrap();
     assert_invalid(claims.login(&state, Timestamp(440_000)), "does not exist");
 }

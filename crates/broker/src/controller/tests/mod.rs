@@ -64,7 +64,9 @@ fn settle(cluster: &mut Cluster) -> Duration {
             changed_at = cluster.now;
         }
         let has_penalty = cluster.running().any(|server| server.verdict.has(Deposed));
-        quiet_since = if has_penalty { cluster.now } else { quiet_since.max(changed_at) };
+        // The outage timeout can follow the 4.5 s for which a leader waits for slow disks.
+        let is_failing = cluster.running().any(|it| it.verdict.redirect.is_none() && it.verdict.suspicion().is_some());
+        quiet_since = if has_penalty || is_failing { cluster.now } else { quiet_since.max(changed_at) };
         assert!(cluster.now < began + SECOND * 60, "no fixed point with {:?}", cluster.faults);
     }
     changed_at - began
@@ -96,6 +98,11 @@ fn every_view_of_three_servers_reaches_a_fixed_point_that_serves_if_any_could() 
     for servers in triples(SERVER_STATES.len()) {
         triples(LINK_STATES.len()).for_each(|links| check_fixed_point(3, faults(&servers, &links)));
     }
+}
+
+#[test]
+fn clients_leave_a_leader_that_waits_for_a_stuck_disk() {
+    check_fixed_point(5, faults(&[2, 5, 4, 3, 5], &[0, 4, 0, 0, 0, 0, 0, 0, 0, 0]));
 }
 
 /// Mostly the healthy state, so that a majority often remains.

@@ -10,6 +10,9 @@ use restante_proto::cluster::{ClusterView, Health, Problem, ServerState, ServerV
 use super::{Survey, row_of, statement};
 use crate::monitoring::health::problem;
 
+/// Maximum number of routine problems that a headline mentions.
+const NOTES_MAX: usize = 4;
+
 /// Fills in the problems, the health and the headline of `view`.
 pub(super) fn judge(survey: &Survey, view: &mut ClusterView) {
     let mut problems: Vec<Problem> = leadership(view).into_iter().collect();
@@ -25,8 +28,13 @@ pub(super) fn judge(survey: &Survey, view: &mut ClusterView) {
     problems.extend(state_mismatch(view));
     problems.extend(view.servers.iter().filter(|server| server.drained).map(drained));
     problems.extend(mixed_versions(view));
-    problems.sort_by_key(|problem| Reverse(problem.severity));
-    view.problems = problems;
+    add_problems(view, problems);
+}
+
+/// Adds `problems` after those of the same severity, and updates the health and the headline.
+pub(crate) fn add_problems(view: &mut ClusterView, problems: Vec<Problem>) {
+    view.problems.extend(problems);
+    view.problems.sort_by_key(|problem| Reverse(problem.severity));
     (view.health, view.headline) = summarize(view);
 }
 
@@ -69,7 +77,8 @@ fn leadership(view: &ClusterView) -> Option<Problem> {
 /// The problem that follows from a server's state, unless the server reports it itself.
 fn server_problem(survey: &Survey, view: &ClusterView, server: &ServerView) -> Option<Problem> {
     let ServerView { name, address, .. } = server;
-    let has_explained = survey.report_of(name).is_some_and(|report| !report.problems.is_empty());
+    let has_explained =
+        survey.report_of(name).is_some_and(|report| report.problems.iter().any(|it| it.severity > Info));
     let (severity, code, message, action) = match server.state {
         ServerState::Unreachable => {
             let listed = row_of(survey.listed(), name).and_then(|row| row.problem.as_ref());
@@ -190,17 +199,22 @@ fn summarize(view: &ClusterView) -> (Health, String) {
             2 => "both servers are up".to_owned(),
             count => format!("all {count} servers are up"),
         };
-        let notes = routine.iter().map(|problem| format!("; {}", statement(&problem.message)));
+        let notes = routine.iter().take(NOTES_MAX).map(|problem| format!("; {}", statement(&problem.message)));
         return (Health::Healthy, up + &notes.collect::<Vec<_>>().concat());
     };
-    let mut headline = statement(&worst.message).to_owned();
-    match urgent.len() - 1 {
-        0 => {}
-        1 => headline.push_str(", and 1 more problem"),
-        more => headline.push_str(&format!(", and {more} more problems")),
-    }
+    let mut headline = name_worst(worst, urgent.len() - 1);
     if view.voters_reachable < view.voters && view.voters_reachable == view.voters / 2 + 1 {
         headline.push_str("; one more failure stops the cluster");
     }
     (Health::Degraded, headline)
+}
+
+/// A headline that states the `worst` problem and counts the `others`.
+pub(crate) fn name_worst(worst: &Problem, others: usize) -> String {
+    let worst = statement(&worst.message);
+    match others {
+        0 => worst.to_owned(),
+        1 => format!("{worst}, and 1 more problem"),
+        more => format!("{worst}, and {more} more problems"),
+    }
 }

@@ -121,7 +121,7 @@ const USER_COLUMNS = [
       <${Button} kind="small quiet" icon="key-round" label="Create a token for ${user.name}" onClick=${() => createToken(user.name)} />
       <${Button} kind="small quiet" icon="pencil" label="Edit ${user.name}" onClick=${() => editUser(user)} />
       <${RemoveButton} what="the user ${user.name}" url=${path`users/${user.name}`}
-        consequence="Its tokens are revoked and its connections end." />`,
+        consequence="Its tokens are revoked. Its connections, sessions, cursors, delayed messages, dead-letter routes and subscriptions end, including those that it made for shared queues." />`,
   },
 ];
 

@@ -71,6 +71,7 @@ export function ServersAndEvents({ cluster, links }) {
 
 export function Overview({ cluster }) {
   const { monitors_cluster, namespace } = identity();
+  const status = useResource(monitors_cluster ? null : "status/namespace", { intervalMs: INTERVAL_MS });
   const seesNamespace = [useMay("monitor", "queue", "*"), useMay("monitor", "client", "*")].every(Boolean);
   const [oldest, stalled, busiest] = [
     useQueues("sort=age&backlog=true"),
@@ -99,7 +100,7 @@ export function Overview({ cluster }) {
   const counts = totals && ["queue", "topic", "client"].map((kind) => plural(totals[`${kind}s`], kind)).join(" · ");
   return html`
     <${PageHeader} title="Overview"><span class="muted">${counts}</span><//>
-    ${monitors_cluster && html`<${Verdict} cluster=${cluster} findings=${stalled.error ? [] : findings} />`}
+    <${Verdict} cluster=${monitors_cluster ? cluster : status} findings=${stalled.error ? [] : findings} />
     ${seesNamespace && html`<${History} scope=${{}} />`}
     ${!seesNamespace && monitors_cluster && html`<${History} scope=${{ scope: "cluster" }} />`}
     <div class="pair">

@@ -13,6 +13,7 @@ import { PagedTable } from "../ui/table.js";
 const CLUSTER_FIELDS = [
   { name: "inbox_bytes", label: "Size of an inbox or queue", type: "size", required: true, half: true },
   { name: "inbox_messages", label: "Messages in an inbox or queue", type: "number", unset: "No limit", half: true },
+  { name: "storage_bytes", label: "Storage of all namespaces", type: "size", unset: "No limit", half: true },
   { name: "clients", label: "Clients", type: "number", required: true, half: true },
   { name: "producers_per_client", label: "Producers per client", type: "number", required: true, half: true },
   {
@@ -71,12 +72,15 @@ const deleteNamespace = (namespace) =>
   ask({
     title: `Delete ${namespace.name}?`,
     body: html`
-      <p>This deletes its <strong>${plural(namespace.users, "user")}</strong>, roles and tokens.</p>
-      <p>It cannot be undone. Its queues, topics and clients must be deleted first.</p>`,
+      <p>
+        This deletes <strong>${size(namespace.stored_bytes)}</strong>:
+        ${" "}${["client", "queue", "topic", "user"].map((kind) => plural(namespace[`${kind}s`], kind)).join(", ")} and all messages.
+      </p>
+      <p>It cannot be undone.</p>`,
     confirm: "Delete namespace",
     danger: true,
     async action() {
-      await change("DELETE", path`namespaces/${namespace.name}`);
+      await change("DELETE", path`namespaces/${namespace.name}?with_contents=true`);
       return `Deleted ${namespace.name}.`;
     },
   });

@@ -119,8 +119,8 @@ function moveCursor(topic, cursor) {
     if (target < log.first || target > log.end + 1)
       throw new Error(`the offset must be between ${log.first} and ${log.end + 1}`);
     const distance = target - Math.max(committed + 1, log.first);
-    // Messages that a later one with the same key replaced leave gaps in the offsets.
-    const bound = log.retention.last_per_key ? "up to " : "";
+    // Messages that were replaced or have expired leave gaps in the offsets.
+    const bound = log.stats.ready < log.end + 1 - log.first ? "up to " : "";
     const effect = `${distance < 0 ? "replay" : "skip"} ${bound}${plural(Math.abs(distance), "message")}`;
     ask({
       title: `Move ${cursor} to offset ${target}?`,

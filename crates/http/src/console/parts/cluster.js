@@ -1,4 +1,4 @@
-// The cluster's health, its servers and its events, from `/v1/cluster`.
+// The cluster's health, its servers and its events, from `/v1/cluster`. `Verdict` also takes `/v1/status/namespace`.
 import { label, plural } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { Badge, Empty, Icon, Prose, TONE_ICONS, Time } from "../ui/basics.js";
@@ -23,7 +23,7 @@ export function healthOf({ data, error }) {
 }
 
 /** Capitalizes a message of the cluster, unless it starts with a server's name. */
-function Message({ text, servers }) {
+function Message({ text, servers = [] }) {
   const startsWithName = servers.some(({ name }) => text.startsWith(name) && !/\w/.test(text.charAt(name.length)));
   return html`<${Prose} text=${startsWithName ? text : text.charAt(0).toUpperCase() + text.slice(1)} />`;
 }
@@ -44,14 +44,14 @@ export function Verdict({ cluster, findings = [] }) {
       <header>
         <${Icon} name=${icon} />
         <div role="status">
-          <h2>${current ? `Cluster ${data.health}` : word}</h2>
+          <h2>${current ? `${data.namespace ? "Namespace" : "Cluster"} ${data.health}` : word}</h2>
           <p>
             ${error
               ? `The cluster's health is unknown: ${error.message}.`
-              : html`<${Message} text=${data?.headline ?? "asking the servers"} servers=${data?.servers ?? []} />`}
+              : html`<${Message} text=${data?.headline ?? "asking the servers"} servers=${data?.servers} />`}
           </p>
         </div>
-        ${current && html`
+        ${current?.servers && html`
           <dl>
             <div><dt>Voters up</dt><dd>${data.voters_reachable} of ${data.voters}</dd></div>
             <div><dt>Leader</dt><dd>${data.leader ?? "None"}</dd></div>

@@ -67,7 +67,7 @@ function Details({ message, actions }) {
     ["Attempt", message.attempt > 1 && message.attempt],
     ["Last error", !dead && message.last_error],
     ["Next attempt", message.retry_at != null && dateTime(message.retry_at)],
-    ["Due", message.deliver_at != null && dateTime(message.deliver_at)],
+    ["Due", message.suspended ? "When its sender has the permission again" : message.deliver_at != null && dateTime(message.deliver_at)],
     ["Expires in", message.ttl_ms != null && duration(message.ttl_ms)],
     [
       "Receipt",
@@ -97,7 +97,8 @@ function preview({ payload, payload_base64, receipt }) {
   return payload ? payload.slice(0, PREVIEW_CHARACTERS) : html`<em>Empty</em>`;
 }
 
-function status({ state, dead_letter, deliver_at }) {
+function status({ state, dead_letter, deliver_at, suspended }) {
+  if (suspended) return html`<${Badge} tone="warning">Suspended<//>`;
   if (deliver_at) return html`<${Badge}>Due ${relative(deliver_at)}<//>`;
   if (state && state !== "ready")
     return html`<${Badge} tone=${state === "in_flight" ? "info" : "warning"}>${label(state)}<//>`;
@@ -165,7 +166,7 @@ export function Scheduled({ query, count, mayCancel }) {
     <${MessageBrowser} title="Scheduled messages"
       url=${(after) => withQuery(url, { after, limit: MESSAGES_PER_PAGE })}
       next=${(data) => data.next}
-      messages=${(data) => data.scheduled.map(({ id, deliver_at, message }) => ({ ...message, id, deliver_at }))}
+      messages=${(data) => data.scheduled.map(({ id, deliver_at, suspended, message }) => ({ ...message, id, deliver_at, suspended }))}
       actions=${({ id }) => mayCancel && html`
         <${Button} kind="small danger" icon="x" onClick=${() => cancel("1 scheduled message", id)}>Cancel message<//>`}
       toolbar=${(data) => mayCancel && data.scheduled.length > 0 && html`

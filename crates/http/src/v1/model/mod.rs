@@ -13,6 +13,7 @@ mod sending;
 mod settings;
 pub(super) mod status;
 mod topics;
+pub(super) mod usage;
 
 use std::ops::RangeInclusive;
 

@@ -35,6 +35,10 @@ pub struct QuotaChanges {
     /// How long an idempotency key is remembered, in milliseconds. It applies to the stored keys as well.
     #[cfg_attr(test, schema(minimum = 1))]
     idempotency_window_ms: Option<u64>,
+    /// Maximum number of bytes that all namespaces together may store. Null removes the limit.
+    #[serde(default, deserialize_with = "present")]
+    #[cfg_attr(test, schema(value_type = Option<u64>, minimum = 1))]
+    storage_bytes: Option<Option<u64>>,
 }
 
 impl QuotaChanges {
@@ -43,6 +47,7 @@ impl QuotaChanges {
         let positive = |field, value| within(field, value, 1..=INTEGER_MAX);
         let count = |field, value, max: u32| Ok::<_, Problem>(within(field, value, 1..=max.into())?.map(|n| n as u32));
         positive("inbox_messages", self.inbox_messages.flatten())?;
+        positive("storage_bytes", self.storage_bytes.flatten())?;
         let changes = [
             positive("inbox_bytes", self.inbox_bytes)?.map(ClusterQuota::InboxBytes),
             self.inbox_messages.map(ClusterQuota::InboxMessages),
@@ -52,6 +57,7 @@ impl QuotaChanges {
                 .map(ClusterQuota::ProducerMaxInFlight),
             positive("producer_idle_ms", self.producer_idle_ms)?.map(ClusterQuota::ProducerIdleMs),
             positive("idempotency_window_ms", self.idempotency_window_ms)?.map(ClusterQuota::IdempotencyWindowMs),
+            self.storage_bytes.map(ClusterQuota::StorageBytes),
         ];
         Ok(changes.into_iter().flatten().collect())
     }

@@ -120,7 +120,7 @@ pub struct Cursor {
     pub missed: u64,
     /// Milliseconds since it was last opened, moved or committed.
     pub idle_ms: u64,
-    /// The messages after it. `acked` counts the offsets that commits have passed.
+    /// The messages after it. `acked` counts the messages that commits have passed.
     pub stats: Stats,
 }
 

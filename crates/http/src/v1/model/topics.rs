@@ -263,6 +263,8 @@ pub struct ScheduledMessage {
     /// When it is due, in RFC 3339.
     #[cfg_attr(test, schema(format = DateTime))]
     pub deliver_at: String,
+    /// Whether it is due, but its sender lacks the permission for it. `deliver_at` is then the end of the year 9999.
+    pub suspended: bool,
     /// The message. Its offset is 0.
     pub message: Message,
 }

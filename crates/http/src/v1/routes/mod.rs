@@ -23,6 +23,7 @@ mod requests;
 mod retention;
 mod scheduled;
 mod topics;
+mod usage;
 mod websocket;
 
 use axum::Router;
@@ -47,6 +48,10 @@ pub(crate) fn routes() -> Router {
         .route("/v1/leader", put(admin::transfer_leadership))
         .route("/v1/quotas", get(admin::quotas).patch(admin::update_quotas))
         .route("/v1/totals", get(admin::totals))
+        .route("/v1/status/namespace", get(usage::status))
+        .route("/v1/usage", get(usage::get))
+        .route("/v1/usage/accounts", get(usage::accounts))
+        .route("/v1/usage/objects", get(usage::objects).delete(usage::delete))
         .route("/v1/backups", post(admin::backup))
         .route("/v1/history", get(overview::history))
         .route("/v1/overview/queues", get(overview::queues))

@@ -5,9 +5,9 @@ use std::time::Duration;
 use axum::Extension;
 use axum::http::StatusCode;
 use restante_broker::Caller;
-use restante_proto::Id;
 use restante_proto::operation::{Operation, Outcome};
 use restante_proto::query::{self, Answer};
+use restante_proto::{Id, Timestamp};
 
 use super::answers::step;
 #[cfg(test)]
@@ -42,6 +42,7 @@ pub(super) async fn list(Extension(caller): Extension<Caller>, query: Query) -> 
         id: item.id.0,
         to: (&item.to).into(),
         deliver_at: item.due.to_string(),
+        suspended: item.due == Timestamp::MAX,
         message: Message::new(&delivery, &content),
     });
     let next = next.map(|(high, low)| format!("{high:016x}{low:016x}"));

@@ -99,17 +99,22 @@ pub(super) async fn set_quotas(
 /// Deletes a namespace with its users, roles and tokens. Needs `admin` in the default namespace.
 #[cfg_attr(test, utoipa::path(
     delete, path = "/v1/namespaces/{namespace}", tag = "namespaces", operation_id = "deleteNamespace",
-    params(("namespace" = String, Path, description = "The namespace's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64)),
+    params(
+        ("namespace" = String, Path, description = "The namespace's name.", pattern = "^[A-Za-z0-9._-]{1,64}$", min_length = 1, max_length = 64),
+        ("with_contents" = Option<bool>, Query, description = "Also delete its clients, queues and topics, with all messages."),
+    ),
     responses(
         (status = 204, description = "The namespace was deleted."),
         (status = 404, description = "`not_found`", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "`in_use`: it still has clients, queues or topics, or is the default namespace.", body = Problem, content_type = "application/problem+json"),
+        (status = 409, description = "`in_use`: it is the default namespace, or has clients, queues or topics and `with_contents` is not set.", body = Problem, content_type = "application/problem+json"),
     ),
 ))]
 pub(super) async fn delete(
     Extension(caller): Extension<Caller>,
     NamespacePath(namespace): NamespacePath,
+    query: Query,
 ) -> Result<Reply, Problem> {
-    change(&caller.connect()?, AccessChange::DeleteNamespace { namespace }).await?;
+    let with_contents = query.flag("with_contents")?;
+    change(&caller.connect()?, AccessChange::DeleteNamespace { namespace, with_contents }).await?;
     Ok(Reply::no_content())
 }

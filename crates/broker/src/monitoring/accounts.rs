@@ -1,0 +1,325 @@
+//! Finds the limits that the cluster, a namespace or a user has nearly reached, and whatever is suspended.
+//!
+//! A scan reads one page of accounts per hold of the state lock. Its result is reused for a time in proportion to the
+//! number of accounts, so polling takes a bounded share of a server's time, and a small cluster is always current.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use restante_proto::auth::{Actor, Claims, DEFAULT_NAMESPACE, Subject, UserKind};
+use restante_proto::cluster::{Health, NamespaceStatus, Problem, Severity};
+use restante_proto::permission::Grants;
+use restante_proto::query::{Answer, Query};
+use restante_proto::usage::{AccountUsage, Resource, ShareExceeded, Usage, UsageAnswer, UsageQuery};
+use restante_proto::{Name, NamespaceId, Time, limits};
+use restante_runtime as runtime;
+use restante_runtime::Instant;
+use restante_state::Principal;
+
+use crate::metrics::limits::Limit;
+use crate::monitoring::health::problem;
+use crate::monitoring::view::name_worst;
+use crate::replica::Replica;
+
+/// A share rejects whatever would exceed it, so it is rarely used exactly. It is reported from this percentage.
+const REPORTED_PERCENT: u128 = 90;
+/// Maximum number of problems that are listed. One more gives the number of the rest.
+const PROBLEMS_MAX: usize = 20;
+/// How long the result of a scan is reused for each full page of accounts that it has read.
+const REUSE_PER_PAGE: Duration = Duration::from_millis(50);
+/// Checking the permissions of this many subscriptions counts as reading one account.
+const SUBSCRIPTIONS_PER_ACCOUNT: usize = 8;
+
+/// The problems of the last scan, and until when they are reused. Locked while a scan runs.
+type LastScan = tokio::sync::Mutex<Option<(Vec<Problem>, Instant)>>;
+
+/// The recent scans of one server, by namespace. That of the whole cluster has the key `None`.
+#[derive(Debug, Default)]
+pub(crate) struct AccountScans(Mutex<BTreeMap<Option<NamespaceId>, Arc<LastScan>>>);
+
+impl AccountScans {
+    /// The problems of the cluster, of all namespaces and of all users.
+    pub async fn cluster_problems(&self, replica: &Replica) -> Vec<Problem> {
+        self.reuse_or(None, scan_cluster(replica)).await
+    }
+
+    /// The status of the namespace of `grants`, unless it was deleted.
+    pub async fn namespace_status(&self, replica: &Replica, grants: &Grants) -> Option<NamespaceStatus> {
+        let scan = async {
+            let mut scan = Scan::default();
+            scan.add_namespace(replica, grants).await;
+            scan
+        };
+        // Any other user sees only its own account.
+        let mut problems = match grants.is_admin() {
+            true => self.reuse_or(Some(grants.namespace()), scan).await,
+            false => scan.await.into_problems(),
+        };
+        let info = replica.store.state_machine.lock().namespace_info(grants.namespace())?;
+        let (health, headline) = match problems.split_first().filter(|(worst, _)| worst.severity != Severity::Info) {
+            None => (Health::Healthy, format!("namespace {} needs no attention", info.name)),
+            Some((worst, others)) => (Health::Degraded, name_worst(worst, others.len())),
+        };
+        let recent = replica.metrics.limits.recent();
+        for (limit, what) in
+            [(Limit::NamespaceConnections, "connections"), (Limit::NamespaceRate, "messages per second")]
+        {
+            if let Some(action) = limit.advice().filter(|_| recent.contains(&(limit, Some(grants.namespace())))) {
+                let message = format!("namespace {} has reached its quota of {what} in the last minute", info.name);
+                problems.push(problem(Severity::Info, "server_limit_reached", None, message, action));
+            }
+        }
+        Some(NamespaceStatus { namespace: info.name, health, headline, problems, stored_bytes: info.stored_bytes })
+    }
+
+    async fn reuse_or(&self, key: Option<NamespaceId>, scan: impl Future<Output = Scan>) -> Vec<Problem> {
+        let is_fresh = |(_, until): &(Vec<Problem>, Instant)| runtime::now() < *until;
+        let entry = {
+            let mut all = self.0.lock();
+            all.retain(|_, entry| {
+                Arc::strong_count(entry) > 1 || entry.try_lock().is_ok_and(|last| last.as_ref().is_some_and(is_fresh))
+            });
+            all.entry(key).or_default().clone()
+        };
+        let mut last = entry.lock().await;
+        if let Some((problems, _)) = last.as_ref().filter(|last| is_fresh(last)) {
+            return problems.clone();
+        }
+        let scan = scan.await;
+        let until = runtime::now() + REUSE_PER_PAGE * (scan.accounts / limits::ACCOUNTS_PER_PAGE_MAX) as u32;
+        last.insert((scan.into_problems(), until)).0.clone()
+    }
+}
+
+async fn scan_cluster(replica: &Replica) -> Scan {
+    let (namespaces, quotas): (Vec<_>, _) = {
+        let state = replica.store.state_machine.lock();
+        (state.namespaces().collect(), *state.quotas())
+    };
+    let mut scan = Scan::default();
+    for id in &namespaces {
+        scan.add_namespace(replica, &Grants::unrestricted(*id)).await;
+    }
+    // The limits of the only namespace are those of the cluster, and are already reported.
+    if namespaces.len() > 1 {
+        for (kind, used) in std::mem::take(&mut scan.totals) {
+            let limit = kind.map_or(quotas.storage_bytes, |kind| kind.cluster_limit(&quotas));
+            scan.check(Holder::Cluster, (kind, used, limit));
+        }
+    }
+    scan
+}
+
+fn principal(namespace: NamespaceId, account: &AccountUsage) -> Principal {
+    let subject = account.user.as_ref().map(|user| Subject {
+        namespace: if user.is_foreign { NamespaceId::DEFAULT } else { namespace },
+        name: user.name.clone(),
+        kind: user.id.map_or(UserKind::External(Claims::permanent(Vec::new())), UserKind::Stored),
+    });
+    Principal::of(&Actor { namespace, subject: subject.map(Arc::new) })
+}
+
+fn read(replica: &Replica, grants: &Grants, query: UsageQuery) -> Option<UsageAnswer> {
+    match replica.store.state_machine.lock().answer(grants, &Query::Usage(query), Time(0), 0) {
+        Ok((Answer::Usage(answer), _)) => Some(answer),
+        _ => None,
+    }
+}
+
+/// A kind of object, or `None` for bytes of storage, with the amount that is held and its limit.
+type Amount = (Option<Resource>, u64, Option<u64>);
+
+fn amounts(usage: &Usage) -> impl Iterator<Item = Amount> {
+    let kinds = usage.kinds.iter().map(|kind| (Some(kind.kind), kind.count, kind.limit));
+    std::iter::once((None, usage.stored_bytes, usage.storage_limit)).chain(kinds)
+}
+
+/// Whom a problem concerns.
+#[derive(Debug, Clone, Copy)]
+enum Holder<'a> {
+    Cluster,
+    Namespace { namespace: &'a Name, storage_quota: Option<u64> },
+    User { namespace: &'a Name, user: &'a Name },
+}
+
+impl Holder<'_> {
+    fn name(self) -> String {
+        match self {
+            Self::Cluster => "the cluster".to_owned(),
+            Self::Namespace { namespace, .. } => format!("namespace {namespace}"),
+            Self::User { namespace, user } => format!("user {user} of namespace {namespace}"),
+        }
+    }
+
+    /// The flag that selects the holder's namespace in a command, if one is needed.
+    fn namespace_flag(self) -> String {
+        match self {
+            Self::Namespace { namespace, .. } | Self::User { namespace, .. }
+                if namespace.as_str() != DEFAULT_NAMESPACE =>
+            {
+                format!(" --namespace {namespace}")
+            }
+            _ => String::new(),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Scan {
+    /// The first problems of the cluster, of namespaces and of users.
+    listed: [Vec<Problem>; 3],
+    /// Number of problems, including those that are not listed.
+    found: usize,
+    /// Number of accounts and namespaces that were read.
+    accounts: usize,
+    /// The sums over the namespaces. See [`Amount`].
+    totals: BTreeMap<Option<Resource>, u64>,
+}
+
+impl Scan {
+    async fn add_namespace(&mut self, replica: &Replica, grants: &Grants) {
+        let Some(info) = replica.store.state_machine.lock().namespace_info(grants.namespace()) else { return };
+        let Some(UsageAnswer::Namespace(usage)) = read(replica, grants, UsageQuery::Namespace) else { return };
+        let namespace = &info.name;
+        let whole = Holder::Namespace { namespace, storage_quota: info.quotas.storage_bytes };
+        for amount in amounts(&usage) {
+            *self.totals.entry(amount.0).or_default() += amount.1;
+            self.check(whole, amount);
+        }
+        // In a full namespace every share is 0, so only the largest holders are named.
+        let is_full = usage.storage_limit.is_some_and(|limit| usage.stored_bytes >= limit);
+        let (named_from, rejected) =
+            (if is_full { usage.stored_bytes / 4 } else { 0 }, replica.metrics.limits.rejected_senders());
+        self.accounts += 1;
+        let (mut after, limit) = (None, limits::ACCOUNTS_PER_PAGE_MAX as u32);
+        while let Some(UsageAnswer::Accounts(page)) = read(replica, grants, UsageQuery::Accounts { after, limit }) {
+            for account in &page.items {
+                let holder = account.user.as_ref().map_or(whole, |user| Holder::User { namespace, user: &user.name });
+                self.add_account(holder, account, named_from);
+                if !rejected.is_empty()
+                    && let Some(exceeded) = rejected.get(&principal(grants.namespace(), account))
+                {
+                    self.add_rejection(holder, *exceeded);
+                }
+            }
+            tokio::task::yield_now().await;
+            let Some(last) = page.items.last().filter(|_| page.more) else { return };
+            after = Some(last.user.clone());
+        }
+    }
+
+    /// A large message is rejected long before 90 % of a share are used.
+    fn add_rejection(&mut self, sender: Holder<'_>, exceeded: ShareExceeded) {
+        self.add(sender, || {
+            let message = format!("a send of {} was rejected in the last minute: {exceeded}", sender.name());
+            problem(
+                Severity::Info,
+                "quota_reached",
+                None,
+                message,
+                format!("Run `restante usage{}`.", sender.namespace_flag()),
+            )
+        });
+    }
+
+    /// The account's storage is reported only from `named_from` bytes on.
+    fn add_account(&mut self, holder: Holder<'_>, account: &AccountUsage, named_from: u64) {
+        let subscriptions = account.usage.kinds.iter().find(|held| held.kind == Resource::Subscriptions);
+        self.accounts += 1 + subscriptions.map_or(0, |held| held.count as usize / SUBSCRIPTIONS_PER_ACCOUNT);
+        amounts(&account.usage)
+            .filter(|(kind, used, _)| kind.is_some() || *used >= named_from)
+            .for_each(|amount| self.check(holder, amount));
+        for (count, what, kind) in [
+            (account.suspended_objects, "subscriptions or dead-letter routes", Resource::Subscriptions.name()),
+            (account.suspended_messages, "delayed messages", Resource::DelayedMessages.name()),
+        ] {
+            if count > 0 {
+                self.add(holder, || {
+                    let message =
+                        format!("{} has suspended {what} ({count}), because it lacks their permissions", holder.name());
+                    let action = format!(
+                        "Give the permissions back; a user of an identity provider must log in again. Or find them with \
+                         `restante usage list {kind}{}`, and delete them.",
+                        holder.namespace_flag()
+                    );
+                    problem(Severity::Warning, "suspended", None, message, action)
+                });
+            }
+        }
+    }
+
+    fn check(&mut self, holder: Holder<'_>, (kind, used, limit): Amount) {
+        let is_near = |limit: &u64| used > 0 && u128::from(used) * 100 >= u128::from(*limit) * REPORTED_PERCENT;
+        let Some(limit) = limit.filter(is_near) else { return };
+        // At the cluster's own limit the oldest results are forgotten early, and nothing is rejected.
+        if kind == Some(Resource::OperationResults) && limit == limits::REQUEST_RESULTS_MAX {
+            return;
+        }
+        self.add(holder, || {
+            let (what, unit) = kind.map_or(("storage", " bytes"), |kind| (kind.name(), ""));
+            let verb = if used >= limit { "has reached" } else { "has nearly reached" };
+            let message =
+                format!("{} {verb} its limit of {}: {used} of {limit}{unit}", holder.name(), what.replace('-', " "));
+            let raise = match (holder, kind) {
+                (Holder::User { .. }, _) => " A user may hold three quarters of what the other users leave.",
+                (Holder::Namespace { storage_quota, .. }, None) if storage_quota == Some(limit) => {
+                    " An administrator of the cluster can raise the quota with `restante namespace set`."
+                }
+                (_, None | Some(Resource::Clients)) => {
+                    " An administrator of the cluster can raise the quota with `restante quota set`."
+                }
+                _ => "",
+            };
+            let free = match kind {
+                Some(Resource::OperationResults) => "make fewer changes until results expire",
+                _ => "free some",
+            };
+            let action =
+                format!("See who holds what with `restante usage{}`, and {free}.{raise}", holder.namespace_flag());
+            problem(Severity::Warning, "quota_reached", None, message, action)
+        });
+    }
+
+    fn add(&mut self, holder: Holder<'_>, describe: impl FnOnce() -> Problem) {
+        let [cluster, namespaces, users] = &mut self.listed;
+        let list = match holder {
+            Holder::Cluster => cluster,
+            Holder::Namespace { .. } => namespaces,
+            Holder::User { .. } => users,
+        };
+        list.extend((list.len() < PROBLEMS_MAX).then(describe));
+        self.found += 1;
+    }
+
+    fn into_problems(self) -> Vec<Problem> {
+        let mut problems: Vec<_> = self.listed.into_iter().flatten().collect();
+        problems.sort_by_key(|problem| problem.severity == Severity::Info);
+        problems.truncate(PROBLEMS_MAX);
+        if self.found > PROBLEMS_MAX {
+            let message = format!("more limits and suspensions are not listed: {}", self.found - PROBLEMS_MAX);
+            problems.push(problem(Severity::Warning, "more_problems", None, message, "See `restante usage`."));
+        }
+        problems
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_are_reported_from_90_percent_and_users_cannot_hide_the_cluster() {
+        let (namespace, user) = (&Name::new("acme").unwrap(), &Name::new("ann").unwrap());
+        let mut scan = Scan::default();
+        for used in 0..130 {
+            scan.check(Holder::User { namespace, user }, (None, used, Some(100)));
+        }
+        scan.check(Holder::Cluster, (Some(Resource::LastValues), 5, Some(5)));
+        let messages: Vec<_> = scan.into_problems().into_iter().map(|problem| problem.message).collect();
+        assert_eq!(messages[0], "the cluster has reached its limit of last values: 5 of 5");
+        assert_eq!(messages[1], "user ann of namespace acme has nearly reached its limit of storage: 90 of 100 bytes");
+        assert_eq!(messages[PROBLEMS_MAX..], ["more limits and suspensions are not listed: 21"]);
+    }
+}

@@ -1,0 +1,175 @@
+//! Accounts: their shares of the limits, and the deletion of their objects.
+
+use restante_proto::auth::Actor;
+use restante_proto::operation::Outcome;
+use restante_proto::usage::{LimitScope, ObjectKey, Resource, ShareExceeded, StoredObject};
+use restante_proto::{ErrorCode, ExceededQuota, Id, NamespaceId};
+
+use crate::event::{Applied, Ending, SessionEvent};
+use crate::holdings::{Budget, three_quarters};
+use crate::state::{Binding, Model, Owner, RequestKey, Role, ensure, invalid};
+
+impl Budget {
+    /// The namespace's own limit, if it is reached. Unlike a share, the last command may overshoot it.
+    pub(super) fn reached_quota(&self) -> Option<u64> {
+        self.quota.filter(|quota| self.used() >= *quota)
+    }
+
+    /// Adds `amount` to what `owner` holds, if that fits its shares.
+    pub(super) fn claim(
+        &mut self,
+        model: &Model,
+        caller: &Owner,
+        owner: &Owner,
+        amount: u64,
+    ) -> Result<(), ShareExceeded> {
+        let resource = self.resource;
+        if let Some((scope, limit)) = self.of_cluster {
+            ensure(self.used() + amount <= limit, ShareExceeded { resource, scope, limit })?;
+        }
+        if let Some(limit) = self.share(model, owner) {
+            let scope = if caller == owner { LimitScope::User } else { LimitScope::Owner };
+            ensure(self.used_by(owner) + amount <= limit, ShareExceeded { resource, scope, limit })?;
+        }
+        self.held.push((owner.clone(), amount));
+        Ok(())
+    }
+
+    /// Like [`Self::claim`], in a destination. That of an owner without a share has its own, for callers who have one.
+    pub(super) fn claim_in(&mut self, model: &Model, caller: &Owner, id: Id, bytes: u64) -> Result<(), ShareExceeded> {
+        let (owner, own) = (&model.destinations[&id].account, model.destination_bytes(id));
+        if let (Some(limit), Some(_), None) = (self.limit(), self.share(model, caller), self.share(model, owner)) {
+            let limit = three_quarters(limit.saturating_sub(self.used() - own));
+            ensure(own + bytes <= limit, ShareExceeded { resource: None, scope: LimitScope::Owner, limit })?;
+        }
+        self.claim(model, caller, owner, bytes)
+    }
+
+    /// Adds `bytes` to what `owner` holds, if that exceeds no limit by more than a sixteenth.
+    pub(super) fn claim_with_reserve(&mut self, model: &Model, owner: &Owner, bytes: u64) -> bool {
+        let limits = [(self.used(), self.limit()), (self.used_by(owner), self.share(model, owner))];
+        let fits =
+            limits.into_iter().all(|(used, limit)| limit.is_none_or(|it| used + bytes <= it.saturating_add(it / 16)));
+        self.held.extend(fits.then(|| (owner.clone(), bytes)));
+        fits
+    }
+}
+
+impl Model {
+    /// The account of a user of an identity provider keeps the claims of its newest JWT.
+    pub(super) fn open_account(&mut self, actor: &Actor) {
+        let age = |actor: &Actor| actor.subject.as_ref()?.claims().map(|it| (it.issued_at, it.expires_at));
+        if self.accounts.get(&Owner::of(actor)).is_none_or(|known| known != actor && age(actor) >= age(known)) {
+            self.accounts.put(Owner::of(actor), actor.clone());
+        }
+    }
+
+    pub(super) fn namespace_account(&mut self, namespace: NamespaceId) -> Owner {
+        self.open_account(&Actor { namespace, subject: None });
+        Owner::of_namespace(namespace)
+    }
+
+    /// Checks that the caller may have one more client. The limits on other kinds are beyond the size of a simulation.
+    pub(super) fn check_client_share(&self, caller: &Owner) -> Result<(), ShareExceeded> {
+        self.budget(caller.namespace, Some(Resource::Clients))
+            .map_or(Ok(()), |mut it| it.claim(self, caller, caller, 1))
+    }
+
+    pub(super) fn check_storage(&self, call: &Applied, bytes: u64) -> Result<(), ErrorCode> {
+        let Some(mut budget) = self.budget(call.namespace(), None) else { return Ok(()) };
+        match budget.reached_quota() {
+            Some(limit) => Err(ErrorCode::QuotaExceeded(ExceededQuota::StorageBytes(limit))),
+            None => Ok(budget.claim(self, &call.owner(), &call.owner(), bytes)?),
+        }
+    }
+
+    pub(super) fn delete_objects(
+        &mut self,
+        owner: &Owner,
+        kind: Resource,
+        key: Option<ObjectKey>,
+    ) -> Result<Outcome, ErrorCode> {
+        ensure(kind.is_deletable(), invalid("this kind is not deleted by account"))?;
+        let messages = match (kind, key) {
+            (Resource::DelayedMessages, None) if self.accounts.contains_key(owner) => self.sweep_delayed(Some(owner)),
+            (_, key) => self.delete_matching(owner, kind, key.as_ref()),
+        };
+        Ok(Outcome::Removed { messages, more: false })
+    }
+
+    /// Deletes what acts for a deleted user, and everything in the namespace that is being deleted.
+    pub(super) fn end_deleted(&mut self, deleting: Option<NamespaceId>) {
+        for owner in self.accounts.keys_where(|actor| self.is_deleted(actor) || Some(actor.namespace) == deleting) {
+            let ends_all = Some(owner.namespace) == deleting;
+            for kind in Resource::ALL.into_iter().filter(|it| it.is_deletable() && (ends_all || it.ends_with_user())) {
+                self.delete_matching(&owner, kind, None);
+            }
+        }
+        deleting.map(|id| self.namespaces.take(&id));
+        self.sweep_delayed(None);
+    }
+
+    /// Closes the accounts that hold nothing, with their anonymous senders. That of an existing namespace stays.
+    pub(super) fn close_empty_accounts(&mut self) {
+        for owner in self.accounts.keys_where(|actor| actor.subject.is_some() || self.is_deleted(actor)) {
+            // Most accounts have the result of an operation, which is quick to find.
+            let next_result = self.requests.range(RequestKey { owner: owner.clone(), source: None, id: 0 }..).next();
+            let holds = |kind| self.holdings(kind).iter().any(|it| it.owner == owner);
+            if next_result.is_none_or(|(key, _)| key.owner != owner) && !Resource::ALL.into_iter().any(holds) {
+                for id in self.destinations.keys_where(|it| it.role == Role::Anonymous && it.account == owner) {
+                    self.delete(id);
+                }
+                self.accounts.take(&owner);
+            }
+        }
+    }
+
+    fn close_connection(&mut self, id: Id) {
+        if self.sessions[&id].is_connected && self.sessions[&id].due.is_none() {
+            self.with_presence(id, |model| model.lose_inbox_consumer(id));
+        }
+        self.disconnect_session(id);
+    }
+
+    fn delete_matching(&mut self, owner: &Owner, kind: Resource, only: Option<&ObjectKey>) -> u64 {
+        let mut deleted = 0;
+        while let Some(object) = self.objects(owner, kind).into_iter().find(|it| only.is_none_or(|key| *key == it.key))
+        {
+            self.delete_object(owner, kind, object);
+            deleted += 1;
+        }
+        deleted
+    }
+
+    fn delete_object(&mut self, owner: &Owner, kind: Resource, StoredObject { key, name, detail, .. }: StoredObject) {
+        let (id, name) = (self.id_base.apply(Id(key.0)), detail.unwrap_or(name));
+        match kind {
+            Resource::Sessions => {
+                self.close_connection(id);
+                self.end_session(id, SessionEvent::Deregistered);
+            }
+            Resource::Producers if self.producers[&id].request_id.is_none() => {
+                self.close_connection(self.producers[&id].sender)
+            }
+            Resource::Producers => self.close_producer(id),
+            Resource::Consumers => self.end_consumer(id, Ending::Died),
+            Resource::ReplyInboxes | Resource::Clients => self.remove_client(id),
+            Resource::Subscriptions => {
+                let binding = if key.0 % 2 == 1 { Binding::Topic } else { Binding::Filter };
+                self.destinations[&self.id_base.apply(Id(key.0 / 2))].subscriptions.take(&(name, binding));
+            }
+            Resource::DeadLetterRoutes => {
+                let of = &mut self.destinations[&id];
+                (of.routed_by, of.inbox.retry.dead_letter_queue, of.queue.settings.retry.dead_letter_queue) =
+                    (None, None, None);
+            }
+            Resource::Cursors => self.delete_cursor(id, name).expect("the cursor exists"),
+            Resource::Queues => _ = self.delete_queue(id),
+            Resource::RetainedTopics => self.delete(id),
+            Resource::Topics => self.delete_topic(owner.namespace, &name).expect("the topic exists"),
+            Resource::LastValues => self.set_last_value(owner.namespace, name, None),
+            Resource::IdempotencyKeys => self.destinations[&id].inbox.key_generation += 1,
+            _ => unreachable!("the other kinds are not deleted one by one"),
+        }
+    }
+}

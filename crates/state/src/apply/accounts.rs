@@ -1,0 +1,217 @@
+//! Deletes the objects of an account: on request, or because its user or its namespace was deleted.
+
+use std::io;
+use std::ops::Bound;
+
+use restante_proto::auth::Actor;
+use restante_proto::operation::Outcome;
+use restante_proto::queue::RetrySetting;
+use restante_proto::usage::{AccountUser, ObjectKey, Resource};
+use restante_proto::{ErrorCode, Id, Name, NamespaceId};
+
+use super::{attach, deletion, sessions, topics, wills};
+use crate::catalog::changes::DirtyKey;
+use crate::catalog::charges::split_subscription_key;
+use crate::catalog::sessions::Link;
+use crate::entry::actor::Principal;
+use crate::entry::context::{CommandContext, EffectSink, RequestError};
+use crate::index::deadline::Deadline;
+use crate::index::log::LogId;
+use crate::logs::Logs;
+
+/// Approximate limit on the objects that one entry deletes, counting 16 of their messages as one.
+const DELETED_PER_ENTRY_MAX: u64 = 4096;
+
+/// Applies `Operation::DeleteObjects`.
+pub(super) fn delete_objects(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    user: Option<AccountUser>,
+    resource: Resource,
+    key: Option<ObjectKey>,
+    emit: EffectSink<'_>,
+) -> Result<Outcome, RequestError> {
+    if !resource.is_deletable() {
+        let reason = "users, roles and tokens are deleted by their own commands, and results expire after an hour";
+        return Err(ErrorCode::InvalidSetting(reason.into()).into());
+    }
+    logs.catalog.measure();
+    let (namespace, mut messages, mut more) = (context.namespace(), 0, false);
+    match (logs.catalog.accounts.find(&(namespace, user)), key) {
+        (Some(owner), None) if resource == Resource::DelayedMessages => {
+            logs.catalog.update_account(owner, |record| {
+                messages = record.delayed.count;
+                // The mark is cleared with the last message. Left in place, it would cancel the wills of older sessions.
+                record.cancelled_below = if messages > 0 { context.id } else { Id(0) };
+            });
+            logs.catalog.sweep_from(Deadline(0));
+            logs.sweep_delayed(emit)?;
+        }
+        (Some(owner), None) => (messages, more) = delete_all(logs, (namespace, owner), resource, context.id, emit)?,
+        (Some(owner), Some(key)) if logs.catalog.accounts.has_object(owner, resource, &key) => {
+            delete_object(logs, (namespace, owner), resource, &key, context.id, emit)?;
+            messages = 1;
+        }
+        _ => {}
+    }
+    Ok(Outcome::Removed { messages, more })
+}
+
+/// Marks the accounts of a stored user that is being deleted. An administrator of the cluster can have one in every
+/// namespace.
+pub(super) fn mark_user(logs: &mut Logs<'_>, home: NamespaceId, name: &Name) {
+    let Some(subject) = logs.catalog.access.stored_subject(home, name) else { return };
+    let last = if home == NamespaceId::DEFAULT { NamespaceId(u32::MAX) } else { home };
+    for (&namespace, _) in logs.catalog.access.namespaces.range(home..=last) {
+        let user = AccountUser::of(&Actor { namespace, subject: Some(subject.clone()) });
+        let found = logs.catalog.accounts.find(&(namespace, user));
+        logs.catalog.accounts.changed.extend(found);
+    }
+}
+
+/// Marks the accounts in a namespace that is being deleted.
+pub(super) fn mark_namespace(logs: &mut Logs<'_>, namespace: NamespaceId) {
+    let accounts = logs.catalog.accounts.range(Bound::Included((namespace, None)));
+    let own = accounts.take_while(|(_, account)| account.record.actor.namespace == namespace);
+    let owners: Vec<_> = own.map(|(owner, _)| owner).collect();
+    logs.catalog.accounts.changed.extend(owners);
+}
+
+/// Deletes the objects that end with deleted users and namespaces. What exceeds the limit of work is left to later
+/// entries, and has no permissions meanwhile.
+pub(super) fn end_deleted(logs: &mut Logs<'_>, emit: EffectSink<'_>) -> io::Result<()> {
+    logs.catalog.find_ending();
+    while let Some((&(namespace, _), &owner)) = logs.catalog.accounts.ending.first_key_value() {
+        let ends_all = !logs.catalog.access.namespaces.contains_key(&namespace);
+        for resource in Resource::ALL.into_iter().filter(|it| it.is_deletable() && (ends_all || it.ends_with_user())) {
+            if delete_all(logs, (namespace, owner), resource, Id(u64::MAX), emit)?.1 {
+                return logs.sweep_delayed(emit);
+            }
+        }
+        // The sweep is started once, after the sessions have turned their wills into delayed messages.
+        let record = logs.catalog.accounts.get(owner).map(|account| &account.record);
+        if record.is_some_and(|it| it.has_uncancelled_messages()) {
+            logs.catalog.update_account(owner, |record| record.cancelled_below = Id(u64::MAX));
+            logs.catalog.sweep_from(Deadline(0));
+        }
+        logs.catalog.accounts.ending.pop_first();
+    }
+    logs.sweep_delayed(emit)
+}
+
+/// Closes the accounts that the entry has left empty, with their anonymous senders. That of a namespace lasts as long
+/// as the namespace and the last values that its anonymous sender stores.
+pub(super) fn close_empty(logs: &mut Logs<'_>, emit: EffectSink<'_>) -> io::Result<()> {
+    logs.catalog.find_ending();
+    while let Some(owner) = logs.catalog.accounts.changed.pop_first() {
+        let Some(account) = logs.catalog.accounts.get(owner).filter(|it| it.totals.is_empty()) else { continue };
+        let actor = &account.record.actor;
+        let has_last_values = || logs.catalog.last_values.by_namespace.contains_key(&actor.namespace);
+        if actor.subject.is_some() || (logs.catalog.access.is_deleted(actor) && !has_last_values()) {
+            if let Some(key) = logs.catalog.destinations.anonymous_key(owner) {
+                deletion::remove_destination(logs, key, emit)?;
+            }
+            logs.catalog.accounts.remove(owner);
+            logs.catalog.changes.touch(DirtyKey::Account(owner));
+        }
+    }
+    logs.catalog.measure();
+    Ok(())
+}
+
+/// Deletes objects of one kind until the entry's limit of work. Returns their number, and whether any are left.
+fn delete_all(
+    logs: &mut Logs<'_>,
+    account @ (_, owner): (NamespaceId, Principal),
+    resource: Resource,
+    by: Id,
+    emit: EffectSink<'_>,
+) -> io::Result<(u64, bool)> {
+    let mut deleted = 0;
+    loop {
+        logs.catalog.measure();
+        let next = logs.catalog.accounts.objects(owner, resource, None).next().map(|(key, _)| key.clone());
+        match next {
+            Some(key) if logs.work.deleted < DELETED_PER_ENTRY_MAX => {
+                delete_object(logs, account, resource, &key, by, emit)?
+            }
+            next => return Ok((deleted, next.is_some())),
+        }
+        deleted += 1;
+    }
+}
+
+/// Deletes an object that its account lists, as the command `by`.
+fn delete_object(
+    logs: &mut Logs<'_>,
+    (namespace, owner): (NamespaceId, Principal),
+    resource: Resource,
+    object @ ObjectKey(id, name): &ObjectKey,
+    by: Id,
+    emit: EffectSink<'_>,
+) -> io::Result<()> {
+    let (subscriber, is_topic) = split_subscription_key(object);
+    let key = logs.catalog.owner_of(if resource == Resource::Subscriptions { subscriber } else { LogId(*id) });
+    let backlog = |logs: &Logs<'_>| {
+        key.and_then(|key| logs.catalog.destinations.try_get(key)).map_or(0, |it| it.inbox.used_slots())
+    };
+    let before = backlog(logs);
+    match (resource, key, name) {
+        (Resource::Sessions, Some(key), _) => {
+            close_connection(logs, key, emit)?;
+            sessions::end_session(logs, key, emit)?;
+        }
+        (Resource::Producers, ..) => {
+            if let Some(producer) = logs.catalog.producers.key(logs.catalog.id_base.apply(Id(*id))) {
+                let sender = logs.catalog.producers.get(producer).owner;
+                match logs.catalog.is_session_producer(producer) {
+                    true => close_connection(logs, sender, emit)?,
+                    false => logs.close_producer(producer, emit),
+                }
+            }
+        }
+        (Resource::Consumers, ..) => logs.evict_consumer(Id(*id), emit)?,
+        (Resource::ReplyInboxes | Resource::Clients, Some(key), _) => deletion::remove_client(logs, key, emit)?,
+        (Resource::Subscriptions, Some(key), Some(topic)) if is_topic => logs.catalog.remove_subscriber(key, topic),
+        (Resource::Subscriptions, Some(key), Some(filter)) => logs.catalog.remove_filter(key, filter),
+        (Resource::DeadLetterRoutes, Some(key), _) => {
+            logs.catalog.destinations.change_policy(key, |details| {
+                details
+                    .queue
+                    .as_mut()
+                    .map_or(&mut details.retry, |queue| &mut queue.settings.retry)
+                    .dead_letter_queue = None;
+            });
+            logs.catalog.record_route(key, owner, [&RetrySetting::DeadLetterQueue(None)]);
+        }
+        (Resource::Cursors, Some(key), Some(name)) => _ = logs.catalog.delete_cursor(key, name, emit),
+        (Resource::Queues, Some(key), _) => {
+            logs.end_consumers(key, emit);
+            deletion::remove_destination(logs, key, emit)?;
+        }
+        (Resource::RetainedTopics, Some(key), _) => {
+            topics::remove_topic_log(logs, namespace, &logs.catalog.destinations.get(key).name.clone(), emit)?
+        }
+        (Resource::Topics, _, Some(name)) => _ = topics::remove_topic(logs, namespace, name, by, emit)?,
+        (Resource::LastValues, _, Some(topic)) => logs.remove_last_value(namespace, topic)?,
+        (Resource::IdempotencyKeys, Some(key), _) => {
+            let details = logs.catalog.destination_mut(key).details_mut();
+            (details.idempotency_keys, details.key_generation) = (0, details.key_generation.wrapping_add(1));
+        }
+        _ => {}
+    }
+    logs.work.deleted += 1 + before.saturating_sub(backlog(logs)) / 16;
+    Ok(())
+}
+
+/// Ends the connection of the session at `key`, if it has one.
+fn close_connection(logs: &mut Logs<'_>, key: u32, emit: EffectSink<'_>) -> io::Result<()> {
+    let client = logs.catalog.destinations.get(key);
+    if logs.catalog.session(key).is_some_and(|session| matches!(session.link, Link::Connected(_)))
+        && let Some(server) = client.inbox.connected_server().cloned()
+        && let Some(link) = logs.catalog.link_at(client.id, &server)
+    {
+        attach::consumer_lost(logs, link, &server, false, emit)?;
+    }
+    wills::disconnect_session(logs, key, emit)
+}

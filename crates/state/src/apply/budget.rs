@@ -1,0 +1,137 @@
+//! Holds sends to the storage limits. A send that frees at least as much as it stores is always admitted.
+
+use std::io;
+
+use restante_proto::SendRejection;
+use restante_proto::limits::{IDEMPOTENCY_KEY_COST_BYTES, MESSAGE_OVERHEAD_BYTES, RESERVED_CLEAR_BYTES};
+use restante_proto::sharing::{LastValue, Target};
+use restante_proto::usage::{LimitScope, Resource, ShareExceeded};
+
+use super::fanout::{self, NotSent, Outgoing};
+use crate::catalog::destination::counted_bytes;
+use crate::catalog::shares::Budget;
+use crate::entry::actor::Principal;
+use crate::logs::Logs;
+use crate::logs::append::Route;
+
+/// Checks that the routed `messages` of `command` fit the storage limits, given that it removes `freed` bytes. A
+/// subscriber whose owner has used its share counts as full.
+pub(super) fn admit(
+    logs: &mut Logs<'_>,
+    command: &Outgoing<'_>,
+    messages: &mut [(Outgoing<'_>, Route)],
+    mut freed: u64,
+) -> Result<(), NotSent> {
+    for (message, _) in messages.iter() {
+        freed = freed.saturating_add(check_last_value(logs, message).map_err(SendRejection::from)?);
+    }
+    let Some(mut budget) = logs.catalog.budget(command.context.namespace(), None) else { return Ok(()) };
+    let caller = command.context.principal();
+    let key = command
+        .options
+        .idempotency_key
+        .map(|_| (logs.catalog.destinations.get(command.sender).account, IDEMPOTENCY_KEY_COST_BYTES));
+    let others = Vec::from_iter(messages.iter().flat_map(|(message, _)| other_charges(logs, message)).chain(key));
+    let copies = messages.iter().map(|(it, route)| cost(it) * route.recipients.iter().chain(&route.log).count() as u64);
+    let total = copies.chain(others.iter().map(|(_, bytes)| *bytes)).sum();
+    if total <= freed || budget.is_ample_for(total) {
+        return Ok(());
+    }
+    if let [(message, route)] = messages {
+        if freed > 0
+            && message.options.last_value == Some(LastValue::Clear)
+            && message.contents.len() <= RESERVED_CLEAR_BYTES
+        {
+            // The value is cleared in any case. Subscribers learn of it as far as the reserve allows.
+            for key in route.recipients.split_off(route.recipients.len().min(freed.div_ceil(cost(message)) as usize)) {
+                let fits =
+                    budget.claim_with_reserve(logs.catalog, logs.catalog.destinations.get(key).account, cost(message));
+                if fits { &mut route.recipients } else { &mut route.skipped }.push(key);
+            }
+            return Ok(());
+        }
+        for key in route.recipients.iter().chain(&route.log) {
+            freed += evicted_bytes(logs, *key, message.contents.len() as u64)?;
+        }
+    }
+    if total <= freed {
+        return Ok(());
+    }
+    budget.check_quota()?;
+    Ok(claim_all(logs, &mut budget, caller, others, messages).map_err(SendRejection::from)?)
+}
+
+fn claim_all(
+    logs: &Logs<'_>,
+    budget: &mut Budget,
+    caller: Principal,
+    others: Vec<(Principal, u64)>,
+    messages: &mut [(Outgoing<'_>, Route)],
+) -> Result<(), ShareExceeded> {
+    others.into_iter().try_for_each(|(owner, bytes)| budget.claim(logs.catalog, caller, owner, bytes))?;
+    for (message, route) in messages {
+        route.log.into_iter().try_for_each(|key| budget.claim_in(logs.catalog, caller, key, cost(message)))?;
+        for key in std::mem::take(&mut route.recipients) {
+            match budget.claim_in(logs.catalog, caller, key, cost(message)) {
+                Ok(()) => route.recipients.push(key),
+                Err(ShareExceeded { scope: LimitScope::User | LimitScope::Owner, .. })
+                    if is_publish(message) && !route.rejecting.contains(&key) =>
+                {
+                    route.skipped.push(key)
+                }
+                Err(exceeded) => return Err(exceeded),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// What a message of `bytes` bytes frees at least, by displacing the oldest one of the destination at `key`.
+fn evicted_bytes(logs: &mut Logs<'_>, key: u32, bytes: u64) -> io::Result<u64> {
+    if !logs.catalog.lacks_capacity(key, bytes, 0) || !logs.catalog.can_free_capacity(key, bytes, 0) {
+        return Ok(0);
+    }
+    logs.oldest_unleased(key)?
+        .map_or(Ok(0), |oldest| Ok(counted_bytes(1, logs.index.content_bytes(oldest.head().span)?)))
+}
+
+/// Like [`admit`], for a plain send to the inbox or queue at `key`.
+pub(super) fn admit_plain(logs: &mut Logs<'_>, caller: Principal, key: u32, cost: u64) -> Result<(), NotSent> {
+    let budget = logs.catalog.budget(logs.catalog.destinations.get(key).namespace, None);
+    let Some(mut budget) = budget.filter(|budget| !budget.is_ample_for(cost)) else { return Ok(()) };
+    if cost <= evicted_bytes(logs, key, cost - MESSAGE_OVERHEAD_BYTES)? {
+        return Ok(());
+    }
+    budget.check_quota()?;
+    Ok(budget.claim_in(logs.catalog, caller, key, cost).map_err(SendRejection::from)?)
+}
+
+fn cost(send: &Outgoing<'_>) -> u64 {
+    counted_bytes(send.sizes.len() as u64, send.contents.len() as u64)
+}
+
+fn is_publish(send: &Outgoing<'_>) -> bool {
+    matches!(send.to, Target::Topic(_) | Target::Broadcast)
+}
+
+/// What a message stores besides the copies in its destinations, by account.
+fn other_charges(logs: &Logs<'_>, send: &Outgoing<'_>) -> impl Iterator<Item = (Principal, u64)> + use<> {
+    let owner = |key: u32| logs.catalog.destinations.get(key).account;
+    let is_delayed = is_publish(send) && fanout::due(logs, send.options).is_some();
+    let charges = [
+        (is_delayed || send.options.last_value == Some(LastValue::Set)).then(|| (send.context.principal(), cost(send))),
+        send.options.receipt.then(|| (owner(send.sender), MESSAGE_OVERHEAD_BYTES)),
+    ];
+    charges.into_iter().flatten()
+}
+
+/// Checks that a new last value fits its limit, and returns the bytes that a change to an existing one frees.
+fn check_last_value(logs: &mut Logs<'_>, send: &Outgoing<'_>) -> Result<u64, ShareExceeded> {
+    let (Target::Topic(topic), Some(change)) = (&send.to, send.options.last_value) else { return Ok(0) };
+    Ok(match (logs.catalog.last_values.get(send.context.namespace(), topic), change) {
+        (None, LastValue::Set) => logs.catalog.check_count(send.context.acting, Resource::LastValues).map(|()| 0)?,
+        (None, LastValue::Clear) => 0,
+        (Some(_), _) if fanout::due(logs, send.options).is_some() => 0,
+        (Some(value), _) => counted_bytes(1, value.bytes.into()),
+    })
+}

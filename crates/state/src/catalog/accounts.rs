@@ -1,0 +1,224 @@
+//! Accounts: who owns each object, and the sums by user, namespace and cluster. See [`restante_proto::usage`].
+//!
+//! An account is opened by its user's first command, and closed at the end of an entry that leaves it empty. Only its
+//! [`AccountRecord`] is stored. The rest is derived from the objects, by [`super::charges`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use restante_proto::auth::{Actor, Claims};
+use restante_proto::usage::{AccountUser, ObjectKey, Resource};
+use restante_proto::{MessageId, NamespaceId};
+use rustc_hash::FxHashMap;
+use serde::{Deserialize, Serialize};
+
+use crate::entry::actor::Principal;
+
+/// Orders accounts, for listings and deletions.
+pub(crate) type AccountKey = (NamespaceId, Option<AccountUser>);
+
+/// A number of objects, and what they count against storage quotas.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Amount {
+    pub count: u64,
+    pub bytes: u64,
+}
+
+impl Amount {
+    pub const ZERO: Self = Self { count: 0, bytes: 0 };
+
+    pub fn one(bytes: u64) -> Self {
+        Self { count: 1, bytes }
+    }
+}
+
+/// The amounts of all kinds.
+#[derive(Debug, Clone, Default, Serialize)]
+pub(crate) struct Totals {
+    amounts: [Amount; Resource::ALL.len()],
+    bytes: u64,
+}
+
+impl Totals {
+    const ZERO: Self = Self { amounts: [Amount::ZERO; Resource::ALL.len()], bytes: 0 };
+
+    pub fn of(&self, resource: Resource) -> Amount {
+        self.amounts[resource as usize]
+    }
+
+    /// The number of objects of a kind, or the bytes of all kinds for `None`.
+    pub fn used(&self, resource: Option<Resource>) -> u64 {
+        resource.map_or(self.bytes, |resource| self.of(resource).count)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.amounts.iter().all(|amount| amount.count == 0)
+    }
+
+    fn replace(&mut self, resource: Resource, before: Amount, after: Amount) {
+        let (amount, bytes) = (&mut self.amounts[resource as usize], after.bytes.wrapping_sub(before.bytes));
+        amount.count = amount.count.wrapping_add(after.count.wrapping_sub(before.count));
+        (amount.bytes, self.bytes) = (amount.bytes.wrapping_add(bytes), self.bytes.wrapping_add(bytes));
+    }
+}
+
+/// The stored part of an account. It counts the objects that are on disk, which a start does not read.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct AccountRecord {
+    /// Its user and namespace. A user of an identity provider has the claims of its newest JWT.
+    pub actor: Actor,
+    pub delayed: Amount,
+    /// Number of its delayed messages that are due, but lack a permission.
+    pub suspended: u64,
+    /// Its delayed messages below this id were deleted, and may still wait for the sweep.
+    pub cancelled_below: MessageId,
+    pub results: u64,
+}
+
+impl AccountRecord {
+    pub fn key(&self) -> AccountKey {
+        (self.actor.namespace, AccountUser::of(&self.actor))
+    }
+
+    /// Whether it has delayed messages that the deletion of its user or namespace has yet to cancel.
+    pub fn has_uncancelled_messages(&self) -> bool {
+        self.delayed.count > 0 && self.cancelled_below.0 != u64::MAX
+    }
+
+    pub fn claims(&self) -> Option<&Claims> {
+        self.actor.subject.as_ref()?.claims()
+    }
+
+    /// Whether `actor` has other claims, from a JWT that is at least as new.
+    pub fn is_outdated_by(&self, actor: &Actor) -> bool {
+        let both = self.claims().zip(actor.subject.as_ref().and_then(|subject| subject.claims()));
+        both.is_some_and(|(own, new)| own != new && (new.issued_at, new.expires_at) >= (own.issued_at, own.expires_at))
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Account {
+    pub record: AccountRecord,
+    pub totals: Totals,
+}
+
+/// All accounts.
+#[derive(Debug, Default)]
+pub(crate) struct Accounts {
+    by_principal: FxHashMap<Principal, Box<Account>>,
+    by_key: BTreeMap<AccountKey, Principal>,
+    namespaces: BTreeMap<NamespaceId, Totals>,
+    pub cluster: Totals,
+    /// Each object with its bytes. Those of a destination change with every message, and are not kept up to date.
+    objects: BTreeMap<(Principal, Resource, ObjectKey), u64>,
+    /// The sum of [`AccountRecord::suspended`].
+    pub suspended: u64,
+    /// The accounts that were opened, or have gained or lost an object, in the current entry.
+    pub changed: BTreeSet<Principal>,
+    /// The accounts of deleted users and namespaces that still have objects to delete.
+    pub ending: BTreeMap<AccountKey, Principal>,
+}
+
+impl Accounts {
+    pub fn get(&self, owner: Principal) -> Option<&Account> {
+        self.by_principal.get(&owner).map(|account| &**account)
+    }
+
+    pub fn find(&self, key: &AccountKey) -> Option<Principal> {
+        self.by_key.get(key).copied()
+    }
+
+    /// The accounts in key order, starting at `from`.
+    pub fn range(&self, from: Bound<AccountKey>) -> impl Iterator<Item = (Principal, &Account)> {
+        self.by_key.range((from, Bound::Unbounded)).filter_map(|(_, owner)| Some((*owner, self.get(*owner)?)))
+    }
+
+    /// Whether any user has an account in `namespace`.
+    pub fn has_users(&self, namespace: NamespaceId) -> bool {
+        self.range(Bound::Excluded((namespace, None)))
+            .next()
+            .is_some_and(|(_, it)| it.record.actor.namespace == namespace)
+    }
+
+    pub fn namespace(&self, id: NamespaceId) -> &Totals {
+        self.namespaces.get(&id).unwrap_or(&Totals::ZERO)
+    }
+
+    /// The objects of one kind and account that follow `after`, with their bytes.
+    pub fn objects(
+        &self,
+        owner: Principal,
+        resource: Resource,
+        after: Option<ObjectKey>,
+    ) -> impl Iterator<Item = (&ObjectKey, u64)> {
+        let from = after.map_or(Bound::Included(ObjectKey::default()), Bound::Excluded);
+        let objects = self.objects.range((from.map(|key| (owner, resource, key)), Bound::Unbounded));
+        objects.map_while(move |((of, kind, key), bytes)| (*of == owner && *kind == resource).then_some((key, *bytes)))
+    }
+
+    /// Whether every object's account exists.
+    pub fn is_complete(&self) -> bool {
+        self.objects.keys().all(|(owner, ..)| self.by_principal.contains_key(owner))
+    }
+
+    pub fn has_object(&self, owner: Principal, resource: Resource, key: &ObjectKey) -> bool {
+        self.objects.contains_key(&(owner, resource, key.clone()))
+    }
+
+    pub fn insert(&mut self, owner: Principal, record: AccountRecord) {
+        self.by_key.insert(record.key(), owner);
+        self.by_principal.insert(owner, Box::new(Account { record: AccountRecord::default(), totals: Totals::ZERO }));
+        self.changed.insert(owner);
+        self.update(owner, |empty| *empty = record);
+    }
+
+    /// Removes an account that is empty.
+    pub fn remove(&mut self, owner: Principal) {
+        let Some(key) = self.by_principal.remove(&owner).map(|account| account.record.key()) else { return };
+        self.by_key.remove(&key);
+        if self.namespace(key.0).is_empty() {
+            self.namespaces.remove(&key.0);
+        }
+    }
+
+    /// Changes the record of an account, and the sums that depend on it.
+    pub(super) fn update(&mut self, owner: Principal, change: impl FnOnce(&mut AccountRecord)) {
+        let Some(account) = self.by_principal.get_mut(&owner) else { return };
+        let counters = |it: &AccountRecord| (it.delayed, Amount { count: it.results, bytes: 0 }, it.suspended);
+        let before = counters(&account.record);
+        change(&mut account.record);
+        let after = counters(&account.record);
+        self.replace_amount(owner, Resource::DelayedMessages, before.0, after.0);
+        self.replace_amount(owner, Resource::OperationResults, before.1, after.1);
+        self.suspended = self.suspended.wrapping_add(after.2.wrapping_sub(before.2));
+    }
+
+    /// Changes what one object is charged. It exists while its count is above 0.
+    pub(super) fn charge(
+        &mut self,
+        owner: Principal,
+        resource: Resource,
+        key: ObjectKey,
+        before: Amount,
+        after: Amount,
+    ) {
+        match (before.count, after.count) {
+            (0, 1..) => _ = self.objects.insert((owner, resource, key), after.bytes),
+            (1.., 0) => _ = self.objects.remove(&(owner, resource, key)),
+            _ => {}
+        }
+        self.replace_amount(owner, resource, before, after);
+    }
+
+    fn replace_amount(&mut self, owner: Principal, resource: Resource, before: Amount, after: Amount) {
+        if before != after
+            && let Some(account) = self.by_principal.get_mut(&owner)
+        {
+            let namespace = self.namespaces.entry(account.record.actor.namespace).or_default();
+            for totals in [&mut account.totals, namespace, &mut self.cluster] {
+                totals.replace(resource, before, after);
+            }
+            self.changed.extend((before.count != after.count).then_some(owner));
+        }
+    }
+}

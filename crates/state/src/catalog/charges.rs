@@ -1,0 +1,213 @@
+//! Opens accounts, and measures what each object costs and whose account it is charged to.
+//!
+//! No command charges or refunds anything. Whatever is marked dirty for the checkpoint is measured again before the next
+//! check of a limit, and at the end of the entry. A start measures everything in the same way.
+
+use restante_proto::access::TokenKind;
+use restante_proto::auth::Actor;
+use restante_proto::limits::{IDEMPOTENCY_KEY_COST_BYTES, OBJECT_COST_BYTES, PERMISSION_COST_BYTES};
+use restante_proto::permission::Permission;
+use restante_proto::usage::{ObjectKey, Resource};
+use restante_proto::{Name, NamespaceId, RegistrationId};
+
+use super::access::AccessKey;
+use super::accounts::{Account, AccountRecord, Amount};
+use super::changes::{Charge, Charged, DirtyKey};
+use super::destination::{Accounted, Destination, Role, counted_bytes};
+use super::objects::Catalog;
+use crate::entry::actor::{Acting, Principal};
+use crate::index::deadline::Deadline;
+use crate::index::log::LogId;
+
+/// What a role with these permissions counts against storage quotas, in bytes.
+pub(super) fn role_bytes(permissions: &[Permission]) -> u64 {
+    OBJECT_COST_BYTES + permissions.iter().map(|it| PERMISSION_COST_BYTES + it.to_string().len() as u64).sum::<u64>()
+}
+
+/// The subscriber's log in the key of a subscription, and whether that is bound to a topic instead of a filter.
+pub(crate) fn split_subscription_key(key: &ObjectKey) -> (LogId, bool) {
+    (LogId(key.0 >> 1), key.0 & 1 == 1)
+}
+
+impl Catalog {
+    /// Brings the accounts up to date. No session or consumer may be taken out of its table.
+    pub(crate) fn measure(&mut self) {
+        while let Some(key) = self.changes.unmeasured.pop() {
+            if let Some(destination) = self.destinations.try_get_mut(key) {
+                destination.is_unmeasured = false;
+                let now = Accounted { bytes: destination.stored_bytes(), keys: destination.details().idempotency_keys };
+                self.charge_destination(key, now);
+            }
+        }
+        // In order, because a subscription to a topic that was created again has the key of the one that ended.
+        for object in std::mem::take(&mut self.changes.uncharged) {
+            self.measure_object(object);
+        }
+    }
+
+    /// Replaces what the destination at `key` is charged.
+    pub(crate) fn charge_destination(&mut self, key: u32, after: Accounted) {
+        let destination = self.destinations.get_mut(key);
+        let before = std::mem::replace(&mut destination.accounted, after);
+        let (owner, key) = (destination.account, ObjectKey(destination.log_id().0, None));
+        let keys = |it: Accounted| Amount { count: it.keys, bytes: it.keys.saturating_mul(IDEMPOTENCY_KEY_COST_BYTES) };
+        self.accounts.charge(owner, Resource::IdempotencyKeys, key.clone(), keys(before), keys(after));
+        let resource = match destination.role {
+            Role::Client => Resource::Clients,
+            Role::ReplyInbox => Resource::ReplyInboxes,
+            Role::Queue => Resource::Queues,
+            Role::Topic => Resource::RetainedTopics,
+            Role::Anonymous => return,
+        };
+        let log = |it: Accounted| Amount { count: it.bytes.min(1), bytes: it.bytes };
+        self.accounts.charge(owner, resource, key, log(before), log(after));
+    }
+
+    fn measure_object(&mut self, object: Charged) {
+        let charge = match &object {
+            Charged::Record(DirtyKey::Access(key)) => self.access_charge(key),
+            object => self.charge_of(object),
+        };
+        if self.charges.get(&object) == charge.as_ref() {
+            return;
+        }
+        if let Some(Charge { owner, resource, key, bytes }) = self.charges.remove(&object) {
+            self.accounts.charge(owner, resource, key, Amount::one(bytes), Amount::ZERO);
+        }
+        if let Some(new) = charge {
+            self.accounts.charge(new.owner, new.resource, new.key.clone(), Amount::ZERO, Amount::one(new.bytes));
+            self.charges.insert(object, new);
+        }
+    }
+
+    /// What an object costs now, or `None` if it does not exist.
+    fn charge_of(&self, object: &Charged) -> Option<Charge> {
+        let charge = |owner, resource, id, name, bytes| Charge { owner, resource, key: ObjectKey(id, name), bytes };
+        let subscriber = |id: &RegistrationId| self.destinations.any_key(*id).map(|key| self.destinations.get(key));
+        let subscription = |owner: Principal, of: &Destination, filter: Name, is_topic: bool| {
+            let id = of.log_id().0 << 1 | u64::from(is_topic);
+            charge(owner, Resource::Subscriptions, id, Some(filter), OBJECT_COST_BYTES)
+        };
+        Some(match object {
+            Charged::Producer(id) => {
+                charge(self.producers.find(*id)?.principal, Resource::Producers, self.id_base.strip(*id).0, None, 0)
+            }
+            Charged::DeadLetterRoute(log) => {
+                let owner = self.destinations.get(self.owner_of(*log)?).details().routed_by?;
+                charge(owner, Resource::DeadLetterRoutes, log.0, None, 0)
+            }
+            Charged::Record(DirtyKey::Topic(id)) => {
+                let topic = self.topics.get(*id)?;
+                charge(topic.account, Resource::Topics, id.0, Some(topic.name.clone()), OBJECT_COST_BYTES)
+            }
+            Charged::Record(DirtyKey::Subscriber(topic, id)) => {
+                let topic = self.topics.get(*topic)?;
+                subscription(topic.subscribers().get(id)?.1.by, subscriber(id)?, topic.name.clone(), true)
+            }
+            Charged::Record(DirtyKey::Subscription(id, filter)) => {
+                let of = subscriber(id)?;
+                subscription(of.config.as_ref()?.filters.get(filter)?.by, of, Name::new(filter).ok()?, false)
+            }
+            Charged::Record(DirtyKey::Consumer(id)) => {
+                let consumer = self.consumers.get(*id).filter(|consumer| !consumer.has_ended())?;
+                charge(consumer.principal, Resource::Consumers, id.0, None, 0)
+            }
+            Charged::Record(DirtyKey::Cursor(log, name)) => {
+                let owner = self.cursors.get(*log, name)?.account;
+                charge(owner, Resource::Cursors, log.0, Some(name.clone()), OBJECT_COST_BYTES)
+            }
+            Charged::Record(DirtyKey::Session(log)) => {
+                let session = self.sessions.by_log.get(log)?;
+                charge(session.owner, Resource::Sessions, log.0, None, session.stored_bytes())
+            }
+            Charged::Record(DirtyKey::LastValue(namespace, topic)) => {
+                let value = self.last_values.get(*namespace, topic)?;
+                charge(value.owner, Resource::LastValues, 0, Some(topic.clone()), counted_bytes(1, value.bytes.into()))
+            }
+            Charged::Record(DirtyKey::Settings(_) | DirtyKey::Access(_) | DirtyKey::Account(_)) => return None,
+        })
+    }
+
+    /// Users, roles and API tokens are charged to their namespace's own account.
+    fn access_charge(&mut self, key: &AccessKey) -> Option<Charge> {
+        let (namespace, resource, key, bytes) = match key {
+            AccessKey::User(id, name) => {
+                self.access.user(*id, name)?;
+                (*id, Resource::Users, ObjectKey(0, Some(name.clone())), OBJECT_COST_BYTES)
+            }
+            AccessKey::Role(id, name) => {
+                let bytes = role_bytes(self.access.namespaces.get(id)?.roles.get(name)?);
+                (*id, Resource::Roles, ObjectKey(0, Some(name.clone())), bytes)
+            }
+            AccessKey::Token(id) => {
+                let token = self.access.tokens.get(id).filter(|token| matches!(token.kind, TokenKind::Api { .. }))?;
+                (token.namespace, Resource::Tokens, ObjectKey(id.0, Some(token.user().clone())), OBJECT_COST_BYTES)
+            }
+            _ => return None,
+        };
+        Some(Charge { owner: self.namespace_account(namespace), resource, key, bytes })
+    }
+
+    /// Opens the actor's account, or gives it the claims of a newer JWT.
+    pub(crate) fn open_account(&mut self, Acting { actor, principal }: &Acting) {
+        match self.accounts.get(*principal) {
+            None => {
+                self.accounts.insert(*principal, AccountRecord { actor: actor.clone(), ..AccountRecord::default() });
+                self.changes.touch(DirtyKey::Account(*principal));
+            }
+            Some(account) if account.record.is_outdated_by(actor) => {
+                self.update_account(*principal, |record| record.actor = actor.clone());
+                self.recheck_suspended();
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// The namespace's own account, which is opened if it is missing.
+    pub(crate) fn namespace_account(&mut self, namespace: NamespaceId) -> Principal {
+        self.accounts.find(&(namespace, None)).unwrap_or_else(|| {
+            let acting = Acting::new(Actor { namespace, subject: None });
+            self.open_account(&acting);
+            acting.principal
+        })
+    }
+
+    pub(crate) fn update_account(&mut self, owner: Principal, change: impl FnOnce(&mut AccountRecord)) {
+        self.accounts.update(owner, change);
+        self.changes.touch(DirtyKey::Account(owner));
+    }
+
+    /// Updates which of the changed accounts have objects that must end with a deleted user or namespace.
+    pub(crate) fn find_ending(&mut self) {
+        self.measure();
+        let deleted = self.accounts.changed.iter().filter_map(|owner| {
+            let Account { record, totals } =
+                self.accounts.get(*owner).filter(|it| self.access.is_deleted(&it.record.actor))?;
+            let ends_all = !self.access.namespaces.contains_key(&record.actor.namespace);
+            let must_end = |kind: Resource| match kind {
+                Resource::DelayedMessages => record.has_uncancelled_messages(),
+                _ => totals.of(kind).count > 0 && kind.is_deletable() && (ends_all || kind.ends_with_user()),
+            };
+            Some((record.key(), *owner, Resource::ALL.into_iter().any(must_end)))
+        });
+        for (key, owner, is_ending) in deleted.collect::<Vec<_>>() {
+            if is_ending {
+                self.accounts.ending.insert(key, owner)
+            } else {
+                self.accounts.ending.remove(&key)
+            };
+        }
+    }
+
+    /// Has the sweep visit the delayed messages that are due at `deadline` or later.
+    pub(crate) fn sweep_from(&mut self, deadline: Deadline) {
+        self.sweep = self.sweep.into_iter().chain([[deadline.0, 0, 0]]).min();
+    }
+
+    /// Has the suspended messages checked again, because a user may have gained a permission.
+    pub(super) fn recheck_suspended(&mut self) {
+        if self.accounts.suspended > 0 {
+            self.sweep_from(Deadline::NEVER);
+        }
+    }
+}

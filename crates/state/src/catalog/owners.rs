@@ -1,0 +1,82 @@
+//! Stored objects act with the current permissions of their owners.
+
+use restante_proto::Name;
+use restante_proto::permission::{Action, Grants, Kind};
+use restante_proto::queue::{RetrySetting, default_dead_letter_queue};
+use restante_proto::sharing::WhenFull;
+
+use super::changes::Charged;
+use super::destination::{Destination, Role};
+use super::objects::Catalog;
+use super::topics::Subscribed;
+use crate::entry::actor::Principal;
+
+impl Catalog {
+    /// Whether `owner` is a user, and not the namespace itself.
+    pub(crate) fn is_user(&self, owner: Principal) -> bool {
+        self.accounts.get(owner).is_some_and(|account| account.record.actor.subject.is_some())
+    }
+
+    /// What the subscriptions and dead-letter routes of `owner` may do. `None` once its newest JWT has expired.
+    fn standing_grants(&self, owner: Principal) -> Option<Grants> {
+        let record = &self.accounts.get(owner)?.record;
+        let is_valid = record.claims().is_none_or(|claims| self.utc < claims.expires_at);
+        is_valid.then(|| self.access.grants_of_actor(&record.actor))
+    }
+
+    /// The policy with which a subscription receives `topic`, or `None` if it is suspended. That of a shared group
+    /// acts for whichever member may do most.
+    pub(crate) fn policy(&self, subscribed: Subscribed, subscriber: &Destination, topic: &str) -> Option<WhenFull> {
+        // Without authentication there is nothing to check, and this runs for every subscriber of every publish.
+        if subscriber.role != Role::Queue && !self.is_user(subscribed.by) {
+            return Some(subscribed.when_full);
+        }
+        let of = |owner| {
+            let grants = self.standing_grants(owner).filter(|it| it.allows(Action::Subscribe, Kind::Topic, topic))?;
+            let rejects = subscribed.when_full == WhenFull::Reject && grants.allows(Action::Manage, Kind::Topic, topic);
+            Some(if rejects { WhenFull::Reject } else { WhenFull::Skip })
+        };
+        if subscriber.role == Role::Queue
+            && !self.is_user(subscribed.by)
+            && let Some(members) = self.sessions.owners_in_group(subscriber.namespace, &subscriber.name)
+        {
+            let mut policies = members.filter_map(of).peekable();
+            let first = *policies.peek()?;
+            return policies.find(|policy| *policy == subscribed.when_full).or(Some(first));
+        }
+        of(subscribed.by)
+    }
+
+    /// Whether the user who chose a destination's dead-letter queue may no longer move messages there.
+    pub(crate) fn is_route_suspended(&self, of: &Destination) -> bool {
+        let kind = if of.role == Role::Queue { Kind::Queue } else { Kind::Client };
+        let route = of.details().routed_by.zip(of.retry_policy().dead_letter_queue.as_ref());
+        route.is_some_and(|(owner, to)| {
+            !self.standing_grants(owner).is_some_and(|grants| {
+                grants.allows(Action::Consume, kind, &of.name) && grants.allows(Action::Send, Kind::Queue, to)
+            })
+        })
+    }
+
+    /// The name of a destination's dead-letter queue, which may not exist. It is the default one while the route to the
+    /// chosen one is suspended.
+    pub(crate) fn dead_letter_queue(&self, of: &Destination) -> Name {
+        let chosen = of.retry_policy().dead_letter_queue.clone().filter(|_| !self.is_route_suspended(of));
+        chosen.unwrap_or_else(|| default_dead_letter_queue(&of.name, of.role != Role::Queue))
+    }
+
+    /// Records who has made the `changes` to the retry policy of the destination at `key`, if they set its route.
+    pub(crate) fn record_route<'a>(
+        &mut self,
+        key: u32,
+        by: Principal,
+        changes: impl IntoIterator<Item = &'a RetrySetting>,
+    ) {
+        for change in changes {
+            if let RetrySetting::DeadLetterQueue(to) = change {
+                self.destination_mut(key).details_mut().routed_by = to.as_ref().map(|_| by);
+                self.changes.uncharged.push(Charged::DeadLetterRoute(self.destinations.get(key).log_id()));
+            }
+        }
+    }
+}

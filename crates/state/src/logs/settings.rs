@@ -1,0 +1,238 @@
+//! Applies changed settings to the messages that are already stored.
+//!
+//! The command that changes a setting starts a [`Sweep`]. What exceeds the entry's budget leaves a timer, by which the
+//! next entry continues. A sweep reads the current settings, and a further change restarts it.
+//!
+//! The age and size limits of queues and topics need no sweep, because each review enforces them.
+
+use std::io;
+
+use restante_proto::queue::{QueueSettings, RetryPolicy};
+use restante_proto::{Id, Name, NamespaceId, Quotas, Time};
+
+use super::work::Logs;
+use crate::catalog::consumers::Life;
+use crate::catalog::destination::Role;
+use crate::entry::context::EffectSink;
+use crate::index::deadline::Deadline;
+use crate::index::log::{Located, LogId};
+use crate::index::reason::ReleaseReason;
+use crate::index::store::inconsistent;
+use crate::index::timers::{Sweep, Timer, TimerKey, delay_key};
+
+/// Maximum number of destinations and messages that the sweeps of one entry examine.
+const SWEPT_PER_ENTRY_MAX: u64 = 8192;
+/// The destinations that the cluster's quotas shrink, in the order of the sweep.
+const LIMITED_ROLES: [Role; 3] = [Role::Client, Role::Queue, Role::Topic];
+
+impl Logs<'_> {
+    /// Replaces the cluster's quotas.
+    pub(crate) fn set_quotas(&mut self, new: Quotas, emit: EffectSink<'_>) -> io::Result<()> {
+        let old = std::mem::replace(&mut self.catalog.quotas, new);
+        if new.producer_idle_ms < old.producer_idle_ms {
+            self.catalog.producers.idle_from = self.catalog.time;
+        }
+        if new.inbox_bytes < old.inbox_bytes || new.inbox_messages < old.inbox_messages {
+            self.sweep(LogId(0), Sweep::Quotas { role: 0, after: None }, emit)?;
+        }
+        Ok(())
+    }
+
+    /// Applies the settings of an inbox whose retention time was `old_retain_ms`.
+    pub(crate) fn apply_inbox_settings(
+        &mut self,
+        key: u32,
+        old_retain_ms: u64,
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
+        let client = self.catalog.destinations.get(key);
+        let (log, from) = (client.log_id(), client.inbox.retained.from);
+        if self.catalog.inbox_settings(key).retain_ms != old_retain_ms {
+            self.sweep(log, Sweep::RetentionTime { from }, emit)?;
+        }
+        self.sweep(log, Sweep::InboxSize, emit)
+    }
+
+    /// Applies the settings that have replaced `old` in a queue.
+    pub(crate) fn apply_queue_settings(
+        &mut self,
+        key: u32,
+        old: &QueueSettings,
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
+        let (log, grace_ms) = (self.catalog.destinations.get(key).log_id(), self.catalog.queue(key)?.settings.grace_ms);
+        if grace_ms != old.grace_ms {
+            for id in Vec::from_iter(self.catalog.consumers.of_queue(log, Id(0))) {
+                if let Some(&Life::Lost { since, max_ms, .. }) = self.catalog.consumers.get(id).map(|it| &it.life)
+                    && let Some(mut taken) = self.catalog.consumers.take(id)
+                {
+                    taken.consumer.life = Life::Lost { until: self.end_of(since, grace_ms.min(max_ms)), since, max_ms };
+                    self.put_consumer(taken);
+                }
+            }
+        }
+        self.apply_retry_policy(key, &old.retry, emit)
+    }
+
+    /// Applies the retry policy that has replaced `old` in an inbox or a queue.
+    pub(crate) fn apply_retry_policy(&mut self, key: u32, old: &RetryPolicy, emit: EffectSink<'_>) -> io::Result<()> {
+        let destination = self.catalog.destinations.get(key);
+        let limits = |policy: &RetryPolicy| (policy.max_attempts, policy.backoff_ms, policy.max_backoff_ms);
+        if limits(destination.retry_policy()) == limits(old) {
+            return Ok(());
+        }
+        self.sweep(destination.log_id(), Sweep::Retries { from: 0 }, emit)
+    }
+
+    /// Runs a sweep as far as the budget allows. It replaces an unfinished one of its kind for the same log.
+    pub(super) fn sweep(&mut self, log: LogId, sweep: Sweep, emit: EffectSink<'_>) -> io::Result<()> {
+        let timer = TimerKey::sweep(log, &sweep);
+        self.index.timers.remove(timer)?;
+        let rest = match (sweep, self.catalog.owner_of(log)) {
+            (Sweep::Quotas { role, after }, _) => self.sweep_destinations(role, after, emit)?,
+            (_, None) => None,
+            (Sweep::InboxSize, Some(key)) => (!self.shrink_inbox(key, emit)?).then_some(Sweep::InboxSize),
+            (Sweep::RetentionTime { from }, Some(key)) => self.sweep_retained(key, from)?,
+            (Sweep::Retries { from }, Some(key)) => match self.catalog.destinations.get(key).role {
+                Role::Queue => self.sweep_queue_retries(key, from, emit)?,
+                _ => self.sweep_inbox_retries(key, from, emit)?,
+            },
+        };
+        if let Some(rest) = rest {
+            self.index.timers.insert(timer, Timer::Sweep(rest));
+        }
+        Ok(())
+    }
+
+    /// Whether a sweep has asked for more than the entry's budget.
+    pub(super) fn is_sweep_budget_spent(&self) -> bool {
+        self.work.reconfigured > SWEPT_PER_ENTRY_MAX
+    }
+
+    fn take_sweep_budget(&mut self) -> bool {
+        self.work.reconfigured += 1;
+        !self.is_sweep_budget_spent()
+    }
+
+    /// The end of a period, or the current time if it has ended.
+    fn end_of(&self, since: Time, millis: u64) -> Time {
+        Time(since.0.saturating_add(millis)).max(self.catalog.time)
+    }
+
+    fn sweep_destinations(
+        &mut self,
+        mut role: u8,
+        mut after: Option<(NamespaceId, Name)>,
+        emit: EffectSink<'_>,
+    ) -> io::Result<Option<Sweep>> {
+        while let Some(&current) = LIMITED_ROLES.get(usize::from(role)) {
+            let Some(key) = self.catalog.destinations.next_with_role(current, after.as_ref()) else {
+                (role, after) = (role + 1, None);
+                continue;
+            };
+            if !self.take_sweep_budget() || (current == Role::Client && !self.shrink_inbox(key, emit)?) {
+                return Ok(Some(Sweep::Quotas { role, after }));
+            }
+            if current != Role::Client && self.catalog.excess(key) != (0, 0) {
+                self.review_later(key);
+            }
+            let destination = self.catalog.destinations.get(key);
+            after = Some((destination.namespace, destination.name.clone()));
+        }
+        Ok(None)
+    }
+
+    /// Removes an inbox's acked messages beyond its limits, and its pending ones if it drops the oldest. Returns whether
+    /// none is left.
+    fn shrink_inbox(&mut self, key: u32, emit: EffectSink<'_>) -> io::Result<bool> {
+        while self.retains_too_much(key) {
+            if !self.take_sweep_budget() {
+                return Ok(false);
+            }
+            self.evict_oldest_retained(key)?;
+        }
+        while self.catalog.excess(key) != (0, 0)
+            && let Some(oldest) = self.oldest_unleased(key)?
+        {
+            if !self.take_sweep_budget() {
+                return Ok(false);
+            }
+            self.withdraw(key, oldest.first, ReleaseReason::Dropped, emit)?;
+            self.issue_due_receipts(emit);
+        }
+        Ok(true)
+    }
+
+    fn sweep_retained(&mut self, key: u32, mut from: u64) -> io::Result<Option<Sweep>> {
+        let LogId(log) = self.catalog.destinations.get(key).log_id();
+        while let Some([_, offset]) = self.index.retained.first([log, from], [log, u64::MAX])?.map(|(row, _)| row) {
+            if !self.take_sweep_budget() {
+                return Ok(Some(Sweep::RetentionTime { from }));
+            }
+            self.apply_retention_time(key, offset)?;
+            from = offset.saturating_add(1);
+        }
+        Ok(None)
+    }
+
+    /// A leased message is left to its consumer, and meets the policy if that attempt fails.
+    fn sweep_queue_retries(&mut self, key: u32, mut from: u64, emit: EffectSink<'_>) -> io::Result<Option<Sweep>> {
+        let queue = self.catalog.destinations.get(key);
+        let (log, policy, last) =
+            (queue.log_id(), queue.retry_policy().clone(), queue.details().annotated.last_history);
+        while let Some(found) = self.first_unleased(key, from, last)?.map(Located::head) {
+            if !self.take_sweep_budget() {
+                return Ok(Some(Sweep::Retries { from }));
+            }
+            from = found.first + 1;
+            let annotation = self.index.annotations.get([log.0, found.first])?.unwrap_or_default().into_owned();
+            let attempts = annotation.history.map_or(0, |history| history.attempts);
+            if policy.is_exhausted(attempts) {
+                self.unready(key, found)?;
+                self.dead_letter(key, found, emit)?;
+            } else if let (Some(old), Some(since)) = (annotation.retry_at, annotation.backoff_from) {
+                let at = self.end_of(since, policy.backoff_after(attempts));
+                let timer = self.index.timers.remove(TimerKey::retry(old, log, found.first))?;
+                let timer = timer.ok_or_else(|| inconsistent("a retry has no timer"))?;
+                self.index.timers.insert(TimerKey::retry(at, log, found.first), timer);
+                self.annotate(key, found.first)?.retry_at = Some(at);
+            }
+        }
+        Ok(None)
+    }
+
+    /// A message that is back in the inbox may have been delivered, and meets the policy if that attempt fails.
+    fn sweep_inbox_retries(&mut self, key: u32, mut from: u64, emit: EffectSink<'_>) -> io::Result<Option<Sweep>> {
+        let client = self.catalog.destinations.get(key);
+        let (LogId(log), policy) = (client.log_id(), client.retry_policy().clone());
+        while self.catalog.destinations.get(key).details().retrying > 0
+            && let Some((row, due)) = self.index.schedule.first([log, from], [log, u64::MAX])?.map(|it| (it.0, *it.1))
+        {
+            if !self.take_sweep_budget() {
+                return Ok(Some(Sweep::Retries { from }));
+            }
+            from = row[1].saturating_add(1);
+            let timer = delay_key(row, due);
+            let Some(Timer::Delay(delayed)) = self.index.timers.get(timer)?.as_deref().cloned() else {
+                return Err(inconsistent("a scheduled message has no timer"));
+            };
+            let attempts = delayed.history.as_ref().map_or(0, |history| history.attempts);
+            let retry_at = match delayed.backoff_from {
+                _ if policy.is_exhausted(attempts) => None,
+                Some(since) => Some(self.end_of(since, policy.backoff_after(attempts))),
+                None => continue,
+            };
+            self.index.schedule.remove(row)?;
+            self.index.timers.remove(timer)?;
+            if let Some(at) = retry_at {
+                self.index.insert_delayed(Deadline::elapsed(at), delayed)?;
+            } else {
+                // Only a message in a log can be moved, so it passes through the inbox.
+                self.deliver_delayed(delayed, emit)?;
+                let returned = self.message_at(key, self.catalog.destinations.get(key).inbox.end())?;
+                self.dead_letter(key, returned, emit)?;
+            }
+        }
+        Ok(None)
+    }
+}

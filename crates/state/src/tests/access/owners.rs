@@ -1,0 +1,298 @@
+//! Objects that act for their owners, shares of the limits, and deletion by account.
+
+use restante_proto::consumer::ConsumerSource;
+use restante_proto::limits::{ANONYMOUS_PRODUCERS_MAX, RESERVED_SESSIONS, TOPICS_MAX};
+use restante_proto::queue::{QueueSetting, RetrySetting};
+use restante_proto::session::Will;
+use restante_proto::sharing::{Address, LastValue, Overflow};
+use restante_proto::usage::{AccountUsage, AccountUser, Resource, UsageAnswer, UsageQuery, share};
+
+use super::*;
+
+fn delayed() -> SendOptions {
+    SendOptions { delay_ms: 10, ..SendOptions::default() }
+}
+
+impl Fixture {
+    fn stored_user(&mut self, user: &str, permissions: &[&str]) -> Actor {
+        self.add_user(user, permissions);
+        Actor { namespace: DEFAULT, subject: self.state.catalog.access.stored_subject(DEFAULT, &name(user)) }
+    }
+
+    fn set_roles(&mut self, user: &str, roles: &[&str]) {
+        let roles = Some(ListChange::Replace(roles.iter().map(|role| name(role)).collect()));
+        self.change(DEFAULT, AccessChange::UpdateUser { user: name(user), roles, disabled: None }).unwrap();
+    }
+
+    fn set_quota(&mut self, bytes: u64) {
+        let quotas = vec![NamespaceQuota::StorageBytes(Some(bytes))];
+        self.change(DEFAULT, AccessChange::UpdateNamespace { namespace: name("default"), quotas }).unwrap();
+    }
+
+    fn account(&self, actor: &Actor) -> AccountUsage {
+        let query = Query::Usage(UsageQuery::Accounts { after: None, limit: 10 });
+        let answer = self.state.answer(&Grants::unrestricted(actor.namespace), &query, Time(0), 0).unwrap().0;
+        let Answer::Usage(UsageAnswer::Accounts(page)) = answer else { panic!("{answer:?}") };
+        page.items.into_iter().find(|it| it.user == AccountUser::of(actor)).unwrap()
+    }
+
+    fn publish(&mut self, topic: &str) {
+        let producer = self.open_as(&server(DEFAULT));
+        self.send_as(&server(DEFAULT), producer, Target::Topic(topic), SendOptions::default());
+    }
+
+    fn pass(&mut self, millis: u64) {
+        self.time += millis;
+        self.entry(&[]);
+    }
+
+    /// Opens an MQTT session with a will for the topic `wills`.
+    fn connect(&mut self, actor: &Actor, client: &str, expiry_ms: Option<u64>) -> Result<(), ErrorCode> {
+        self.state.catalog.feature_level = restante_proto::FeatureLevel::SESSIONS;
+        let will = Some(Box::new(Will { topic: name("wills"), last_value: None, ttl_ms: 0, delay_ms: 0 }));
+        let source = ConsumerSource::Session { is_clean: false, expiry_ms, will };
+        let latest = self.state.catalog.latest_connection(self.state.catalog.destinations.key_of(DEFAULT, client));
+        let attach = Attach { source, ..Attach::inbox(self.new_id(), client, "first", 1) }.at(Epoch(latest.0));
+        match self.run_as(actor, attach, b"\0").into_iter().find(|it| matches!(it, Effect::Responded { .. })).unwrap() {
+            Effect::Responded { response: Response::Rejected(code), .. } => Err(code),
+            _ => Ok(()),
+        }
+    }
+
+    /// Applies `count` commands in large entries, and returns how many were not rejected.
+    fn flood(&mut self, actor: &Actor, count: u64, command: impl Fn(u64) -> Command<'static>) -> u64 {
+        let entry = |first: u64| {
+            let commands = [Command::ActAs(actor.clone())].into_iter().chain((first..count).take(8192).map(&command));
+            let effects = self.run(&Vec::from_iter(commands.map(|it| (it, &[][..]))));
+            effects.iter().filter(|it| matches!(it, Effect::Responded { response: Response::Rejected(_), .. })).count()
+        };
+        count - (0..count).step_by(8192).map(entry).sum::<usize>() as u64
+    }
+}
+
+#[test]
+fn subscription_gets_only_what_its_user_may_read_now() {
+    let mut fixture = Fixture::default();
+    let erin = fixture.stored_user("erin", &["subscribe topic:>"]);
+    fixture.add_user("public", &["subscribe topic:public"]);
+    let inbox = fixture.register_as(&erin, "erin");
+    fixture.subscribe_as(&erin, "erin", ">");
+    for (roles, pending, suspended) in [(&[][..], 0, 1), (&["public"], 1, 1), (&["erin"], 3, 0)] {
+        fixture.set_roles("erin", roles);
+        ["secret", "public"].into_iter().for_each(|topic| fixture.publish(topic));
+        assert_eq!((fixture.pending(inbox).len(), fixture.account(&erin).suspended_objects), (pending, suspended));
+    }
+}
+
+#[test]
+fn expired_jwt_suspends_subscriptions_until_the_next_one_but_cancels_no_message() {
+    let mut fixture = Fixture::default();
+    let jwt = |role, issued_at| {
+        let claims = Claims { roles: vec![name(role)], issued_at, expires_at: issued_at.plus_ms(5) };
+        let subject = Subject { namespace: DEFAULT, name: name("ann"), kind: UserKind::External(claims) };
+        Actor { namespace: DEFAULT, subject: Some(Arc::new(subject)) }
+    };
+    let first = jwt("app", Timestamp(0));
+    let (inbox, producer) = (fixture.register_as(&first, "ann"), fixture.open_as(&first));
+    fixture.subscribe_as(&first, "ann", ">");
+    fixture.send_as(&first, producer, Target::Client("ann"), delayed());
+    fixture.pass(10);
+    for (actor, pending) in [(first, 1), (jwt("app", Timestamp(8)), 2), (jwt("monitor", Timestamp(9)), 2)] {
+        fixture.operate_as(&actor, Operation::ReadClock).unwrap();
+        fixture.publish("news");
+        assert_eq!(fixture.pending(inbox).len(), pending);
+    }
+}
+
+#[test]
+fn delayed_message_waits_while_its_sender_lacks_the_permission() {
+    let mut fixture = Fixture::default();
+    let ann = fixture.stored_user("ann", &["send client:bob"]);
+    let (inbox, producer) = (fixture.register("bob"), fixture.open_as(&ann));
+    fixture.send_as(&ann, producer, Target::Client("bob"), delayed());
+    for (roles, pending, suspended) in [(&[][..], 0, 1), (&["ann"], 1, 0)] {
+        fixture.set_roles("ann", roles);
+        fixture.pass(10);
+        assert_eq!((fixture.pending(inbox).len(), fixture.account(&ann).suspended_messages), (pending, suspended));
+    }
+}
+
+#[test]
+fn dead_letters_go_to_the_default_queue_while_their_route_is_suspended() {
+    let mut fixture = Fixture::default();
+    let ann = fixture.stored_user("ann", &["consume queue:jobs", "send queue:mine"]);
+    let route = QueueSetting::Retry(RetrySetting::DeadLetterQueue(Some(name("mine"))));
+    for (queue, settings) in [("mine", vec![]), ("jobs", vec![route])] {
+        fixture.operate_as(&ann, Operation::CreateQueue { queue: name(queue), settings }).unwrap();
+    }
+    for (roles, target) in [(&[][..], "jobs.dlq"), (&["ann"], "mine")] {
+        fixture.set_roles("ann", roles);
+        let catalog = &fixture.state.catalog;
+        assert_eq!(
+            &*catalog.dead_letter_queue(catalog.destinations.get(catalog.queue_key(DEFAULT, "jobs").unwrap())),
+            target
+        );
+    }
+}
+
+#[test]
+fn deleting_a_user_ends_what_acts_for_it_and_frees_the_names() {
+    let mut fixture = Fixture::default();
+    let (ann, eve) = (fixture.stored_user("ann", &["admin"]), fixture.stored_user("eve", &[]));
+    let (inbox, producer) = (fixture.register("bob"), fixture.open_as(&ann));
+    fixture.subscribe_as(&server(DEFAULT), "bob", "wills");
+    fixture.subscribe_as(&ann, "bob", ">");
+    fixture.send_as(&ann, producer, Target::Client("bob"), delayed());
+    let retain = Operation::SetRetention { topic: name("events"), retention: Some(Retention::default()) };
+    fixture.operate_as(&ann, retain).unwrap();
+    let open = Attach::cursor(2, "events", name("audit"), Start::Earliest).at(Epoch(0));
+    fixture.request_as(&ann, open.clone());
+    fixture.connect(&ann, "device", None).unwrap();
+    assert_eq!(fixture.connect(&eve, "device", None), Err(ErrorCode::NotOwner));
+    assert_eq!(fixture.request_as(&eve, attach(3, "device", 1, 1)), Response::Rejected(ErrorCode::NotOwner));
+
+    fixture.change(DEFAULT, AccessChange::DeleteUser { user: name("ann") }).unwrap();
+    fixture.change(DEFAULT, AccessChange::CreateUser { user: name("ann"), roles: vec![name("admin")] }).unwrap();
+    fixture.pass(10);
+    fixture.publish("news");
+    assert_eq!(fixture.pending(inbox), []);
+    let kinds = Vec::from_iter(fixture.account(&ann).usage.kinds.iter().map(|it| it.kind));
+    assert_eq!(kinds, [Resource::RetainedTopics, Resource::Topics, Resource::OperationResults]);
+    fixture.connect(&eve, "device", None).unwrap();
+    assert!(matches!(fixture.request_as(&eve, open), Response::Attached(_)));
+}
+
+#[test]
+fn anonymous_producers_are_limited_per_user_and_end_with_it() {
+    let mut fixture = Fixture::default();
+    let (guest, shop) = (fixture.stored_user("guest", &[]), fixture.stored_user("shop", &[]));
+    let limit = u64::from(ANONYMOUS_PRODUCERS_MAX);
+    assert_eq!(fixture.flood(&guest, limit + 1, |id| samples::open_producer(id.into(), ANONYMOUS)), limit);
+    fixture.open_as(&shop);
+    fixture.change(DEFAULT, AccessChange::DeleteUser { user: name("guest") }).unwrap();
+    while fixture.state.is_trimming() {
+        fixture.pass(0);
+    }
+    assert_eq!(fixture.state.catalog.producers.len(), 1);
+}
+
+#[test]
+fn namespace_cannot_take_all_topics_and_is_deleted_with_them() {
+    let mut fixture = Fixture::with_acme();
+    let create = |id: u64| Operation::CreateTopic { topic: name(&id.to_string()) }.command(u128::from(id + 1) << 64);
+    assert_eq!(fixture.flood(&server(ACME), share(TOPICS_MAX) + 1, create), share(TOPICS_MAX));
+    assert_eq!(fixture.flood(&server(DEFAULT), 1, create), 1);
+    fixture.change(DEFAULT, AccessChange::DeleteNamespace { namespace: name("acme"), with_contents: true }).unwrap();
+    while fixture.state.is_trimming() {
+        fixture.pass(0);
+    }
+    assert_eq!((fixture.state.catalog.topics.len(), fixture.state.catalog.accounts.namespace(ACME).used(None)), (1, 0));
+}
+
+#[test]
+fn user_at_its_share_of_results_can_still_free_space() {
+    let mut fixture = Fixture::default();
+    let (greedy, modest) = (fixture.stored_user("greedy", &[]), fixture.stored_user("modest", &[]));
+    fixture.set_quota(1 << 20);
+    let create = |topic| Operation::CreateTopic { topic: name(topic) };
+    fixture.flood(&greedy, 50_000, |id| create("a").command(u128::from(id + 1) << 64));
+    assert_eq!(fixture.operate_as(&greedy, create("b")), Err(ErrorCode::Busy));
+    fixture.operate_as(&modest, create("b")).unwrap();
+    fixture.operate_as(&greedy, Operation::DeleteTopic { topic: name("a") }).unwrap();
+}
+
+#[test]
+fn user_cannot_fill_the_storage_quota_for_the_others() {
+    let mut fixture = Fixture::default();
+    let (greedy, modest) = (fixture.stored_user("greedy", &[]), fixture.stored_user("modest", &[]));
+    fixture.set_quota(16 << 10);
+    let (_, producer) = (fixture.register_as(&greedy, "greedy"), fixture.open_as(&greedy));
+    let send = |_| fixture.send_as(&greedy, producer, Target::Client("greedy"), SendOptions::default());
+    assert!(matches!(Vec::from_iter((0..64).map(send))[63], SendOutcome::Rejected(SendRejection::ShareExceeded(_))));
+    let (_, producer) = (fixture.register_as(&modest, "modest"), fixture.open_as(&modest));
+    let outcome = fixture.send_as(&modest, producer, Target::Client("modest"), SendOptions::default());
+    assert_eq!(outcome, SendOutcome::Accepted(Offset(1)));
+}
+
+#[test]
+fn each_user_has_a_few_sessions_beyond_the_storage_quota() {
+    let mut fixture = Fixture::default();
+    let (greedy, modest) = (fixture.stored_user("greedy", &[]), fixture.stored_user("modest", &[]));
+    fixture.set_quota(1);
+    assert!(fixture.connect(&greedy, "persistent", None).is_err());
+    let admitted = (0..=RESERVED_SESSIONS).filter(|id| fixture.connect(&greedy, &id.to_string(), Some(0)).is_ok());
+    assert_eq!(admitted.count() as u64, RESERVED_SESSIONS);
+    fixture.connect(&modest, "cleaner", Some(0)).unwrap();
+}
+
+#[test]
+fn client_of_one_user_takes_no_session_or_change_from_another() {
+    let mut fixture = Fixture::default();
+    let (ann, eve) = (fixture.stored_user("ann", &[]), fixture.stored_user("eve", &[]));
+    fixture.register_as(&eve, "prepared");
+    assert_eq!(fixture.connect(&ann, "prepared", None), Err(ErrorCode::NotOwner));
+    fixture.connect(&ann, "device", None).unwrap();
+    assert_eq!(fixture.operate_as(&eve, Operation::Purge(Address::Inbox(name("device")))), Err(ErrorCode::NotOwner));
+}
+
+#[test]
+fn user_cannot_fill_the_storage_quota_through_the_inbox_of_an_administrator() {
+    let mut fixture = Fixture::default();
+    let ann = fixture.stored_user("ann", &[]);
+    let (_, producer) = (["full", "other"].map(|client| fixture.register(client)), fixture.open_as(&ann));
+    fixture.set_quota(16 << 10);
+    (0..64).for_each(|_| _ = fixture.send_as(&ann, producer, Target::Client("full"), delayed()));
+    assert!(matches!(fixture.send_as(&ann, producer, Target::Client("other"), delayed()), SendOutcome::Scheduled(_)));
+}
+
+#[test]
+fn copies_of_delayed_publishes_and_of_clears_stay_near_the_storage_quota() {
+    let change = |change| SendOptions { last_value: Some(change), ..SendOptions::default() };
+    for first in [delayed(), change(LastValue::Set)] {
+        let (mut fixture, admin, names) =
+            (Fixture::default(), server(DEFAULT), Vec::from_iter((0..12).map(|id| id.to_string())));
+        fixture.state.catalog.feature_level = restante_proto::FeatureLevel::SESSIONS;
+        let producer = fixture.open_as(&admin);
+        names.iter().for_each(|topic| _ = fixture.send_as(&admin, producer, Target::Topic(topic), first));
+        for client in &names {
+            fixture.register(client);
+            fixture.subscribe_as(&admin, client, ">");
+        }
+        let quota = fixture.account(&admin).usage.stored_bytes;
+        fixture.set_quota(quota);
+        fixture.pass(10);
+        names
+            .iter()
+            .for_each(|topic| _ = fixture.send_as(&admin, producer, Target::Topic(topic), change(LastValue::Clear)));
+        assert!(fixture.account(&admin).usage.stored_bytes <= quota + quota / 16);
+        assert!(fixture.state.catalog.last_values.by_namespace.is_empty());
+    }
+}
+
+#[test]
+fn send_that_displaces_the_oldest_message_is_admitted_at_the_storage_quota() {
+    let (mut fixture, admin) = (Fixture::default(), server(DEFAULT));
+    let settings = vec![QueueSetting::MaxMessages(Some(1)), QueueSetting::Overflow(Overflow::DropOldest)];
+    fixture.operate_as(&admin, Operation::CreateQueue { queue: name("ring"), settings }).unwrap();
+    let producer = fixture.open_as(&admin);
+    for offset in [1, 2].map(Offset) {
+        assert_eq!(
+            fixture.send_as(&admin, producer, Target::Queue("ring"), SendOptions::default()),
+            SendOutcome::Accepted(offset)
+        );
+        fixture.set_quota(1);
+    }
+}
+
+#[test]
+fn deleting_delayed_messages_spares_a_will_that_is_not_scheduled_yet() {
+    let (mut fixture, admin) = (Fixture::default(), server(DEFAULT));
+    let inbox = fixture.register("bob");
+    fixture.subscribe_as(&admin, "bob", "wills");
+    fixture.connect(&admin, "device", None).unwrap();
+    for resource in [Resource::DelayedMessages, Resource::Sessions] {
+        fixture.operate_as(&admin, Operation::DeleteObjects { user: None, resource, key: None }).unwrap();
+    }
+    fixture.pass(0);
+    assert_eq!(fixture.pending(inbox).len(), 1);
+}
