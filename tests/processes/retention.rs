@@ -341,7 +341,7 @@ async fn every_protocol_schedules_for_an_instant_and_shows_timestamps() {
 async fn waiting_for_a_receipt_keeps_the_producer_open() {
     let cluster = single_server(&["--producer-idle-timeout", "3s"]);
     let client = registered(&cluster, &["alice", "bob"]).await;
-    // Nobody consumes the messages, so their receipts come when they expire.
+    // The messages have no consumer, so their receipts come when they expire.
     let producer = client.open_producer("alice").await.unwrap();
     let sent = producer.send_with_receipt(&name("bob"), Message::new("x").ttl(Duration::from_secs(4))).await.unwrap();
     let address = cluster.addresses()[0].clone();

@@ -170,7 +170,7 @@ async fn read_connect(input: &mut Input, output: &mut Encoder) -> Result<v5::Con
 /// Adds the credentials and the namespace of a CONNECT to what the transport knows.
 fn present(connect: &v5::Connect, presented: Presented) -> Result<Presented, Refused> {
     let user = connect.username.as_deref().unwrap_or_default();
-    // An empty password is a wrong one. Ignoring it would log the client in as the user of its certificate.
+    // An empty password fails the login. Ignoring it would log the client in as the user of its certificate.
     let credentials = connect.password.as_deref().map(|password| {
         let password = Secret::new(String::from_utf8_lossy(password));
         // Most clients cannot send a password without a user name, so that is ignored beside a token.

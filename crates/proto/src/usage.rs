@@ -247,7 +247,7 @@ pub struct AccountUsage {
     pub usage: Usage,
     /// Number of its subscriptions and dead-letter routes that lack a permission.
     pub suspended_objects: u64,
-    /// Number of its delayed messages that are due, but lack a permission.
+    /// Number of due messages that are held back because the user has lost the permission to send them.
     pub suspended_messages: u64,
 }
 

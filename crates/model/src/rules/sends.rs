@@ -54,7 +54,7 @@ pub(crate) struct Route {
     pub log: Option<Id>,
     /// Whether a recipient is full and has chosen to reject publishes.
     pub is_overfull: bool,
-    /// The subscribers that have chosen to reject publishes.
+    /// The subscribers whose policy rejects a publish when they are full.
     pub rejecting: BTreeSet<Id>,
 }
 

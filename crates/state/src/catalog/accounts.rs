@@ -68,7 +68,7 @@ pub(crate) struct AccountRecord {
     /// Its user and namespace. A user of an identity provider has the claims of its newest JWT.
     pub actor: Actor,
     pub delayed: Amount,
-    /// Number of its delayed messages that are due, but lack a permission.
+    /// Number of due messages that are held back because the user has lost the permission to send them.
     pub suspended: u64,
     /// Its delayed messages below this id were deleted, and may still wait for the sweep.
     pub cancelled_below: MessageId,

@@ -28,7 +28,7 @@ pub struct Account {
     usage: Usage,
     /// Number of its subscriptions and dead-letter routes that lack a permission.
     suspended_objects: u64,
-    /// Number of its delayed messages that are due, but lack a permission.
+    /// Number of due messages that are held back because the user has lost the permission to send them.
     suspended_messages: u64,
 }
 
