@@ -57,6 +57,8 @@ pub const ACK_RANGES_MAX: usize = 128;
 pub const RECIPIENTS_MAX: usize = 64;
 /// Maximum number of inboxes and queues that one publish or broadcast may reach.
 pub const FANOUT_MAX: usize = 128 << 10;
+/// If a publish or broadcast would exceed [`FANOUT_MAX`], it reaches at most this many subscribers of any other user.
+pub const FANOUT_PER_USER_MAX: usize = FANOUT_MAX / 4;
 /// Maximum total fan-out of one log entry. Further sends fail with `ErrorCode::Busy` and must be retried. Plain sends
 /// to one client do not count.
 pub const FANOUT_ENTRY_MAX: usize = 2 * FANOUT_MAX;
@@ -77,6 +79,9 @@ pub const LAST_VALUES_MAX: u64 = 1 << 20;
 /// Maximum number of delayed publishes and broadcasts per sender that are not due yet. Other delayed messages count
 /// against the limits of their destination instead.
 pub const SCHEDULED_MAX: u32 = 16_384;
+/// A due publish that exceeds a subscriber's share is tried again after as long as it is overdue, within these bounds in
+/// milliseconds.
+pub const POSTPONE_MS: (u64, u64) = (1000, 60_000);
 /// Maximum number of reply inboxes in the cluster. They do not count against the client quota.
 pub const REPLY_INBOXES_MAX: u64 = 65_536;
 /// Maximum number of reply inboxes per requester name: one per open requester or waiting HTTP request.
@@ -90,7 +95,7 @@ pub const RECEIPT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub const RETAINED_MESSAGES_MAX: u32 = 100_000;
 /// Maximum number of open producers of the [anonymous sender](crate::internal::ANONYMOUS).
 pub const ANONYMOUS_PRODUCERS_MAX: u32 = 65_536;
-/// Maximum number of queues that can be created. Dead-letter queues that are created on demand may exceed it.
+/// Maximum number of queues that can be created. Dead-letter queues that are created on demand may exceed it by 1/16.
 pub const QUEUES_MAX: u64 = 1 << 20;
 /// Maximum number of queue consumers in a shard. A sessionless receive counts as one while it holds leases.
 pub const CONSUMERS_MAX: u64 = 65_536;

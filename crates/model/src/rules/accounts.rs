@@ -7,7 +7,7 @@ use restante_proto::{ErrorCode, ExceededQuota, Id, NamespaceId};
 
 use crate::event::{Applied, Ending, SessionEvent};
 use crate::holdings::{Budget, three_quarters};
-use crate::state::{Binding, Model, Owner, RequestKey, Role, ensure, invalid};
+use crate::state::{Binding, IdempotencyKey, Model, Owner, RequestKey, Role, ensure, invalid};
 
 impl Budget {
     /// The namespace's own limit, if it is reached. Unlike a share, the last command may overshoot it.
@@ -35,14 +35,33 @@ impl Budget {
         Ok(())
     }
 
-    /// Like [`Self::claim`], in a destination. That of an owner without a share has its own, for callers who have one.
+    /// What a destination holds with its dead letters, and may hold. It has a share of its own if its owner has none, for
+    /// callers who have one.
+    fn share_of_destination(&self, model: &Model, caller: &Owner, id: Id) -> Option<(u64, u64)> {
+        let destination = &model.destinations[&id];
+        self.share(model, caller).filter(|_| self.share(model, &destination.account).is_none())?;
+        let dead_letters = model.queue(destination.namespace, &model.dead_letter_queue(destination)).ok();
+        let dead_letters = dead_letters.filter(|it| it.id != id && destination.role != Role::Topic);
+        let own = model.destination_bytes(id) + dead_letters.map_or(0, |it| model.destination_bytes(it.id));
+        Some((own, three_quarters(self.limit()?.saturating_sub(self.used() - own))))
+    }
+
+    /// Like [`Self::claim`], in a destination.
     pub(super) fn claim_in(&mut self, model: &Model, caller: &Owner, id: Id, bytes: u64) -> Result<(), ShareExceeded> {
-        let (owner, own) = (&model.destinations[&id].account, model.destination_bytes(id));
-        if let (Some(limit), Some(_), None) = (self.limit(), self.share(model, caller), self.share(model, owner)) {
-            let limit = three_quarters(limit.saturating_sub(self.used() - own));
+        if let Some((own, limit)) = self.share_of_destination(model, caller, id) {
             ensure(own + bytes <= limit, ShareExceeded { resource: None, scope: LimitScope::Owner, limit })?;
         }
-        self.claim(model, caller, owner, bytes)
+        self.claim(model, caller, &model.destinations[&id].account, bytes)
+    }
+
+    /// Whether `bytes` may pass from the account `from` into a destination. The receiver may then exceed its share by a
+    /// sixteenth, and may always hold a sixteenth of the limit.
+    pub(super) fn admits_move(&self, model: &Model, from: &Owner, id: Id, bytes: u64) -> bool {
+        let owner = &model.destinations[&id].account;
+        let of_user = self.share(model, owner).map(|limit| (self.used_by(owner), limit));
+        let held = of_user.or_else(|| self.share_of_destination(model, from, id)).filter(|_| owner != from);
+        held.zip(self.limit())
+            .is_none_or(|((own, share), limit)| own + bytes <= share.saturating_add(share / 16).max(limit / 16))
     }
 
     /// Adds `bytes` to what `owner` holds, if that exceeds no limit by more than a sixteenth.
@@ -80,6 +99,22 @@ impl Model {
         match budget.reached_quota() {
             Some(limit) => Err(ErrorCode::QuotaExceeded(ExceededQuota::StorageBytes(limit))),
             None => Ok(budget.claim(self, &call.owner(), &call.owner(), bytes)?),
+        }
+    }
+
+    pub(super) fn admits_move(&self, from: Id, to: Id, bytes: u64) -> bool {
+        let from = &self.destinations[&from];
+        self.budget(from.namespace, None).is_none_or(|budget| budget.admits_move(self, &from.account, to, bytes))
+    }
+
+    /// Removes the idempotency keys that were deleted, once they are more than a quarter of all.
+    pub(super) fn collect_deleted_keys(&mut self) {
+        let is_deleted = |key: &&IdempotencyKey| {
+            self.destinations.get(&key.sender).is_none_or(|sender| sender.inbox.key_generation != key.generation)
+        };
+        let deleted = Vec::from_iter(self.keys.keys().filter(is_deleted).cloned());
+        if deleted.len() as u64 > self.keys.count() / 4 {
+            deleted.iter().for_each(|key| _ = self.keys.take(key));
         }
     }
 

@@ -1,5 +1,5 @@
 //! Delayed messages. One that was accepted arrives when it is due, unless it is cancelled or its destination deleted.
-//! While its sender lacks the permission for it, it is suspended.
+//! It is suspended while its sender lacks the permission for it, or a subscriber that must get it lacks the share.
 
 use std::sync::Arc;
 
@@ -7,12 +7,16 @@ use restante_proto::operation::Outcome;
 use restante_proto::permission::{Action, Kind};
 use restante_proto::query::Counters;
 use restante_proto::sharing::Address;
-use restante_proto::{ErrorCode, Id, NamespaceId, Sequence, Timestamp};
+use restante_proto::{ErrorCode, Id, NamespaceId, Sequence, Timestamp, limits};
 
 use crate::needs::Need;
 use crate::rules::capacity::Load;
-use crate::state::{Deadline, Message, Owner, Stored, ensure};
+use crate::rules::sends::Route;
+use crate::state::{Deadline, Message, Owner, Stored, ensure, later};
 use crate::{Arrival, Delayed, Event, Model, Removal};
+
+/// The due time of a message whose sender lacks the permission for it.
+const NEVER: Deadline = Deadline::Utc(Timestamp(u64::MAX));
 
 impl Model {
     /// The copies for which an inbox or a queue has reserved capacity.
@@ -41,7 +45,7 @@ impl Model {
                 self.deliver(key);
             } else {
                 let delayed = &mut self.scheduled[&key];
-                delayed.was_due = Some(std::mem::replace(&mut delayed.due, Deadline::Utc(Timestamp(u64::MAX))));
+                delayed.was_due.get_or_insert(std::mem::replace(&mut delayed.due, NEVER));
             }
         }
     }
@@ -76,7 +80,7 @@ impl Model {
             count += u64::from(owner == cancelling);
             if owner == cancelling || owner.is_some_and(|owner| self.is_deleted(&self.accounts[owner])) {
                 self.unschedule_copy(key, Removal::Cancelled);
-            } else if let Some(due) = delayed.was_due.filter(|_| self.is_permitted(delayed)) {
+            } else if let Some(due) = delayed.was_due.filter(|_| delayed.due == NEVER && self.is_permitted(delayed)) {
                 (self.scheduled[&key].due, self.scheduled[&key].was_due) = (due, None);
             }
         }
@@ -84,7 +88,13 @@ impl Model {
     }
 
     pub(super) fn deliver(&mut self, key: u64) {
-        let delayed = self.scheduled.take(&key).expect("the copy is scheduled");
+        let mut delayed = self.scheduled.take(&key).expect("the copy is scheduled");
+        let Some(route) = self.late_route(&delayed) else {
+            let overdue_ms = delayed.was_due.get_or_insert(delayed.due).remaining_ms(self.now).unsigned_abs() as u64;
+            let (least, most) = limits::POSTPONE_MS;
+            delayed.due = Deadline::Elapsed(later(self.now.elapsed, overdue_ms.clamp(least, most)));
+            return self.scheduled.put(key, delayed);
+        };
         let cause = if delayed.is_retry() { Arrival::Returned } else { Arrival::Due };
         let Delayed { namespace, destination, mut stored, last_value, owner, .. } = delayed;
         if cause == Arrival::Due {
@@ -99,22 +109,32 @@ impl Model {
         if stored.message.sequence == Sequence(0) {
             self.emit(Event::WillPublished { namespace, message: stored.message.clone() });
         }
-        // It is too late to reject the publish, so a subscriber that would reject it exceeds its limit.
-        let load = Load::of(&stored.message);
-        let mut route = self.fan_out(namespace, stored.message.topic.as_deref(), |id| self.is_full(id, load));
-        if let Some(mut budget) = self.budget(namespace, None) {
-            for id in &route.recipients - &route.rejecting {
-                let owner = &self.destinations[&id].account;
-                // The first copy takes the place of the scheduled message.
-                if !budget.claim_with_reserve(self, owner, load.bytes) && route.recipients.first() != Some(&id) {
-                    route.skip(id);
-                }
-            }
-        }
-        route.recipients.iter().for_each(|id| self.free_capacity(*id, load));
+        route.recipients.iter().for_each(|id| self.free_capacity(*id, Load::of(&stored.message)));
         self.distribute(&stored, &route, cause);
         self.change_last_value(owner.unwrap_or_default(), &stored.message, last_value);
         self.issue_receipts();
+    }
+
+    /// The route of a due publish. It is too late to reject that, so a subscriber that would reject it exceeds its own
+    /// limits. If such a subscriber lacks the share, the publish has no route yet, unless it is a will.
+    fn late_route(&self, Delayed { namespace, destination, stored, owner, .. }: &Delayed) -> Option<Route> {
+        let (None, Some(sender), load) = (destination, owner, Load::of(&stored.message)) else {
+            return Some(Route::default());
+        };
+        let mut route = self.fan_out(*namespace, stored.message.topic.as_deref(), |id| self.is_full(id, load));
+        let Some(mut budget) = self.budget(*namespace, None) else { return Some(route) };
+        for id in route.recipients.clone() {
+            // The first copy takes the place of the scheduled message.
+            let has_share = budget.admits_move(self, sender, id, load.bytes)
+                && (budget.claim_with_reserve(self, &self.destinations[&id].account, load.bytes)
+                    || route.recipients.first() == Some(&id));
+            match has_share {
+                true => {}
+                false if route.rejecting.contains(&id) && stored.message.sequence != Sequence(0) => return None,
+                false => route.skip(id),
+            }
+        }
+        Some(route)
     }
 
     /// The copies of a message have one age. If one was suspended, that counts from its arrival.

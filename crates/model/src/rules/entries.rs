@@ -38,6 +38,7 @@ impl Model {
         self.end_deleted(None);
         self.review();
         self.close_empty_accounts();
+        self.collect_deleted_keys();
         steps.push(self.step(Cause::EndOfEntry));
         steps.retain(|step| !step.events.is_empty() || !matches!(step.cause, Cause::Timers | Cause::EndOfEntry));
         self.entry = CurrentEntry::default();

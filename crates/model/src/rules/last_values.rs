@@ -7,7 +7,7 @@ use restante_proto::{Name, NamespaceId, RegistrationId};
 
 use crate::rules::capacity::Load;
 use crate::state::Owner;
-use crate::{Arrival, Event, Kept, Message, Model, Stored, covers};
+use crate::{Arrival, Destination, Event, Kept, Message, Model, Stored, covers};
 
 impl Model {
     pub(super) fn change_last_value(&mut self, owner: Owner, message: &Arc<Message>, change: Option<LastValue>) {
@@ -39,14 +39,17 @@ impl Model {
         }
     }
 
-    /// Copies the last values that match into an inbox, in the order of their topics from `from` on. None is dropped
-    /// for
-    /// them.
+    /// Copies the last values that match into an inbox, in the order of their topics from `from` on. No message is dropped for
+    /// them, and they may use the reserve of the inbox's owner.
     pub(super) fn replay(&mut self, id: RegistrationId, filters: &[&str], from: &str) {
         let values = self.namespaces[&self.destinations[&id].namespace].last_values.clone();
         let matches = |topic: &str| topic >= from && filters.iter().any(|filter| covers(filter, topic));
         for (_, Kept { message, .. }) in values.iter().filter(|(topic, _)| matches(topic)) {
-            if self.has_capacity(id, Load::of(message)) {
+            let Destination { namespace, account, .. } = &self.destinations[&id];
+            let budget = self.budget(*namespace, None);
+            if self.has_capacity(id, Load::of(message))
+                && budget.is_none_or(|mut it| it.claim_with_reserve(self, account, message.cost()))
+            {
                 self.append(id, Stored::new(message.clone()), Arrival::Replayed);
             } else {
                 self.skip(id, message);

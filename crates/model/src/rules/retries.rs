@@ -5,6 +5,7 @@ use restante_proto::queue::{DeadLetter, History, LeaseStatus, Nack, RetryPolicy,
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset, RegistrationId, limits};
 
 use crate::rules::capacity::Load;
+use crate::rules::settings::{backoff_ms, is_exhausted};
 use crate::state::{ensure, invalid, later};
 use crate::{Arrival, Deadline, Delayed, Event, Model, Place, Removal, Role, Status, Stored};
 
@@ -29,35 +30,38 @@ pub(crate) fn change_retry(
 impl Model {
     /// Applies a nack to a message that is not leased, or no longer is.
     pub(super) fn nack(&mut self, id: Id, offset: Offset, nack: &Nack) -> LeaseStatus {
-        match nack {
+        let (is_last, delay_ms) = match nack {
             Nack::Release => {
                 self.destinations[&id].messages[&offset].history.deliveries += 1;
                 self.give_back(id, offset, 0);
                 return LeaseStatus::Released;
             }
-            Nack::Retry { delay_ms, error } => {
-                if let Some(backoff_ms) = self.fail_attempt(id, offset, error.as_deref()) {
-                    self.destinations[&id].messages[&offset].backoff_from =
-                        delay_ms.is_none().then_some(self.now.elapsed);
-                    self.give_back(id, offset, delay_ms.unwrap_or(backoff_ms));
-                    return LeaseStatus::Retrying;
-                }
+            Nack::Retry { delay_ms, error } => (self.fail_attempt(id, offset, error.as_deref()), *delay_ms),
+            Nack::DeadLetter { reason } => {
+                self.fail_attempt(id, offset, Some(reason));
+                (true, None)
             }
-            Nack::DeadLetter { reason } => _ = self.fail_attempt(id, offset, Some(reason)),
+        };
+        let destination = &self.destinations[&id];
+        if is_last && self.can_dead_letter(id, &destination.messages[&offset]) {
+            self.dead_letter(id, offset);
+            return LeaseStatus::DeadLettered;
         }
-        self.dead_letter(id, offset);
-        LeaseStatus::DeadLettered
+        let backoff_ms = backoff_ms(destination.retry(), destination.messages[&offset].history.attempts);
+        self.destinations[&id].messages[&offset].backoff_from = delay_ms.is_none().then_some(self.now.elapsed);
+        self.give_back(id, offset, delay_ms.unwrap_or(backoff_ms));
+        LeaseStatus::Retrying
     }
 
-    /// Counts an attempt. Returns the backoff in milliseconds, or `None` if that was the last attempt.
-    fn fail_attempt(&mut self, id: Id, offset: Offset, error: Option<&str>) -> Option<u64> {
+    /// Counts an attempt, and returns whether that was the last one.
+    fn fail_attempt(&mut self, id: Id, offset: Offset, error: Option<&str>) -> bool {
         let stored = &mut self.destinations[&id].messages[&offset];
         stored.history.deliveries += 1;
         stored.history.attempts += 1;
         stored.history.last_error = error.map(|text| text[..text.floor_char_boundary(limits::ERROR_BYTES_MAX)].into());
         let (attempts, stored) = (stored.history.attempts, stored.clone());
         self.emit(Event::AttemptFailed { place: self.place(id), offset, stored });
-        super::settings::backoff_ms(self.destinations[&id].retry(), attempts)
+        is_exhausted(self.destinations[&id].retry(), attempts)
     }
 
     /// An inbox's consumer works in order. If it ends with unacked messages up to `seen`, it failed on the first.
@@ -66,7 +70,8 @@ impl Model {
         if client.role == Role::Client
             && let Some((&first, _)) = client.messages.first()
             && first <= seen
-            && self.fail_attempt(id, first, Some("the consumer ended without an ack")).is_none()
+            && self.fail_attempt(id, first, Some("the consumer ended without an ack"))
+            && self.can_dead_letter(id, &self.destinations[&id].messages[&first])
         {
             self.dead_letter(id, first);
         }
@@ -100,6 +105,17 @@ impl Model {
             self.remove(id, offset, Removal::Expired);
         } else if delay_ms > 0 {
             destination.messages[&offset].status = Status::Retrying(at);
+        }
+    }
+
+    /// A dead letter must fit the share of the queue's owner, and so must a new queue. Otherwise the message is retried.
+    pub(super) fn can_dead_letter(&self, id: Id, stored: &Stored) -> bool {
+        let origin = &self.destinations[&id];
+        match self.queue(origin.namespace, &self.dead_letter_queue(origin)) {
+            Ok(target) => self.admits_move(id, target.id, stored.message.cost()),
+            Err(_) => self
+                .budget(origin.namespace, None)
+                .is_none_or(|mut it| it.claim_with_reserve(self, &origin.account, limits::DESTINATION_COST_BYTES)),
         }
     }
 
@@ -143,8 +159,13 @@ impl Model {
         for (offset, stored) in queue.messages.iter().filter(|(offset, it)| offsets.contains(offset) && !it.is_leased())
         {
             let origin = stored.history.dead_letter.as_ref().and_then(|it| self.resolve(namespace, &it.origin).ok());
+            let load = Load::of(&stored.message);
             match to.or(origin.map(|origin| origin.id)) {
-                Some(target) if target != queue.id && !self.is_full(target, Load::of(&stored.message)) => {
+                Some(target)
+                    if target != queue.id
+                        && !self.is_full(target, load)
+                        && self.admits_move(queue.id, target, load.bytes) =>
+                {
                     let stored = self.remove(queue.id, *offset, Removal::Redriven);
                     self.move_to(target, stored, None);
                     moved += 1;

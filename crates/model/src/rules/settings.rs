@@ -7,10 +7,13 @@ use super::capacity::Load;
 use crate::state::later;
 use crate::{Deadline, Life, Model, Removal, Role, Status, Stored};
 
-/// The backoff in milliseconds after `attempts` failed attempts, or `None` if there is no further attempt.
-pub(super) fn backoff_ms(policy: &RetryPolicy, attempts: u32) -> Option<u64> {
-    let backoff_ms = (1..attempts).fold(policy.backoff_ms, |millis, _| millis.saturating_mul(2));
-    policy.max_attempts.is_none_or(|max| attempts < max).then_some(backoff_ms.min(policy.max_backoff_ms))
+/// The backoff in milliseconds after `attempts` failed attempts.
+pub(super) fn backoff_ms(policy: &RetryPolicy, attempts: u32) -> u64 {
+    (1..attempts).fold(policy.backoff_ms, |millis, _| millis.saturating_mul(2)).min(policy.max_backoff_ms)
+}
+
+pub(super) fn is_exhausted(policy: &RetryPolicy, attempts: u32) -> bool {
+    policy.max_attempts.is_some_and(|max| attempts >= max)
 }
 
 impl Model {
@@ -72,9 +75,12 @@ impl Model {
         if limits(before.retry()) == limits(old) {
             return;
         }
-        let backoff = |stored: &Stored| (backoff_ms(before.retry(), stored.history.attempts), stored.backoff_from);
+        let backoff = |model: &Self, stored: &Stored| {
+            let ends = is_exhausted(before.retry(), stored.history.attempts) && model.can_dead_letter(id, stored);
+            ((!ends).then(|| backoff_ms(before.retry(), stored.history.attempts)), stored.backoff_from)
+        };
         for (offset, stored) in before.messages.iter().filter(|(_, it)| !before.is_inbox() && !it.is_leased()) {
-            match backoff(stored) {
+            match backoff(self, stored) {
                 (None, _) => self.dead_letter(id, *offset),
                 (Some(millis), Some(since)) if stored.status != Status::Waiting => {
                     self.destinations[&id].messages[offset].status = Status::Retrying(self.end_of(since, millis))
@@ -85,7 +91,7 @@ impl Model {
         let mut retries = self.scheduled.keys_where(|it| it.destination == Some(id) && it.is_retry());
         retries.sort_by_key(|key| self.scheduled[key].stored.message.id);
         for key in retries {
-            match backoff(&self.scheduled[&key].stored) {
+            match backoff(self, &self.scheduled[&key].stored) {
                 (None, _) => {
                     self.deliver(key);
                     self.dead_letter(id, self.destinations[&id].end);

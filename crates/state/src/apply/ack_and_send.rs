@@ -44,7 +44,7 @@ pub(super) fn ack_and_send(
         result.context.id = Id(id);
         let route = fanout::route(logs, &result, content.len() as u64, &claims)?;
         claims.add(&route, content.len() as u64);
-        copies += (route.recipients.len() + route.skipped.len()) as u32;
+        copies += route.recipients.len() as u32 + route.missed();
         if copies > FANOUT_MAX as u32 {
             return Err(too_many(copies));
         }
@@ -52,7 +52,7 @@ pub(super) fn ack_and_send(
     }
     let freed = acked.filter(|(key, _)| logs.catalog.inbox_settings(*key).retain_messages == 0);
     budget::admit(logs, send, &mut results, freed.map_or(0, |(_, bytes)| counted_bytes(1, bytes)))?;
-    let full = results.iter().map(|(_, route)| route.skipped.len() as u32).sum();
+    let full = results.iter().map(|(_, route)| route.missed()).sum();
     ack_delivery(logs, send.context, &operation.ack, emit)?;
     for (result, route) in results {
         fanout::store(logs, &result, &route, emit)?;

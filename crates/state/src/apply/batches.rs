@@ -52,7 +52,8 @@ pub(crate) fn apply_batches(
     sessions::expire_sessions(logs, effect)?;
     accounts::end_deleted(logs, effect)?;
     logs.review_logs(effect)?;
-    accounts::close_empty(logs, effect)
+    accounts::close_empty(logs, effect)?;
+    logs.collect_deleted_keys(effect)
 }
 
 /// Applies a batch whose first command has ordinal `first` in the entry. Commands that take more than

@@ -8,6 +8,7 @@ use restante_proto::{ProducerId, SendOutcome, SendRejection, Sequence};
 use rustc_hash::FxHashMap;
 
 use crate::catalog::destination::Role;
+use crate::catalog::subscriptions::Audience;
 use crate::entry::context::{CommandContext, EffectSink};
 use crate::index::annotations::{KeyHash, key_hashes};
 use crate::index::deadline::Deadline;
@@ -121,20 +122,17 @@ pub(super) fn route(logs: &mut Logs<'_>, send: &Outgoing<'_>, bytes: u64, claims
         Target::Topic(_) | Target::Broadcast if logs.work.lookups >= FANOUT_ENTRY_MAX => {
             return Err(NotSent::Busy);
         }
-        Target::Broadcast if logs.catalog.destinations.names(namespace).client_count() > FANOUT_MAX as u64 => {
-            return Err(too_many(
-                u32::try_from(logs.catalog.destinations.names(namespace).client_count()).unwrap_or(u32::MAX),
-            ));
-        }
         Target::Topic(_) | Target::Broadcast => {
             let topic = if let Target::Topic(name) = send.to { Some(name) } else { None };
-            let (subscribers, lookups) = logs.catalog.subscribers(namespace, topic);
+            let Audience { subscribers, omitted, lookups } =
+                logs.catalog.audience(namespace, topic, send.context.principal());
             logs.work.lookups += lookups;
             if subscribers.len() > FANOUT_MAX {
                 return Err(too_many(subscribers.len() as u32));
             }
             let mut route = Route {
                 log: topic.and_then(|name| logs.catalog.destinations.topic_key(namespace, name)),
+                omitted,
                 ..Route::default()
             };
             if send.options.mandatory && subscribers.is_empty() && route.log.is_none() {
@@ -201,7 +199,7 @@ pub(super) fn store(
         return Ok(SendOutcome::Scheduled(due.to_utc(logs.catalog.stamp())));
     }
     logs.work.fanout += fanout_work(logs, route, keys.len());
-    let (inboxes, full) = (route.recipients.len() as u32, route.skipped.len() as u32);
+    let (inboxes, full) = (route.recipients.len() as u32, route.missed());
     let expires_at = store_run(logs, send, inboxes + u32::from(send.options.last_value.is_some()), route.log.is_some());
     let span = Span { count: send.sizes.len() as u16, ..Span::single(id) };
     let arrival = Arrival { span, bytes, priority: send.options.priority, keys: &keys };

@@ -5,6 +5,7 @@ use restante_proto::queue::{History, QueueSetting};
 use restante_proto::{ErrorCode, Id, Name, NamespaceId, Offset};
 
 use super::deletion;
+use crate::catalog::destination::counted_bytes;
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::index::reason::ReleaseReason;
 use crate::logs::Logs;
@@ -96,7 +97,8 @@ pub(super) fn redrive(
         let history = logs.catalog.destinations.get(key).history(logs.index, found.first)?.unwrap_or_default();
         let origin = || logs.catalog.destinations.resolve(namespace, &history.dead_letter.as_ref()?.origin);
         let bytes = logs.index.content_bytes(found.span)?;
-        let Some(target) = to.or_else(origin).filter(|to| *to != key && !logs.catalog.is_full(*to, bytes, 0)) else {
+        let target = to.or_else(origin).filter(|to| *to != key && !logs.catalog.is_full(*to, bytes, 0));
+        let Some(target) = target.filter(|to| logs.catalog.admits_move(key, *to, counted_bytes(1, bytes))) else {
             skipped += 1;
             continue;
         };

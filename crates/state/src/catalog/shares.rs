@@ -2,11 +2,12 @@
 //!
 //! A resource of `None` stands for bytes of storage.
 
-use restante_proto::limits::{RESERVED_ACCESS_BYTES, RESERVED_RESULTS};
+use restante_proto::limits::{DESTINATION_COST_BYTES, RESERVED_ACCESS_BYTES, RESERVED_RESULTS};
 use restante_proto::usage::{LimitScope, Resource, ShareExceeded, share};
 use restante_proto::{ErrorCode, ExceededQuota, NamespaceId, SendRejection};
 use rustc_hash::FxHashMap;
 
+use super::destination::Role;
 use super::objects::Catalog;
 use crate::entry::actor::{Acting, Principal};
 
@@ -20,6 +21,10 @@ pub(crate) struct Budget {
     quota: Option<u64>,
     used: u64,
     claimed: FxHashMap<Principal, u64>,
+}
+
+fn with_reserve(limit: u64) -> u64 {
+    limit.saturating_add(limit / 16)
 }
 
 impl Budget {
@@ -74,8 +79,21 @@ impl Budget {
         Ok(())
     }
 
-    /// Claims `bytes` in the destination at `key`. If its owner has no share, the destination itself has one for callers
-    /// who do, so that a user cannot fill the namespace through an administrator's queue.
+    /// What the destination at `key` holds with its dead letters and may hold, if its owner has no share and `caller` has
+    /// one. This keeps a user from filling the namespace through an administrator's queue.
+    fn share_of_destination(&self, catalog: &Catalog, caller: Principal, key: u32) -> Option<(u64, u64)> {
+        let destination = catalog.destinations.get(key);
+        if self.share_of(catalog, destination.account).is_some() || self.share_of(catalog, caller).is_none() {
+            return None;
+        }
+        let dead_letters =
+            catalog.destinations.queue_key(destination.namespace, &catalog.dead_letter_queue(destination));
+        let dead_letters = dead_letters.filter(|it| *it != key && destination.role != Role::Topic);
+        let own = dead_letters.into_iter().chain([key]).map(|it| catalog.destinations.get(it).accounted.bytes).sum();
+        Some((own, share(self.limit()?.saturating_sub(self.used.saturating_sub(own)))))
+    }
+
+    /// Claims `bytes` in the destination at `key`, in a command of `caller`.
     pub fn claim_in(
         &mut self,
         catalog: &Catalog,
@@ -83,21 +101,28 @@ impl Budget {
         key: u32,
         bytes: u64,
     ) -> Result<(), ShareExceeded> {
-        let (owner, own) = (catalog.destinations.get(key).account, catalog.destinations.get(key).accounted.bytes);
-        let limit = share(self.limit().unwrap_or(u64::MAX).saturating_sub(self.used.saturating_sub(own)));
-        if own.saturating_add(bytes) > limit
-            && self.share_of(catalog, owner).is_none()
-            && self.share_of(catalog, caller).is_some()
+        if let Some((own, limit)) = self.share_of_destination(catalog, caller, key)
+            && own.saturating_add(bytes) > limit
         {
             return Err(ShareExceeded { resource: None, scope: LimitScope::Owner, limit });
         }
-        self.claim(catalog, caller, owner, bytes)
+        self.claim(catalog, caller, catalog.destinations.get(key).account, bytes)
+    }
+
+    /// Whether `bytes` that are charged to `from` may move into the destination at `key`. A move stores nothing new, so
+    /// only the receiver's share limits it. That has a reserve, and is at least a sixteenth of the namespace's limit.
+    pub fn admits_move(&self, catalog: &Catalog, from: Principal, key: u32, bytes: u64) -> bool {
+        let (owner, floor) = (catalog.destinations.get(key).account, self.limit().unwrap_or(u64::MAX) / 16);
+        let fits = |(own, limit): (u64, u64)| own.saturating_add(bytes) <= with_reserve(limit).max(floor);
+        owner == from
+            || self.is_ample_for(bytes)
+            || self.share_of(catalog, owner).or_else(|| self.share_of_destination(catalog, from, key)).is_none_or(fits)
     }
 
     /// Claims `bytes` for something that cannot be rejected, unless that exceeds a limit by more than a sixteenth. A
     /// share with this reserve still leaves space for the others.
     pub fn claim_with_reserve(&mut self, catalog: &Catalog, owner: Principal, bytes: u64) -> bool {
-        let fits = |(used, limit): (u64, u64)| used.saturating_add(bytes) <= limit.saturating_add(limit / 16);
+        let fits = |(used, limit): (u64, u64)| used.saturating_add(bytes) <= with_reserve(limit);
         let is_admitted = self.is_ample_for(bytes)
             || (self.limit().is_none_or(|limit| fits((self.used, limit)))
                 && self.share_of(catalog, owner).is_none_or(fits));
@@ -167,6 +192,27 @@ impl Catalog {
     pub(crate) fn check_new(&mut self, acting: &Acting, kind: Resource, bytes: u64) -> Result<(), ErrorCode> {
         self.check_count(acting, kind)?;
         self.check_storage(acting, bytes)
+    }
+
+    /// Whether a message that counts `bytes` may move from the destination at `from` to that at `to`.
+    pub(crate) fn admits_move(&mut self, from: u32, to: u32, bytes: u64) -> bool {
+        let (namespace, owner) = (self.destinations.get(from).namespace, self.destinations.get(from).account);
+        self.budget(namespace, None).is_none_or(|budget| budget.admits_move(self, owner, to, bytes))
+    }
+
+    /// Whether the destination at `key` may dead-letter a message that counts `bytes`. If its dead-letter queue is missing,
+    /// that must fit the reserves of its owner.
+    pub(crate) fn admits_dead_letter(&mut self, key: u32, bytes: u64) -> bool {
+        let origin = self.destinations.get(key);
+        let (namespace, owner) = (origin.namespace, origin.account);
+        match self.destinations.queue_key(namespace, &self.dead_letter_queue(origin)) {
+            Some(target) => self.admits_move(key, target, bytes),
+            None => {
+                [(Some(Resource::Queues), 1), (None, DESTINATION_COST_BYTES)].into_iter().all(|(resource, amount)| {
+                    self.budget(namespace, resource).is_none_or(|mut it| it.claim_with_reserve(self, owner, amount))
+                })
+            }
+        }
     }
 
     /// Checks that users, roles and tokens may grow by `bytes`. Freeing space may need a new credential, so a small

@@ -3,22 +3,33 @@
 //! The log orders these changes with the messages: a publish reaches exactly those that are subscribed when it
 //! is applied.
 
-use restante_proto::limits::{FANOUT_MAX, OBJECT_COST_BYTES, SUBSCRIPTIONS_MAX, TOPICS_MAX};
+use restante_proto::limits::{FANOUT_MAX, FANOUT_PER_USER_MAX, OBJECT_COST_BYTES, SUBSCRIPTIONS_MAX, TOPICS_MAX};
 use restante_proto::operation::Outcome;
 use restante_proto::retention::OpenCursor;
 use restante_proto::sharing::{Address, WhenFull, is_topic};
 use restante_proto::usage::Resource;
 use restante_proto::{BadName, ErrorCode, Name, NameKind, NamespaceId, Offset};
+use rustc_hash::FxHashMap;
 
 use super::changes::DirtyKey;
 use super::destination::Destination;
 use super::objects::Catalog;
 use super::topics::{ClientConfig, Filter, Subscribed, Topic, TopicId};
-use crate::entry::actor::Acting;
+use crate::entry::actor::{Acting, Principal};
 use crate::entry::context::{CommandContext, EffectSink, RequestError};
 use crate::entry::effect::Effect;
 use crate::index::ranks::Ranks;
 use crate::index::reason::ReleaseReason;
+
+/// Who a publish or broadcast is for.
+pub(crate) struct Audience {
+    /// Their keys, in the order of their ids. One has no policy if all of its matching subscriptions are suspended.
+    pub subscribers: Vec<(u32, Option<WhenFull>)>,
+    /// Number of subscribers that are left out, because their owner has too many.
+    pub omitted: usize,
+    /// Number of lookups that it took to find them.
+    pub lookups: usize,
+}
 
 impl Catalog {
     pub(crate) fn create_topic(&mut self, context: CommandContext<'_>, name: &str) -> Result<Outcome, ErrorCode> {
@@ -90,9 +101,11 @@ impl Catalog {
         let subscriber = self.destinations.get(key).id;
         let existing = self.topics.id_of(context.namespace(), filter).and_then(|id| self.topics.get(id));
         if !existing.is_some_and(|topic| topic.subscribers().contains_key(&subscriber)) {
+            let (count, limit) =
+                (existing.map_or(0, |it| it.subscribers().len()), self.subscriber_limit(subscribed.by));
             self.check_subscription_limit(key)?;
-            if existing.is_some_and(|topic| topic.subscribers().len() >= FANOUT_MAX) {
-                return Err(ErrorCode::TopicFull { limit: FANOUT_MAX as u64 });
+            if count >= limit {
+                return Err(ErrorCode::TopicFull { limit: limit as u64 });
             }
             self.check_storage(context.acting, OBJECT_COST_BYTES)?;
         }
@@ -146,25 +159,50 @@ impl Catalog {
         }
     }
 
-    /// The subscribers of a topic, or all clients for `None`, with the number of lookups that it took to find them. A
-    /// subscriber has no policy if all of its matching subscriptions are suspended. The search stops one past the fan-out
-    /// limit.
-    pub(crate) fn subscribers(
-        &mut self,
-        namespace: NamespaceId,
-        topic: Option<&str>,
-    ) -> (Vec<(u32, Option<WhenFull>)>, usize) {
-        match topic {
+    /// The subscribers of a topic, or all clients for `None`, for a message of `sender`.
+    pub(crate) fn audience(&mut self, namespace: NamespaceId, topic: Option<&str>, sender: Principal) -> Audience {
+        let (mut subscribers, lookups) = match topic {
             Some(topic) => self
                 .topics
                 .matches(namespace, topic)
                 .recipients(|subscribed, key| self.policy(subscribed, self.destinations.get(key), topic)),
             None => {
-                let clients = self.destinations.names(namespace).oldest_clients().take(FANOUT_MAX);
+                let clients = self.destinations.names(namespace).oldest_clients();
                 let clients: Vec<_> = clients.map(|key| (key, Some(WhenFull::Skip))).collect();
                 let lookups = clients.len();
                 (clients, lookups)
             }
+        };
+        let found = subscribers.len();
+        if found > FANOUT_MAX {
+            // One user's subscribers must not get the messages of the others rejected.
+            let mut allowances = FxHashMap::default();
+            subscribers.retain(|(key, when_full)| {
+                let owner = self.destinations.get(*key).account;
+                let is_limited = || owner != sender && self.has_share(owner);
+                let left =
+                    allowances.entry(owner).or_insert_with(|| if is_limited() { FANOUT_PER_USER_MAX } else { found });
+                *when_full == Some(WhenFull::Reject) || left.checked_sub(1).map(|rest| *left = rest).is_some()
+            });
+        }
+        Audience { omitted: found - subscribers.len(), subscribers, lookups }
+    }
+
+    /// Whether `owner` is a user who is not an administrator.
+    fn has_share(&self, owner: Principal) -> bool {
+        let actor = self.accounts.get(owner).map(|account| &account.record.actor);
+        actor.is_some_and(|actor| actor.subject.is_some() && !self.access.is_admin(actor))
+    }
+
+    /// Number of subscribers from which a topic rejects those of `user`. The last places are kept for users who have few
+    /// subscriptions.
+    fn subscriber_limit(&mut self, user: Principal) -> usize {
+        self.measure();
+        let held = self.accounts.get(user).map_or(0, |account| account.totals.of(Resource::Subscriptions).count);
+        if held >= FANOUT_PER_USER_MAX as u64 && self.has_share(user) {
+            FANOUT_MAX - FANOUT_PER_USER_MAX
+        } else {
+            FANOUT_MAX
         }
     }
 

@@ -5,7 +5,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use litemap::LiteMap;
-use restante_proto::limits::FANOUT_MAX;
 use restante_proto::sharing::{InboxSettings, WhenFull};
 use restante_proto::{Id, Name, NamespaceId, RegistrationId};
 use rustc_hash::FxHashMap;
@@ -30,9 +29,6 @@ pub(crate) struct Subscribed {
     /// The account of its creator, or that of the namespace for a shared group.
     pub by: Principal,
 }
-
-/// Recipient searches stop one past the fan-out limit, which is enough to detect that it is exceeded.
-const RECIPIENT_SEARCH_LIMIT: usize = FANOUT_MAX + 1;
 
 /// The cache of matching subscriptions is cleared when it holds this many topics.
 const CACHED_TOPICS_MAX: usize = 1024;
@@ -81,7 +77,7 @@ pub(crate) struct Matches {
 }
 
 impl Matches {
-    /// The keys of the subscribers, deduplicated and in id order, up to [`RECIPIENT_SEARCH_LIMIT`]. Each has the strictest
+    /// The keys of the subscribers, deduplicated and in id order. Each has the strictest
     /// `policy` of its subscriptions that are not suspended, if there are any. Also returns the number of lookups, which
     /// counts against the entry's work budget even if nothing matched.
     pub fn recipients(
@@ -95,8 +91,7 @@ impl Matches {
         let mut found: Vec<_> = self.subscriptions.iter().map(rank).collect();
         found.sort();
         found.dedup_by_key(|(id, ..)| *id);
-        let found = found.into_iter().take(RECIPIENT_SEARCH_LIMIT);
-        let found = found.map(|(.., policy, key)| (key, policy));
+        let found = found.into_iter().map(|(.., policy, key)| (key, policy));
         (found.collect(), self.lookups)
     }
 }
@@ -222,9 +217,7 @@ impl Topics {
     fn search(&self, namespace: NamespaceId, topic: &str) -> Matches {
         let mut subscriptions = Vec::new();
         let prefixes_visited = self.visit_matches(namespace, topic, &mut |_, subscribers| {
-            // The oldest N subscribers overall are among the oldest N of each filter.
-            let oldest = subscribers.iter().take(RECIPIENT_SEARCH_LIMIT);
-            subscriptions.extend(oldest.map(|(id, (key, subscribed))| (*id, *key, *subscribed)));
+            subscriptions.extend(subscribers.iter().map(|(id, (key, subscribed))| (*id, *key, *subscribed)));
         });
         Matches { lookups: prefixes_visited + subscriptions.len(), subscriptions }
     }
@@ -357,23 +350,5 @@ mod tests {
         assert_eq!(count(&mut topics, NAMESPACE), 1);
         topics.remove(Id(9));
         assert_eq!(count(&mut topics, NAMESPACE), 0);
-    }
-
-    #[test]
-    fn truncated_recipients_are_the_oldest_across_filters() {
-        let mut topics = Topics::default();
-        for n in 0..2 * RECIPIENT_SEARCH_LIMIT as u64 {
-            let filter = if n % 2 == 0 { "a" } else { "*" };
-            topics.subscribe(NAMESPACE, filter.into(), Id(n), n as u32, SKIP);
-        }
-        assert!(
-            topics
-                .matches(NAMESPACE, "a")
-                .recipients(|it, _| Some(it.when_full))
-                .0
-                .into_iter()
-                .map(|(key, _)| key)
-                .eq(0..RECIPIENT_SEARCH_LIMIT as u32)
-        );
     }
 }

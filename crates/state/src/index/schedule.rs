@@ -22,7 +22,7 @@ pub(crate) struct Delayed {
     pub history: Option<Box<History>>,
     /// The account of its sender. `None` for a nacked message, which has already arrived once.
     pub owner: Option<Principal>,
-    /// When it was due, if it is suspended. Its timer is then at [`Deadline::NEVER`].
+    /// When it was due, if it is suspended. Its timer is at [`Deadline::NEVER`] while its sender lacks the permission.
     pub was_due: Option<Deadline>,
     /// When its last backoff began. `None` if the consumer chose the delay, which a new retry policy does not change.
     pub backoff_from: Option<restante_proto::Time>,

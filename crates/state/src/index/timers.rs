@@ -77,6 +77,7 @@ impl TimerKey {
             Sweep::InboxSize => 1,
             Sweep::RetentionTime { .. } => 2,
             Sweep::Retries { .. } => 3,
+            Sweep::DeletedKeys { .. } => 4,
         };
         Self::trim(log, u64::MAX / 2 + kind)
     }
@@ -124,6 +125,8 @@ pub(crate) enum Sweep {
     RetentionTime { from: u64 },
     /// The messages that have failed, from this offset in a queue or from this message id in an inbox.
     Retries { from: u64 },
+    /// The idempotency keys, from the timer with this deadline and these ids. Its own timer belongs to no log.
+    DeletedKeys { from: [u64; 3] },
 }
 
 impl Timer {

@@ -22,8 +22,17 @@ pub(crate) struct Route {
     pub rejecting: FxHashSet<u32>,
     /// Those that get none because they are full, or their subscriptions are suspended.
     pub skipped: Vec<u32>,
+    /// Number of further subscribers that get none because of the fan-out limit.
+    pub omitted: usize,
     /// The log of the topic, if it is retained.
     pub log: Option<u32>,
+}
+
+impl Route {
+    /// Number of subscribers that get no copy.
+    pub fn missed(&self) -> u32 {
+        u32::try_from(self.skipped.len() + self.omitted).unwrap_or(u32::MAX)
+    }
 }
 
 /// Messages that are about to enter a log. Their run must be stored already.
@@ -51,6 +60,9 @@ impl Logs<'_> {
             self.count_received(*key, count);
             self.count_ended(*key, ReleaseReason::Skipped, count);
         }
+        let (totals, omitted) = (&mut self.index.counts.counters, count * route.omitted as u64);
+        totals.received = totals.received.wrapping_add(omitted);
+        ReleaseReason::Skipped.add_to(totals, omitted);
         let retained = Arrival { span: Span { copy: CopyKind::Retained, ..arrival.span }, ..arrival };
         let copies = route.recipients.iter().map(|key| (*key, arrival)).chain(route.log.map(|key| (key, retained)));
         let (mut last, mut slots) = (None, Vec::new());

@@ -7,12 +7,15 @@
 //! A message whose sender lacks the permission for it when it is due is **suspended**: it stays scheduled, at a deadline
 //! that is never reached. A **sweep** over the timers resumes such messages, and cancels those of deleted users.
 //!
+//! A due publish is also suspended while a subscriber that must not be skipped has no share left for it. It is then tried
+//! again with a backoff.
+//!
 //! Each copy has a timer, and a row in the **schedule**, which lists the copies by destination. Due messages are
 //! delivered before an entry's commands, ordered by due time and then by acceptance.
 
 use std::io;
 
-use restante_proto::limits::FANOUT_MAX;
+use restante_proto::limits::{FANOUT_MAX, POSTPONE_MS};
 use restante_proto::operation::Outcome;
 use restante_proto::permission::{Action, Kind, Permission};
 use restante_proto::queue::History;
@@ -91,14 +94,20 @@ impl Logs<'_> {
             let is_will =
                 delayed.to.namespace().is_some() && self.index.runs.get(delayed.span.run)?.sequence == Sequence(0);
             let is_permitted = self.is_permitted(&delayed)?;
-            if self.is_cancelled(&delayed) || (is_will && (!is_permitted || self.is_overdrawn(&delayed))) {
-                self.change_reservation(&delayed, -1)?;
+            let is_cancelled =
+                self.is_cancelled(&delayed) || (is_will && (!is_permitted || self.is_overdrawn(&delayed)));
+            let was_due = delayed.was_due.unwrap_or(deadline);
+            self.change_reservation(&delayed, -1)?;
+            if is_cancelled {
                 self.end_delayed(&delayed, ReleaseReason::Cancelled, emit)?;
-            } else if is_permitted {
-                work += self.deliver_delayed(delayed, emit)?;
+            } else if !is_permitted {
+                self.reschedule(Deadline::NEVER, Delayed { was_due: Some(was_due), ..delayed })?;
+            } else if let Some(route) = self.late_route(&delayed, is_will, &mut work)? {
+                self.deliver_along(delayed, &route, emit)?;
             } else {
-                self.change_reservation(&delayed, -1)?;
-                self.reschedule(Deadline::NEVER, Delayed { was_due: Some(deadline), ..delayed })?;
+                let overdue_ms = was_due.remaining_ms(self.catalog.stamp()).unsigned_abs();
+                let due = Deadline::elapsed(self.catalog.time).plus_ms(overdue_ms.clamp(POSTPONE_MS.0, POSTPONE_MS.1));
+                self.reschedule(due, Delayed { was_due: Some(was_due), ..delayed })?;
             }
         }
         Ok(())
@@ -162,6 +171,7 @@ impl Logs<'_> {
                 self.unschedule([schedule, message])?;
                 self.end_delayed(&delayed, ReleaseReason::Cancelled, emit)?;
             } else if let Some(due) = delayed.was_due
+                && Deadline(deadline) == Deadline::NEVER
                 && self.is_permitted(&delayed)?
             {
                 self.unschedule([schedule, message])?;
@@ -171,31 +181,38 @@ impl Logs<'_> {
         Ok(())
     }
 
-    /// Delivers a delayed copy that is not in the schedule. Returns the work done to find its recipients.
-    pub(super) fn deliver_delayed(&mut self, delayed: Delayed, emit: EffectSink<'_>) -> io::Result<usize> {
+    /// Returns a nacked message that is not in the schedule to its inbox.
+    pub(super) fn deliver_retry(&mut self, delayed: Delayed, emit: EffectSink<'_>) -> io::Result<()> {
         self.change_reservation(&delayed, -1)?;
+        self.deliver_along(delayed, &Route::default(), emit)
+    }
+
+    /// Delivers a delayed copy that is neither scheduled nor reserved for. Only a publish or broadcast uses `route`.
+    fn deliver_along(&mut self, delayed: Delayed, route: &Route, emit: EffectSink<'_>) -> io::Result<()> {
         let Delayed { to, span, key, .. } = delayed;
         let run = self.index.runs.get_mut(span.run)?;
         if delayed.history.is_none() {
             run.visible_at = self.catalog.time;
         }
-        let (topic, expires_at) = (run.topic().cloned(), run.expiry_of(span));
+        let expires_at = run.expiry_of(span);
         let arrival =
             Arrival { span, bytes: run.sizes.sum(run.indexes(span)?), priority: run.priority(), keys: &[key] };
         let log = match to {
             DelayedTo::Log(log) => log,
             DelayedTo::Subscribers { namespace, .. } | DelayedTo::LastValue { namespace, .. } => {
-                let (route, lookups) = self.late_route(namespace, topic.as_deref(), arrival.bytes, emit)?;
+                for key in &route.recipients {
+                    self.free_capacity(*key, arrival.bytes, 0, emit)?;
+                }
                 self.index.add_copies(span, route.recipients.len() as u32)?;
                 self.index.add_copies(Span { copy: CopyKind::Retained, ..span }, route.log.is_some().into())?;
-                self.distribute(arrival, &route, expires_at, emit)?;
+                self.distribute(arrival, route, expires_at, emit)?;
                 if let DelayedTo::LastValue { change, .. } = to {
                     self.change_last_value((namespace, delayed.owner.unwrap_or_default()), span, change)?;
                 }
                 // The schedule's own copy has ended, without an outcome.
                 self.index.release(span, None)?;
                 self.issue_due_receipts(emit);
-                return Ok(lookups);
+                return Ok(());
             }
         };
         match (self.catalog.owner_of(log), &delayed.history) {
@@ -211,40 +228,43 @@ impl Logs<'_> {
                 }
             }
         }
-        Ok(0)
+        Ok(())
     }
 
-    /// The route of a publish or broadcast that is due, and the lookups that it took. The message is already accepted,
-    /// so nothing rejects it.
-    fn late_route(
-        &mut self,
-        namespace: NamespaceId,
-        topic: Option<&str>,
-        bytes: u64,
-        emit: EffectSink<'_>,
-    ) -> io::Result<(Route, usize)> {
-        let (subscribers, lookups) = self.catalog.subscribers(namespace, topic);
+    /// The route of a message that is due, or `None` if a subscriber that must not be skipped has no share left for it.
+    /// A will cannot wait, and skips that subscriber too. Adds the lookups to `work`.
+    fn late_route(&mut self, delayed: &Delayed, is_will: bool, work: &mut usize) -> io::Result<Option<Route>> {
+        let Some(namespace) = delayed.to.namespace() else { return Ok(Some(Route::default())) };
+        let (topic, bytes) =
+            (self.index.runs.get(delayed.span.run)?.topic().cloned(), self.index.content_bytes(delayed.span)?);
+        let (sender, cost) = (delayed.owner.unwrap_or_default(), counted_bytes(1, bytes));
+        let audience = self.catalog.audience(namespace, topic.as_deref(), sender);
+        *work += audience.lookups;
         let mut route = Route {
-            log: topic.and_then(|name| self.catalog.destinations.topic_key(namespace, name)),
+            log: topic.and_then(|name| self.catalog.destinations.topic_key(namespace, &name)),
+            omitted: audience.omitted + audience.subscribers.len().saturating_sub(FANOUT_MAX),
             ..Route::default()
         };
         let mut budget = self.catalog.budget(namespace, None);
-        for (key, when_full) in subscribers.into_iter().take(FANOUT_MAX) {
-            let (owner, cost) = (self.catalog.destinations.get(key).account, counted_bytes(1, bytes));
+        for (key, when_full) in audience.subscribers.into_iter().take(FANOUT_MAX) {
+            let (catalog, owner) = (&*self.catalog, self.catalog.destinations.get(key).account);
             // The first copy takes the place of the scheduled message.
-            let mut is_full = || {
-                self.catalog.is_full(key, bytes, 0)
-                    || budget.as_mut().is_some_and(|budget| {
-                        !budget.claim_with_reserve(self.catalog, owner, cost) && !route.recipients.is_empty()
-                    })
+            let mut has_share = || {
+                budget.as_mut().is_none_or(|budget| {
+                    budget.admits_move(catalog, sender, key, cost)
+                        && (budget.claim_with_reserve(catalog, owner, cost) || route.recipients.is_empty())
+                })
             };
-            let skips = when_full.is_none_or(|when_full| when_full == WhenFull::Skip && is_full());
-            if skips { &mut route.skipped } else { &mut route.recipients }.push(key);
+            let receives = match when_full {
+                None => false,
+                Some(WhenFull::Skip) => !catalog.is_full(key, bytes, 0) && has_share(),
+                Some(WhenFull::Reject) if is_will => has_share(),
+                Some(WhenFull::Reject) if has_share() => true,
+                Some(WhenFull::Reject) => return Ok(None),
+            };
+            if receives { &mut route.recipients } else { &mut route.skipped }.push(key);
         }
-        for key in &route.recipients {
-            self.free_capacity(*key, bytes, 0, emit)?;
-        }
-        Ok((route, lookups))
+        Ok(Some(route))
     }
 
     /// Counts and releases a delayed copy that will not be delivered.

@@ -13,7 +13,9 @@ use restante_proto::{Name, NamespaceId, Offset};
 use super::append::Arrival;
 use super::work::Logs;
 use crate::catalog::changes::DirtyKey;
+use crate::catalog::destination::counted_bytes;
 use crate::catalog::last_values::StoredValue;
+use crate::catalog::shares::Budget;
 use crate::entry::actor::Principal;
 use crate::entry::context::EffectSink;
 use crate::index::log::Span;
@@ -103,17 +105,27 @@ impl Logs<'_> {
             matching
                 .extend(matches_subscription(topic, filter, includes_parent).then_some(Span::single(value.message)));
         }
+        let mut budget = self.catalog.budget(self.catalog.destinations.get(key).namespace, None);
         for span in matching {
-            self.copy_last_value(key, span, emit)?;
+            self.copy_last_value(key, span, &mut budget, emit)?;
         }
         Ok(next)
     }
 
-    fn copy_last_value(&mut self, key: u32, span: Span, emit: EffectSink<'_>) -> io::Result<()> {
+    fn copy_last_value(
+        &mut self,
+        key: u32,
+        span: Span,
+        budget: &mut Option<Budget>,
+        emit: EffectSink<'_>,
+    ) -> io::Result<()> {
         let run = self.index.runs.get(span.run)?;
         let (bytes, expires_at) = (run.sizes.total(), run.expiry_of(span));
         self.count_received(key, 1);
-        if self.catalog.lacks_capacity(key, bytes, 0) {
+        let (owner, cost) = (self.catalog.destinations.get(key).account, counted_bytes(1, bytes));
+        if self.catalog.lacks_capacity(key, bytes, 0)
+            || budget.as_mut().is_some_and(|budget| !budget.claim_with_reserve(self.catalog, owner, cost))
+        {
             self.count_ended(key, ReleaseReason::Skipped, 1);
             return Ok(());
         }

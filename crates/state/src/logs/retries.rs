@@ -11,7 +11,7 @@ use restante_proto::{Offset, Time};
 
 use super::append::Arrival;
 use super::work::Logs;
-use crate::catalog::destination::Role;
+use crate::catalog::destination::{Role, counted_bytes};
 use crate::entry::context::EffectSink;
 use crate::index::deadline::Deadline;
 use crate::index::log::{CopyKind, Located, LogId, Span};
@@ -26,32 +26,32 @@ impl Logs<'_> {
     /// Applies a nack to a message in an inbox, or to one whose lease has just been removed.
     pub(crate) fn nack(&mut self, key: u32, offset: u64, nack: &Nack, emit: EffectSink<'_>) -> io::Result<LeaseStatus> {
         let found = self.message_at(key, offset)?;
-        let (delay_ms, status) = match nack {
+        let (attempts, delay_ms, is_last) = match nack {
             Nack::Release => {
                 let history = self.history_mut(key, offset)?;
                 history.deliveries = history.deliveries.saturating_add(1);
-                (0, LeaseStatus::Released)
+                return self.give_back(key, found, 0, emit).map(|()| LeaseStatus::Released);
             }
             Nack::Retry { delay_ms, error } => {
                 let attempts = self.count_failure(key, offset, error.as_deref())?;
-                let policy = self.catalog.destinations.get(key).retry_policy();
-                if policy.is_exhausted(attempts) {
-                    return self.dead_letter(key, found, emit);
-                }
-                let (backoff_ms, now) = (policy.backoff_after(attempts), self.catalog.time);
-                self.annotate(key, offset)?.backoff_from = delay_ms.is_none().then_some(now);
-                (delay_ms.unwrap_or(backoff_ms), LeaseStatus::Retrying)
+                (attempts, *delay_ms, self.catalog.destinations.get(key).retry_policy().is_exhausted(attempts))
             }
-            Nack::DeadLetter { reason } => {
-                self.count_failure(key, offset, Some(reason))?;
-                return self.dead_letter(key, found, emit);
-            }
+            Nack::DeadLetter { reason } => (self.count_failure(key, offset, Some(reason))?, None, true),
         };
-        match self.catalog.destinations.get(key).role {
-            Role::Queue => self.return_to_queue(key, found, delay_ms)?,
-            _ => self.return_to_inbox(key, found, delay_ms, emit)?,
+        if is_last && self.can_dead_letter(key, found.span)? {
+            return self.dead_letter(key, found, emit).map(|()| LeaseStatus::DeadLettered);
         }
-        Ok(status)
+        let (backoff_ms, now) =
+            (self.catalog.destinations.get(key).retry_policy().backoff_after(attempts), self.catalog.time);
+        self.annotate(key, offset)?.backoff_from = delay_ms.is_none().then_some(now);
+        self.give_back(key, found, delay_ms.unwrap_or(backoff_ms), emit).map(|()| LeaseStatus::Retrying)
+    }
+
+    fn give_back(&mut self, key: u32, found: Located, delay_ms: u64, emit: EffectSink<'_>) -> io::Result<()> {
+        match self.catalog.destinations.get(key).role {
+            Role::Queue => self.return_to_queue(key, found, delay_ms),
+            _ => self.return_to_inbox(key, found, delay_ms, emit),
+        }
     }
 
     /// Records a failed attempt, and returns how many have failed.
@@ -107,13 +107,18 @@ impl Logs<'_> {
         };
         self.reserve_for(&delayed)?;
         match delay_ms {
-            0 => self.deliver_delayed(delayed, emit).map(drop),
+            0 => self.deliver_retry(delayed, emit),
             _ => self.index.insert_delayed(Deadline::elapsed(self.catalog.time).plus_ms(delay_ms), delayed),
         }
     }
 
-    /// Moves a message to the dead-letter queue. That queue takes it even if it is full, so the move cannot fail.
-    pub(super) fn dead_letter(&mut self, key: u32, found: Located, emit: EffectSink<'_>) -> io::Result<LeaseStatus> {
+    /// Whether the shares allow a message to be dead-lettered. If not, it stays and is retried, so it is never lost.
+    pub(super) fn can_dead_letter(&mut self, key: u32, span: Span) -> io::Result<bool> {
+        Ok(self.catalog.admits_dead_letter(key, counted_bytes(1, self.index.content_bytes(span)?)))
+    }
+
+    /// Moves a message to the dead-letter queue, which takes it even if it is at its own limits.
+    pub(super) fn dead_letter(&mut self, key: u32, found: Located, emit: EffectSink<'_>) -> io::Result<()> {
         let destination = self.catalog.destinations.get(key);
         let (namespace, origin, name) =
             (destination.namespace, destination.address(), self.catalog.dead_letter_queue(destination));
@@ -131,8 +136,7 @@ impl Logs<'_> {
         });
         let dead_letter = Some(DeadLetter { origin, attempts, error, at: self.catalog.utc });
         let history = History { deliveries, dead_letter, ..History::default() };
-        self.move_message(key, found, target, ReleaseReason::DeadLettered, history, emit)?;
-        Ok(LeaseStatus::DeadLettered)
+        self.move_message(key, found, target, ReleaseReason::DeadLettered, history, emit)
     }
 
     /// Moves one message that is neither ready nor leased to the end of another log. Its content stays where it is.
@@ -169,7 +173,9 @@ impl Logs<'_> {
         let first = destination.inbox.log.first(&self.index.spans, 0, seen)?;
         let Some(first) = first.filter(|_| destination.role == Role::Client) else { return Ok(()) };
         let attempts = self.count_failure(key, first.first, Some("the consumer ended without an ack"))?;
-        if self.catalog.destinations.get(key).retry_policy().is_exhausted(attempts) {
+        if self.catalog.destinations.get(key).retry_policy().is_exhausted(attempts)
+            && self.can_dead_letter(key, first.head().span)?
+        {
             self.dead_letter(key, first.head(), emit)?;
         }
         Ok(())

@@ -8,6 +8,7 @@
 use std::io;
 
 use restante_proto::queue::{QueueSettings, RetryPolicy};
+use restante_proto::usage::Resource;
 use restante_proto::{Id, Name, NamespaceId, Quotas, Time};
 
 use super::work::Logs;
@@ -18,7 +19,7 @@ use crate::index::deadline::Deadline;
 use crate::index::log::{Located, LogId};
 use crate::index::reason::ReleaseReason;
 use crate::index::store::inconsistent;
-use crate::index::timers::{Sweep, Timer, TimerKey, delay_key};
+use crate::index::timers::{Sweep, Timer, TimerKey, TimerKind, delay_key};
 
 /// Maximum number of destinations and messages that the sweeps of one entry examine.
 const SWEPT_PER_ENTRY_MAX: u64 = 8192;
@@ -90,6 +91,7 @@ impl Logs<'_> {
         self.index.timers.remove(timer)?;
         let rest = match (sweep, self.catalog.owner_of(log)) {
             (Sweep::Quotas { role, after }, _) => self.sweep_destinations(role, after, emit)?,
+            (Sweep::DeletedKeys { from }, _) => self.sweep_deleted_keys(from)?,
             (_, None) => None,
             (Sweep::InboxSize, Some(key)) => (!self.shrink_inbox(key, emit)?).then_some(Sweep::InboxSize),
             (Sweep::RetentionTime { from }, Some(key)) => self.sweep_retained(key, from)?,
@@ -163,6 +165,40 @@ impl Logs<'_> {
         Ok(true)
     }
 
+    /// Starts to remove the idempotency keys that were deleted, alone or with their senders, once they are a quarter of
+    /// all. They are charged to no account, so their number must be bounded. Waiting keeps the work per key constant.
+    pub(crate) fn collect_deleted_keys(&mut self, emit: EffectSink<'_>) -> io::Result<()> {
+        let (stored, sweep) = (self.index.idempotency_keys.len(), Sweep::DeletedKeys { from: [0; 3] });
+        let deleted = stored.saturating_sub(self.catalog.accounts.cluster.of(Resource::IdempotencyKeys).count);
+        if deleted > stored / 4 && self.index.timers.get(TimerKey::sweep(LogId(0), &sweep))?.is_none() {
+            self.sweep(LogId(0), sweep, emit)?;
+        }
+        Ok(())
+    }
+
+    /// Visits the timers of the keys, because only those name their senders.
+    fn sweep_deleted_keys(&mut self, mut from: [u64; 3]) -> io::Result<Option<Sweep>> {
+        let (kind, end) = (TimerKind::IdempotencyKey, u64::MAX);
+        while let Some(([_, deadline, high, low], Timer::IdempotencyKey { sender, generation })) = self
+            .index
+            .timers
+            .table
+            .first([kind as u64, from[0], from[1], from[2]], [kind as u64, end, end, end])?
+            .map(|(row, timer)| (row, timer.into_owned()))
+        {
+            if !self.take_sweep_budget() {
+                return Ok(Some(Sweep::DeletedKeys { from }));
+            }
+            let owner = self.catalog.owner_of(sender).map(|key| self.catalog.destinations.get(key));
+            if owner.is_none_or(|it| it.details().key_generation != generation) {
+                self.index.timers.remove(TimerKey { kind, deadline: Deadline(deadline), ids: [high, low] })?;
+                self.index.idempotency_keys.remove([high, low])?;
+            }
+            from = low.checked_add(1).map_or([deadline.saturating_add(1), 0, 0], |next| [deadline, high, next]);
+        }
+        Ok(None)
+    }
+
     fn sweep_retained(&mut self, key: u32, mut from: u64) -> io::Result<Option<Sweep>> {
         let LogId(log) = self.catalog.destinations.get(key).log_id();
         while let Some([_, offset]) = self.index.retained.first([log, from], [log, u64::MAX])?.map(|(row, _)| row) {
@@ -187,7 +223,7 @@ impl Logs<'_> {
             from = found.first + 1;
             let annotation = self.index.annotations.get([log.0, found.first])?.unwrap_or_default().into_owned();
             let attempts = annotation.history.map_or(0, |history| history.attempts);
-            if policy.is_exhausted(attempts) {
+            if policy.is_exhausted(attempts) && self.can_dead_letter(key, found.span)? {
                 self.unready(key, found)?;
                 self.dead_letter(key, found, emit)?;
             } else if let (Some(old), Some(since)) = (annotation.retry_at, annotation.backoff_from) {
@@ -218,7 +254,7 @@ impl Logs<'_> {
             };
             let attempts = delayed.history.as_ref().map_or(0, |history| history.attempts);
             let retry_at = match delayed.backoff_from {
-                _ if policy.is_exhausted(attempts) => None,
+                _ if policy.is_exhausted(attempts) && self.can_dead_letter(key, delayed.span)? => None,
                 Some(since) => Some(self.end_of(since, policy.backoff_after(attempts))),
                 None => continue,
             };
@@ -228,7 +264,7 @@ impl Logs<'_> {
                 self.index.insert_delayed(Deadline::elapsed(at), delayed)?;
             } else {
                 // Only a message in a log can be moved, so it passes through the inbox.
-                self.deliver_delayed(delayed, emit)?;
+                self.deliver_retry(delayed, emit)?;
                 let returned = self.message_at(key, self.catalog.destinations.get(key).inbox.end())?;
                 self.dead_letter(key, returned, emit)?;
             }

@@ -471,7 +471,9 @@ impl StateMachine {
         let freed = acked.map_or(0, |run| u64::from(run.deliveries.first.content_bytes) + MESSAGE_OVERHEAD_BYTES);
         let stored = operation.results.iter().map(|result| {
             let copies = match &result.to {
-                Address::Topic(topic) => self.catalog.subscribers(namespace, Some(topic.as_str())).0.len().max(1),
+                Address::Topic(topic) => {
+                    self.catalog.audience(namespace, Some(topic), Principal::default()).subscribers.len().max(1)
+                }
                 _ => 1,
             };
             u64::from(result.content_bytes) + copies as u64 * MESSAGE_OVERHEAD_BYTES

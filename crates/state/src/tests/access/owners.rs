@@ -1,8 +1,8 @@
 //! Objects that act for their owners, shares of the limits, and deletion by account.
 
 use restante_proto::consumer::ConsumerSource;
-use restante_proto::limits::{ANONYMOUS_PRODUCERS_MAX, RESERVED_SESSIONS, TOPICS_MAX};
-use restante_proto::queue::{QueueSetting, RetrySetting};
+use restante_proto::limits::{ANONYMOUS_PRODUCERS_MAX, FANOUT_MAX, FANOUT_PER_USER_MAX, RESERVED_SESSIONS, TOPICS_MAX};
+use restante_proto::queue::{Nack, QueueSetting, RetrySetting, Tags};
 use restante_proto::session::Will;
 use restante_proto::sharing::{Address, LastValue, Overflow};
 use restante_proto::usage::{AccountUsage, AccountUser, Resource, UsageAnswer, UsageQuery, share};
@@ -57,6 +57,33 @@ impl Fixture {
             Effect::Responded { response: Response::Rejected(code), .. } => Err(code),
             _ => Ok(()),
         }
+    }
+
+    /// Dead-letters the messages of a queue, and returns the outcome for the last one, if it has any.
+    fn dead_letter_all(&mut self, actor: &Actor, queue: &str) -> Option<LeaseStatus> {
+        let (request_id, max_bytes) = (self.new_id(), u32::MAX);
+        let receive = Command::Receive { request_id, queue, max_messages: 1000, max_bytes, lease_ms: None };
+        let Response::Attached(Attached { link: Link { consumer, .. }, .. }) = self.request_as(actor, receive) else {
+            return None;
+        };
+        let held = self.state.catalog.consumers.get(consumer).map(|it| it.held).filter(|held| *held > 0)?;
+        let tags = Tags { first: Tag(1), last: Tag(held) };
+        let settlements = vec![(tags, Settlement::Nack(Nack::DeadLetter { reason: "poison".into() }))];
+        self.request_as(
+            actor,
+            Command::Settle { request_id: self.new_id(), consumer, started: tags.last, settlements },
+        );
+        Some(self.state.catalog.lease_status(Principal::of(actor), consumer, tags.last))
+    }
+
+    /// Sends to `to` until that is rejected.
+    fn fill(&mut self, actor: &Actor, to: Target<'_>, options: SendOptions) {
+        let producer = self.open_as(actor);
+        while !matches!(self.send_as(actor, producer, to.clone(), options), SendOutcome::Rejected(_)) {}
+    }
+
+    fn stored_bytes(&self) -> u64 {
+        self.state.catalog.accounts.namespace(DEFAULT).used(None)
     }
 
     /// Applies `count` commands in large entries, and returns how many were not rejected.
@@ -295,4 +322,103 @@ fn deleting_delayed_messages_spares_a_will_that_is_not_scheduled_yet() {
     }
     fixture.pass(0);
     assert_eq!(fixture.pending(inbox).len(), 1);
+}
+
+const QUOTA: u64 = 32 << 10;
+
+#[test]
+fn default_dead_letter_queues_stay_within_the_share_of_their_owner() {
+    let mut fixture = Fixture::default();
+    let ann = fixture.stored_user("ann", &[]);
+    fixture.set_quota(QUOTA);
+    fixture.operate_as(&ann, Operation::CreateQueue { queue: name("q"), settings: Vec::new() }).unwrap();
+    let producer = fixture.open_as(&ann);
+    fixture.send_as(&ann, producer, Target::Queue("q"), SendOptions::default());
+    let chain = (0..40).map(|links| format!("q{}", ".dlq".repeat(links)));
+    let last = chain.map_while(|queue| fixture.dead_letter_all(&ann, &queue)).last();
+    assert_eq!(last, Some(LeaseStatus::Retrying), "the message stays where it is");
+    assert!(fixture.stored_bytes() < QUOTA * 7 / 8);
+}
+
+#[test]
+fn dead_letters_do_not_carry_a_user_past_its_share() {
+    for (owner_of_queue, owner_of_dead_letters) in [("ann", "bob"), ("ann", "root"), ("root", "root")] {
+        let mut fixture = Fixture::default();
+        let users =
+            [("ann", &[][..]), ("bob", &[]), ("root", &["admin"])].map(|it| (it.0, fixture.stored_user(it.0, it.1)));
+        let actor = |user| &users.iter().find(|it| it.0 == user).unwrap().1;
+        fixture.set_quota(QUOTA);
+        for (queue, owner) in [("q", owner_of_queue), ("q.dlq", owner_of_dead_letters)] {
+            fixture
+                .operate_as(actor(owner), Operation::CreateQueue { queue: name(queue), settings: Vec::new() })
+                .unwrap();
+        }
+        for _ in 0..4 {
+            fixture.fill(actor("ann"), Target::Queue("q"), SendOptions::default());
+            fixture.dead_letter_all(actor("ann"), "q");
+        }
+        assert!(fixture.stored_bytes() < QUOTA * 31 / 32, "{owner_of_queue}, {owner_of_dead_letters}");
+    }
+}
+
+#[test]
+fn due_publish_waits_for_the_share_of_a_subscriber_that_must_get_it() {
+    let mut fixture = Fixture::default();
+    let ann = fixture.stored_user("ann", &["publish,subscribe,manage topic:news"]);
+    fixture.set_quota(QUOTA);
+    let inboxes = ["a", "b", "c"].map(|client| {
+        let inbox = fixture.register_as(&ann, client);
+        fixture.request_as(&ann, samples::subscribe(fixture.new_id(), client, "news", WhenFull::Reject));
+        inbox
+    });
+    fixture.fill(&ann, Target::Topic("news"), delayed());
+    let accepted = fixture.state.catalog.accounts.cluster.of(Resource::DelayedMessages).count as usize;
+    fixture.pass(10);
+    assert!(fixture.stored_bytes() < QUOTA * 7 / 8 && fixture.account(&ann).suspended_messages > 0);
+    let mut received = 0;
+    while received < accepted {
+        let pending = inboxes.map(|inbox| fixture.pending(inbox).len());
+        assert!(pending[0] > 0 && pending == [pending[0]; 3], "{pending:?} after {received} of {accepted}");
+        received += pending[0];
+        for client in ["a", "b", "c"] {
+            fixture.operate_as(&ann, Operation::Purge(Address::Inbox(name(client)))).unwrap();
+        }
+        fixture.pass(60_000);
+    }
+    assert_eq!((received, fixture.account(&ann).suspended_messages), (accepted, 0));
+}
+
+#[test]
+fn clients_of_one_user_do_not_get_the_broadcasts_of_another_rejected() {
+    let mut fixture = Fixture::default();
+    let (greedy, modest) = (fixture.stored_user("greedy", &[]), fixture.stored_user("modest", &[]));
+    let producers = [&greedy, &modest].map(|user| fixture.open_as(user));
+    fixture.flood(&greedy, FANOUT_MAX as u64, |id| register(u128::from(id + 1) << 64, id.to_string().leak()));
+    let (sequence, confirmed, to, options) = (Sequence(1), Sequence(0), Target::Broadcast, SendOptions::default());
+    let [own, other] =
+        producers.map(|producer| Command::SendWithOptions { producer, sequence, confirmed, to: to.clone(), options });
+    let commands = [Command::ActAs(modest), register(1, "modest"), Command::ActAs(greedy.clone())];
+    let as_modest = commands[0].clone();
+    let mut commands = Vec::from_iter(commands.map(|it| (it, &b""[..])));
+    commands.extend([(own, &b"\0"[..]), (as_modest, b""), (other, b"\0")]);
+    let (inboxes, full) = (FANOUT_PER_USER_MAX as u32 + 1, (FANOUT_MAX - FANOUT_PER_USER_MAX) as u32);
+    let too_many = SendRejection::TooManyInboxes { inboxes: FANOUT_MAX as u32 + 1, limit: FANOUT_MAX as u32 };
+    assert_eq!(
+        outcomes(fixture.run(&commands)),
+        [Ok(SendOutcome::Rejected(too_many)), Ok(SendOutcome::Reached { inboxes, full })]
+    );
+}
+
+#[test]
+fn deleted_idempotency_keys_leave_the_disk() {
+    let (mut fixture, admin) = (Fixture::default(), server(DEFAULT));
+    let (_, producer) = (fixture.register("bob"), fixture.open_as(&admin));
+    for key in 0..8 {
+        let options = SendOptions { idempotency_key: Some(key), ..SendOptions::default() };
+        fixture.send_as(&admin, producer, Target::Client("bob"), options);
+    }
+    fixture
+        .operate_as(&admin, Operation::DeleteObjects { user: None, resource: Resource::IdempotencyKeys, key: None })
+        .unwrap();
+    assert_eq!(fixture.state.index.idempotency_keys.len(), 0);
 }
