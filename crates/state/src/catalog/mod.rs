@@ -27,7 +27,7 @@ pub(crate) mod servers;
 pub(crate) mod sessions;
 pub(crate) mod shares;
 mod slabs;
-mod subscriptions;
+pub(crate) mod subscriptions;
 mod tombstones;
 pub(crate) mod topics;
 mod usage;

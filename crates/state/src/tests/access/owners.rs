@@ -364,7 +364,7 @@ fn dead_letters_do_not_carry_a_user_past_its_share() {
 #[test]
 fn due_publish_waits_for_the_share_of_a_subscriber_that_must_get_it() {
     let mut fixture = Fixture::default();
-    let ann = fixture.stored_user("ann", &["publish,subscribe,manage topic:news"]);
+    let ann = fixture.stored_user("ann", &["publish topic:news", "subscribe topic:news", "manage topic:news"]);
     fixture.set_quota(QUOTA);
     let inboxes = ["a", "b", "c"].map(|client| {
         let inbox = fixture.register_as(&ann, client);
