@@ -112,8 +112,14 @@ impl Servers {
         routes.find(|(index, turn)| !round.tried.contains(self.candidates[*index].address_at(*turn)))
     }
 
+    /// While rejections are counted, a gateway that has not answered is left out. It would delay each of them.
     fn select_next_gateway(&mut self) {
-        let next = self.gateways().find(|index| *index > self.gateways.last).or_else(|| self.gateways().next());
+        let is_silent = |index: &usize| {
+            let address = &self.candidates[*index].address;
+            self.round.as_ref().is_some_and(|round| round.tried.contains(address) && !round.failed.contains(index))
+        };
+        let gateways = || self.gateways().filter(|index| !is_silent(index));
+        let next = gateways().find(|index| *index > self.gateways.last).or_else(|| gateways().next());
         self.select((next.unwrap_or(0), 0));
     }
 
