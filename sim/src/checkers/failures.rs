@@ -288,7 +288,9 @@ impl Case<'_, '_> {
             Action::Operate(Operation::NackInbox { client, registration, epoch, .. })
                 if record.is_http()
                     && state.link(*registration).is_some_and(|(_, link, it)| link.epoch == *epoch && it.is_pushed)
-                    && state.inbox(actor.namespace, client).is_some_and(|it| it.id == *registration) =>
+                    && state
+                        .inbox(actor.namespace, client)
+                        .is_some_and(|it| it.id == *registration && state.usable_inbox(actor, it).is_ok()) =>
             {
                 return Some(ErrorCode::AttachedBySession);
             }

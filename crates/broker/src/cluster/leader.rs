@@ -10,7 +10,7 @@ use restante_proto::{ErrorCode, Name, ReplicaId, peer};
 use restante_runtime as runtime;
 
 use crate::cluster::reassignment::is_down;
-use crate::controller::{STATUS_INTERVAL, Verdict};
+use crate::controller::{ACK_LAG_ENTRIES, STATUS_INTERVAL, Verdict};
 use crate::replica::Replica;
 
 /// Timeout for a request to the leader.
@@ -78,8 +78,14 @@ fn check_removal(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
 /// Checks that a majority is caught up and available without `server`. A replica that still needs a snapshot cannot help
 /// to commit.
 async fn check_quarantine(replica: &Replica, server: &Name) -> Result<(), ErrorCode> {
-    let voters = replica.raft.metrics().borrow_watched().membership_config.membership().voter_ids().count() as u64;
-    let others = replica.caught_up_voters_except(server).into_iter().filter_map(|row| row.replica_id);
+    let metrics = replica.raft.metrics().borrow_watched().clone();
+    let voters = metrics.membership_config.membership().voter_ids().count() as u64;
+    // The verdict also calls a follower caught up that has missed a short outage, however much was committed in it.
+    let has_log = |id: &ReplicaId| {
+        let acked = metrics.replication.as_ref().and_then(|it| *it.get(id)?).map_or(0, |it| it.index);
+        *id == replica.me.replica_id || acked + ACK_LAG_ENTRIES >= metrics.last_log_index.unwrap_or(0)
+    };
+    let others = replica.caught_up_voters_except(server).into_iter().filter_map(|row| row.replica_id).filter(has_log);
     let answers = futures::future::join_all(others.map(|id| is_available(replica, id))).await;
     let reachable = answers.into_iter().filter(|is_available| *is_available).count() as u64;
     if reachable > voters / 2 { Ok(()) } else { Err(ErrorCode::WouldLoseQuorum { voters, reachable }) }

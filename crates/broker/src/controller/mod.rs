@@ -34,6 +34,7 @@ use self::campaign::Campaign;
 use self::disk::Disk;
 use self::links::{Link, Peer};
 use self::office::{Office, Penalty};
+pub(crate) use self::progress::ACK_LAG_ENTRIES;
 use self::progress::{Commits, FollowerProgress, Judgement, LeaderProgress};
 use self::rank::Duty;
 use self::service::Service;

@@ -13,7 +13,7 @@ use super::time::Stopwatch;
 
 /// A follower must have acked the entries that were committed this long ago, except for the last [`ACK_LAG_ENTRIES`].
 const ACK_LAG: Duration = Duration::from_millis(300);
-const ACK_LAG_ENTRIES: u64 = 64;
+pub(crate) const ACK_LAG_ENTRIES: u64 = 64;
 
 /// What a server thinks of its leader.
 #[derive(Debug, Clone, Copy, Default)]
