@@ -80,6 +80,7 @@ fn apply_batch(logs: &mut Logs<'_>, entry: &Bytes, batch: &Batch, first: u32, em
             Ok((payload, (command, content))) => {
                 if !std::mem::replace(&mut has_account, true) {
                     logs.catalog.open_account(&acting);
+                    logs.work.headroom = None;
                 }
                 let id = Id::at(logs.catalog.applied, ordinal as u16);
                 let context = CommandContext { entry, origin, id, acting: &acting, is_stale };
@@ -103,6 +104,13 @@ fn apply_command(
     content: &[u8],
     emit: EffectSink<'_>,
 ) -> io::Result<()> {
+    let keeps_headroom = matches!(
+        command,
+        Command::Send { .. }
+            | Command::SendBatch { .. }
+            | Command::Ack { request_id: None, .. }
+            | Command::Confirm { .. }
+    );
     match command {
         Command::Send { producer, sequence, confirmed, to } => {
             let (to, sizes) = (&Target::Client(to), &[content.len() as u32]);
@@ -154,6 +162,7 @@ fn apply_command(
         Command::ReassignClients { from, to, until } => clients::reassign_clients(logs, from, &to, until, emit)?,
         command => requests::apply_request(logs, context, command, content, emit)?,
     }
+    logs.work.headroom.take_if(|_| !keeps_headroom);
     Ok(())
 }
 

@@ -2,10 +2,10 @@
 
 use std::io;
 
-use restante_proto::SendRejection;
 use restante_proto::limits::{IDEMPOTENCY_KEY_COST_BYTES, MESSAGE_OVERHEAD_BYTES, RESERVED_CLEAR_BYTES};
 use restante_proto::sharing::{LastValue, Target};
 use restante_proto::usage::{LimitScope, Resource, ShareExceeded};
+use restante_proto::{NamespaceId, SendRejection};
 
 use super::fanout::{self, NotSent, Outgoing};
 use crate::catalog::destination::counted_bytes;
@@ -95,10 +95,24 @@ fn evicted_bytes(logs: &mut Logs<'_>, key: u32, bytes: u64) -> io::Result<u64> {
         .map_or(Ok(0), |oldest| Ok(counted_bytes(1, logs.index.content_bytes(oldest.head().span)?)))
 }
 
+/// The bytes that plain sends can add in `namespace` without nearing a limit. It measures the accounts only if the
+/// remembered figure is below `needed`, because doing that for every send takes a noticeable share of the CPU.
+pub(super) fn headroom<'a>(logs: &'a mut Logs<'_>, namespace: NamespaceId, needed: u64) -> &'a mut u64 {
+    logs.work.headroom.take_if(|(of, left)| *of != namespace || *left < needed);
+    let measure = || (namespace, logs.catalog.budget(namespace, None).map_or(u64::MAX, |budget| budget.headroom()));
+    &mut logs.work.headroom.get_or_insert_with(measure).1
+}
+
 /// Like [`admit`], for a plain send to the inbox or queue at `key`.
 pub(super) fn admit_plain(logs: &mut Logs<'_>, caller: Principal, key: u32, cost: u64) -> Result<(), NotSent> {
-    let budget = logs.catalog.budget(logs.catalog.destinations.get(key).namespace, None);
-    let Some(mut budget) = budget.filter(|budget| !budget.is_ample_for(cost)) else { return Ok(()) };
+    let namespace = logs.catalog.destinations.get(key).namespace;
+    let left = headroom(logs, namespace, cost);
+    if cost <= *left {
+        *left -= cost;
+        return Ok(());
+    }
+    logs.work.headroom = None;
+    let Some(mut budget) = logs.catalog.budget(namespace, None) else { return Ok(()) };
     if cost <= evicted_bytes(logs, key, cost - MESSAGE_OVERHEAD_BYTES)? {
         return Ok(());
     }

@@ -115,10 +115,9 @@ fn accepts_all(logs: &mut Logs<'_>, context: CommandContext<'_>, sends: &Sends<'
         && confirmed <= producer.last()
         && producer.last() - confirmed + count <= u64::from(logs.catalog.quotas.producer_max_in_flight);
     let fits = |logs: &Logs<'_>, key| !logs.catalog.lacks_capacity(key, sends.contents.len() as u64, count - 1);
-    let budget = logs.catalog.budget(context.namespace(), None);
-    let is_within_quota = |copies: usize| {
+    let is_within_quota = |logs: &mut Logs<'_>, copies: usize| {
         let bytes = counted_bytes(count, sends.contents.len() as u64).saturating_mul(copies as u64);
-        budget.as_ref().is_none_or(|budget| budget.is_ample_for(bytes))
+        bytes <= *budget::headroom(logs, context.namespace(), bytes)
     };
     is_next
         && match sends.to {
@@ -129,14 +128,13 @@ fn accepts_all(logs: &mut Logs<'_>, context: CommandContext<'_>, sends: &Sends<'
                     fanout::route(logs, &sends.outgoing(context, sender, 0), sends.smallest(), &Claims::default());
                 logs.work.lookups = lookups;
                 route.is_ok_and(|route| {
-                    let is_affordable =
-                        |keyed| logs.work.fanout + fanout::fanout_work(logs, &route, keyed) <= FANOUT_ENTRY_MAX;
+                    let work = logs.work.fanout + fanout::fanout_work(logs, &route, sends.sizes.len());
                     route.recipients.iter().all(|key| fits(logs, *key))
-                        && is_within_quota(route.recipients.len() + usize::from(route.log.is_some()))
-                        && (is_affordable(sends.sizes.len()) || key_hashes(sends.sizes, sends.contents).is_empty())
+                        && is_within_quota(logs, route.recipients.len() + usize::from(route.log.is_some()))
+                        && (work <= FANOUT_ENTRY_MAX || key_hashes(sends.sizes, sends.contents).is_empty())
                 })
             }
-            to => recipient(logs, context.namespace(), to).is_ok_and(|key| fits(logs, key)) && is_within_quota(1),
+            to => recipient(logs, context.namespace(), to).is_ok_and(|key| fits(logs, key)) && is_within_quota(logs, 1),
         }
 }
 
@@ -192,6 +190,7 @@ fn send_run(
         return Ok(());
     };
     if let Target::Topic(_) = sends.to {
+        logs.work.headroom = None;
         return publish_run(logs, context, sends, (key, sender), emit);
     }
     let is_queue = matches!(sends.to, Target::Queue(_));
@@ -211,7 +210,11 @@ fn send_run(
             return finish_send(logs, key, &send, Err(rejection), false, emit);
         }
     };
-    logs.free_capacity(recipient, bytes, 0, emit)?;
+    if logs.catalog.lacks_capacity(recipient, bytes, 0) {
+        // A displaced message may create a dead-letter queue.
+        logs.work.headroom = None;
+        logs.free_capacity(recipient, bytes, 0, emit)?;
+    }
     let first = SendOutcome::Accepted(Offset(logs.catalog.destinations.get(recipient).inbox.end() + 1));
     let run = Run {
         producer,

@@ -44,6 +44,11 @@ impl Budget {
         self.limit().is_none_or(|limit| self.used.saturating_add(amount) <= share(limit))
     }
 
+    /// The largest amount for which [`Self::is_ample_for`] holds, or else 0.
+    pub fn headroom(&self) -> u64 {
+        self.limit().map_or(u64::MAX, |limit| share(limit).saturating_sub(self.used))
+    }
+
     /// What `owner` holds and may hold, unless only the limit of its namespace applies to it.
     pub fn share_of(&self, catalog: &Catalog, owner: Principal) -> Option<(u64, u64)> {
         let (limit, account) = (self.limit()?, catalog.accounts.get(owner)?);

@@ -49,6 +49,7 @@ impl Logs<'_> {
                 emit(Effect::DeliveryReceipt { principal: open.principal, producer, receipt_index, sequence, outcome });
             }
             None => {
+                self.work.headroom = None;
                 self.enqueue_receipt(owner, message, DeliveryReceipt { producer: sent_by, sequence, outcome }, emit)
             }
         }

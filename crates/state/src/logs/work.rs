@@ -44,6 +44,9 @@ pub(crate) struct EntryWork {
     pub reconfigured: u64,
     /// Calls of `Logs::spare_id`.
     spare_ids: u16,
+    /// The bytes that plain sends in this namespace can add before any storage limit needs a check. Whatever else may
+    /// store something must clear it.
+    pub headroom: Option<(NamespaceId, u64)>,
 }
 
 /// The logs of all destinations, for the duration of one entry.
