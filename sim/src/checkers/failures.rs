@@ -218,10 +218,13 @@ impl Case<'_, '_> {
         let logs_in = record.is_http() && record.protocol() != Protocol::WebSocket;
         let since = if logs_in { record.start } else { audit.call(record.connection).start };
         let is_missing = |error: &ErrorCode| matches!(error, ErrorCode::NotFound { .. });
+        // A request that had logged in may find its namespace deleted, although its token has gone with that.
+        let has_lost_namespace = |actor: &Actor| !audit.state(end.known).namespaces.contains_key(&actor.namespace);
         let is_throttle = code.pattern().to_string().contains("Throttled");
         (code.may_be("Unauthenticated") && may_be_logged_out(audit, record, since, end))
             || (is_throttle && has_failed_logins(audit, record, end))
             || (code.may_be("NotFound") && login_errors(audit, record, since, end).iter().any(is_missing))
+            || (code.may_be("NotFound") && record.actors.iter().any(has_lost_namespace))
             || (code.may_be("PermissionDenied")
                 && may_deny(audit, handle, &needs_of(audit, handle), handle.start.applied..=end.known))
     }
