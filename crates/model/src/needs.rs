@@ -16,7 +16,7 @@ use restante_proto::permission::Kind::{Client, Queue, Topic};
 use restante_proto::permission::{Action, Kind};
 use restante_proto::query::Query;
 use restante_proto::queue::{QueueSetting, RetrySetting};
-use restante_proto::session::{SessionChange, is_assigned_name, is_private_name};
+use restante_proto::session::{SessionChange, Source, is_assigned_name, is_private_name};
 use restante_proto::sharing::{AckAndSend, Address, Delivered, Target, WhenFull};
 use restante_proto::{ConsumerId, Epoch, Name, ProducerId, RegistrationId};
 
@@ -27,6 +27,8 @@ use crate::filters::with_parent;
 pub enum Need {
     /// A permission on a name or a topic filter.
     On(Action, Kind, String),
+    /// `subscribe` on some of the topics that match a filter.
+    SubscribeWithin(String),
     /// A permission on all clients or all queues.
     OnAll(Action, Kind),
     /// The right to send under this name.
@@ -168,14 +170,20 @@ pub fn attach(attach: &Attach<'_>, content: &Bytes) -> Vec<Need> {
 
 /// What a change to one's own session needs.
 pub fn session_change(change: &SessionChange) -> Vec<Need> {
+    let within = |filter: &str| Need::SubscribeWithin(filter.to_owned());
     match change {
+        SessionChange::Subscribe { source: Source::Topics(filter), subscription, .. } => {
+            let manage = |filter| (subscription.when_full == WhenFull::Reject).then(|| on(Manage, Topic, filter));
+            let filters = with_parent(filter, subscription.includes_parent).into_iter();
+            filters.flat_map(|filter| [Some(within(filter)), manage(filter)]).flatten().collect()
+        }
         SessionChange::Subscribe { source, subscription, .. } => {
             let queue = source.queue().ok().flatten().map(|queue| on(Consume, Queue, &queue));
             let filters = source.filter().into_iter().flat_map(|it| with_parent(it, subscription.includes_parent));
             queue.into_iter().chain(filters.flat_map(|filter| subscribe(filter, subscription.when_full))).collect()
         }
         SessionChange::ContinueReplay { filter, includes_parent, .. } => {
-            with_parent(filter, *includes_parent).into_iter().map(|filter| on(Subscribe, Topic, filter)).collect()
+            with_parent(filter, *includes_parent).into_iter().map(within).collect()
         }
         SessionChange::Claim { consumer, .. } => vec![Need::Consumer(*consumer)],
         SessionChange::Unsubscribe(_) | SessionChange::Progress { .. } | SessionChange::Close { .. } => vec![],

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use restante_proto::auth::{Actor, Subject, UserKind};
 use restante_proto::internal::{ANONYMOUS, requester_of};
+use restante_proto::mqtt_topic::bridge_of;
 use restante_proto::permission::{Action, Kind, Permission};
 use restante_proto::queue::{default_dead_letter_queue, kept_prefix};
 use restante_proto::session::{Source, group_filter, is_assigned_name, is_private_to, private_name};
@@ -12,7 +13,7 @@ use restante_proto::sharing::WhenFull;
 use restante_proto::topic::escape_level;
 use restante_proto::{ErrorCode, Name, NamespaceId};
 
-use crate::filters::with_parent;
+use crate::filters::{overlap, with_parent};
 use crate::state::{ensure, malformed, valid_name};
 use crate::{Destination, Model, Need, Owner, Role, Subscribed, Table, covers};
 
@@ -156,8 +157,16 @@ impl Model {
         let filter = group_filter(name).filter(|_| kind == Kind::Queue);
         let on_topics = if action == Action::Monitor { action } else { Action::Subscribe };
         let mut topics = filter.iter().flat_map(|filter| with_parent(filter, true));
-        self.permits_name(actor, action, kind, name)
-            && topics.all(|it| self.permits_name(actor, on_topics, Kind::Topic, it))
+        // The state topic of a bridge belongs to its client id.
+        let bridge = bridge_of(name).filter(|_| (action, kind) == (Action::Publish, Kind::Topic));
+        bridge.is_some_and(|client| self.permits_name(actor, Action::Manage, Kind::Client, &client))
+            || (self.permits_name(actor, action, kind, name)
+                && topics.all(|it| self.permits_name(actor, on_topics, Kind::Topic, it)))
+    }
+
+    fn may_subscribe_within(&self, actor: &Actor, filter: &str) -> bool {
+        let subscribes = |rule: &Rule<'_>| (rule.action, rule.kind) == (Action::Subscribe, Kind::Topic);
+        self.is_admin(actor) || self.rules(actor).filter(subscribes).any(|rule| overlap(&rule.stem, filter))
     }
 
     /// The client name of an MQTT session with this client id and expiry.
@@ -213,6 +222,7 @@ impl Model {
             Need::Admin => false,
             Need::On(action, Kind::Client, name) => on_client(*action, name),
             Need::On(action, kind, name) => self.permits(actor, *action, *kind, name),
+            Need::SubscribeWithin(filter) => self.may_subscribe_within(actor, filter),
             &Need::OnAll(action, kind) => {
                 self.has_rule(actor, &Rule { action, kind, stem: "".into(), is_prefix: true })
             }
@@ -280,11 +290,15 @@ impl Model {
             && self.permits(actor, Action::Monitor, destination.kind(), &destination.name)
     }
 
-    /// Whether a subscription or a dead-letter route of `owner` has a permission. A JWT's roles end with it.
-    fn permits_standing(&self, owner: &Owner, action: Action, kind: Kind, name: &str) -> bool {
+    /// The actor for which a subscription or a dead-letter route of `owner` acts. A JWT's roles end with it.
+    fn standing_actor(&self, owner: &Owner) -> Option<&Actor> {
         let actor = &self.accounts[owner];
         let claims = actor.subject.as_ref().and_then(|subject| subject.claims());
-        claims.is_none_or(|it| self.now.utc < it.expires_at) && self.permits(actor, action, kind, name)
+        claims.is_none_or(|it| self.now.utc < it.expires_at).then_some(actor)
+    }
+
+    fn permits_standing(&self, owner: &Owner, action: Action, kind: Kind, name: &str) -> bool {
+        self.standing_actor(owner).is_some_and(|actor| self.permits(actor, action, kind, name))
     }
 
     /// The policy with which a subscription receives `topic`, or `None` if it is suspended. That of a shared group acts
@@ -303,9 +317,11 @@ impl Model {
         (!owners.is_empty()).then_some(if may_reject { subscription.when_full } else { WhenFull::Skip })
     }
 
-    /// Whether a subscription's owner may no longer read `topic`.
-    pub fn is_suspended(&self, subscription: &Subscribed, subscriber: &Destination, topic: &str) -> bool {
-        self.policy(subscription, subscriber, topic).is_none()
+    /// Whether a subscription's owner may no longer read `filter`. For a session, that means none of its topics.
+    pub fn is_suspended(&self, subscription: &Subscribed, subscriber: &Destination, filter: &str) -> bool {
+        let reads_a_part = self.sessions.contains_key(&subscriber.id)
+            && self.standing_actor(&subscription.by).is_some_and(|actor| self.may_subscribe_within(actor, filter));
+        self.policy(subscription, subscriber, filter).is_none() && !reads_a_part
     }
 
     /// Whether the user who chose a dead-letter queue may no longer move messages there.

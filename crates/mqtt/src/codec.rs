@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use bytes::{Buf as _, BytesMut};
 use mqtt_proto::v5::{self, DisconnectReasonCode as Code, Packet};
 use mqtt_proto::{Protocol, TopicName, VarBytes, v3};
+use restante_broker::metrics::mqtt::Counts;
 use restante_proto::limits;
 
 use crate::failure::Failure;
@@ -48,6 +49,28 @@ pub fn protocol_of(input: &[u8]) -> Option<Protocol> {
     Protocol::decode(input, &mut offset).ok()
 }
 
+/// The position of the protocol level in the CONNECT at the start of `input`. The connect flags follow it.
+fn level_position(input: &[u8]) -> Option<usize> {
+    let (header, _) = sizes(input).ok()??;
+    Some(header + 2 + usize::from(u16::from_be_bytes(*input.get(header..)?.first_chunk()?)))
+}
+
+/// Clears the bit with which Mosquitto marks a bridge in the protocol level of an MQTT 3 CONNECT, which is complete and at
+/// the start of `input`. Returns whether it was set.
+pub fn take_bridge_flag(input: &mut [u8]) -> bool {
+    let level = level_position(input).and_then(|position| input.get_mut(position));
+    level.filter(|level| matches!(**level, 0x83 | 0x84)).map(|level| *level &= 0x7f).is_some()
+}
+
+/// Whether `packet` is a CONNECT that sets Will Retain without a will, which mqtt-proto 0.4.0 accepts.
+fn retains_missing_will(packet: &[u8]) -> bool {
+    const WILL: u8 = 0x04;
+    const WILL_RETAIN: u8 = 0x20;
+    let flags = || packet.get(level_position(packet)? + 1);
+    packet.first().copied().is_some_and(crate::is_first_byte)
+        && flags().is_some_and(|flags| flags & (WILL | WILL_RETAIN) == WILL_RETAIN)
+}
+
 fn malformed(reason: impl std::fmt::Display) -> Failure {
     Failure::new(Code::MalformedPacket, format_args!("malformed packet: {reason}"))
 }
@@ -58,6 +81,9 @@ fn malformed(reason: impl std::fmt::Display) -> Failure {
 /// The packet is malformed or too large, or only servers may send it.
 pub fn decode(protocol: Protocol, input: &mut BytesMut) -> Result<Option<Packet>, Failure> {
     let Some(bytes) = packet_bytes(input)?.filter(|bytes| *bytes <= input.len()) else { return Ok(None) };
+    if retains_missing_will(&input[..bytes]) {
+        return Err(malformed("a CONNECT without a will has the Will Retain flag"));
+    }
     let packet = match protocol {
         Protocol::V500 => Packet::decode(&input[..bytes]).map_err(from_error)?,
         _ => v3::Packet::decode(&input[..bytes]).map_err(malformed)?.map(upgrade).transpose()?,
@@ -195,6 +221,8 @@ pub struct Encoder {
     pub protocol: Protocol,
     /// The bytes to send.
     pub bytes: BytesMut,
+    /// What was encoded since the counts were last taken.
+    pub(crate) sent: Counts,
     packet_bytes_max: usize,
     wants_problems: bool,
     /// The topic aliases that the client knows, and how many it may get. The first topics keep theirs.
@@ -208,6 +236,7 @@ impl Encoder {
         Self {
             protocol,
             bytes: BytesMut::new(),
+            sent: Counts::default(),
             packet_bytes_max: properties.max_packet_size.map_or(usize::MAX, |bytes| bytes as usize),
             wants_problems: properties.request_problem_info.unwrap_or(true),
             aliases: BTreeMap::new(),
@@ -247,6 +276,7 @@ impl Encoder {
         if !self.wants_problems && !matches!(packet, Packet::Connack(_) | Packet::Disconnect(_)) {
             remove_reason(&mut packet);
         }
+        let is_publish = matches!(packet, Packet::Publish(_));
         let encoded = match self.protocol {
             Protocol::V500 => match packet.encode().ok().filter(|it| it.as_ref().len() <= self.packet_bytes_max) {
                 None if remove_reason(&mut packet) => return self.put(packet),
@@ -254,6 +284,9 @@ impl Encoder {
             },
             protocol => downgrade(packet, protocol).and_then(|packet| encode_v3(&packet)),
         };
-        encoded.map(|encoded| self.bytes.extend_from_slice(encoded.as_ref())).is_some()
+        let Some(encoded) = encoded else { return false };
+        self.bytes.extend_from_slice(encoded.as_ref());
+        self.sent.add(is_publish, encoded.as_ref().len());
+        true
     }
 }

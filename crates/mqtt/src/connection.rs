@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use mqtt_proto::Protocol;
 use mqtt_proto::v5::{self, DisconnectReasonCode as Code};
 use restante_broker::metrics::limits::Limit;
+use restante_broker::metrics::mqtt::Incident;
 use restante_broker::{Broker, Caller, Overtake, Pipeline, PoolPermit, Presented, SubmitError};
 use restante_proto::limits;
 use restante_runtime as runtime;
@@ -17,6 +18,7 @@ use crate::failure::Failure;
 use crate::handshake::{self, Accepted, Refused};
 use crate::session::{Ending, Session};
 use crate::socket::{Input, Output};
+use crate::statistics;
 
 /// How long a client may read nothing while there is output for it, or its Keep Alive if that is longer.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,7 +29,7 @@ const IDLE_DELAY: Duration = Duration::from_secs(1);
 
 /// Serves one MQTT connection until it closes. `prefix` holds the bytes that were already read from it.
 ///
-/// A failure concerns only this client, so it is logged at the debug level and not returned.
+/// A failure concerns only this client, so it is logged and not returned.
 pub async fn serve(broker: &Broker, prefix: Bytes, connection: Connection) {
     let Connection { reader, writer, peer, tls } = connection;
     let (mut input, mut output) = (Input::new(reader, &prefix), Output::new(writer));
@@ -36,12 +38,18 @@ pub async fn serve(broker: &Broker, prefix: Bytes, connection: Connection) {
     let last = match Box::pin(accept(broker, &mut input, &peer, tls)).await {
         Ok(mut accepted) => {
             let Accepted { caller, pipeline, session, keep_alive, .. } = &mut *accepted;
-            Driver::new(caller, pipeline, session, *keep_alive).run(&mut input, &mut output).await;
-            let ending = session.ending();
-            tracing::debug!(peer, ?ending, "closed an MQTT connection");
-            if matches!(ending, Some(Ending::Failed(failure)) if matches!(failure.code, Code::MalformedPacket | Code::ProtocolError))
-            {
-                broker.metrics().hit(Limit::Frames);
+            let _counted = broker.metrics().mqtt.count_connection();
+            Driver::new(caller, pipeline, session, *keep_alive, &peer).run(&mut input, &mut output).await;
+            match session.ending() {
+                Some(Ending::Failed(failure)) => {
+                    if matches!(failure.code, Code::MalformedPacket | Code::ProtocolError) {
+                        broker.metrics().hit(Limit::Frames);
+                    }
+                    let is_takeover = failure.code == Code::SessionTakenOver;
+                    let incident = if is_takeover { Incident::TakenOver } else { Incident::Closed };
+                    broker.report_mqtt(incident, session.client(), &peer, &failure.reason);
+                }
+                ending => tracing::debug!(peer, client = %session.client(), ?ending, "an MQTT client has disconnected"),
             }
             std::mem::take(session.output())
         }
@@ -59,7 +67,9 @@ async fn accept(
 ) -> Result<Box<Accepted>, BytesMut> {
     let presented = Presented { certificate: tls.and_then(|tls| tls.certificate), ..Presented::nothing(peer) };
     let mut output = Encoder::new(Protocol::V311, &Default::default());
-    let accepted = runtime::timeout(handshake::TIMEOUT, handshake::accept(broker, input, &mut output, presented)).await;
+    let mut id = String::new();
+    let handshake = handshake::accept(broker, input, (&mut output, &mut id), presented);
+    let accepted = runtime::timeout(handshake::TIMEOUT, handshake).await;
     let reason = match accepted.unwrap_or_else(|_| Err(Refused::Silently("the handshake has timed out".into()))) {
         Ok(accepted) => return Ok(Box::new(accepted)),
         Err(Refused::Permanently(reason_code, reason)) => {
@@ -71,7 +81,7 @@ async fn accept(
         Err(Refused::Temporarily(error)) => error.to_string(),
         Err(Refused::Silently(reason)) => reason,
     };
-    tracing::debug!(peer, reason, "rejected an MQTT connection");
+    broker.report_mqtt(Incident::ConnectRefused, &id, peer, &reason);
     Err(output.bytes)
 }
 
@@ -81,6 +91,7 @@ struct Driver<'a> {
     pipeline: &'a Pipeline,
     session: &'a mut Session,
     keep_alive: Option<Duration>,
+    peer: &'a str,
     /// Commands that wait under backpressure, and the acks that could not overtake them.
     submitting: Option<BoxFuture<'a, Result<(), SubmitError>>>,
     queued: Vec<Bytes>,
@@ -99,13 +110,20 @@ struct Driver<'a> {
 }
 
 impl<'a> Driver<'a> {
-    fn new(caller: &'a Caller, pipeline: &'a Pipeline, session: &'a mut Session, keep_alive: Option<Duration>) -> Self {
+    fn new(
+        caller: &'a Caller,
+        pipeline: &'a Pipeline,
+        session: &'a mut Session,
+        keep_alive: Option<Duration>,
+        peer: &'a str,
+    ) -> Self {
         let now = runtime::now();
         Self {
             caller,
             pipeline,
             session,
             keep_alive,
+            peer,
             submitting: None,
             queued: Vec::new(),
             permit: None,
@@ -127,7 +145,9 @@ impl<'a> Driver<'a> {
             let may_have_events = self.take_events(now);
             let reads = self.take_input(input);
             self.session.advance(now);
+            self.session.send_statistics(now, || statistics::read(self.caller));
             self.submit();
+            self.report();
             if self.is_output_broken {
                 self.session.output().clear();
             }
@@ -213,6 +233,16 @@ impl<'a> Driver<'a> {
         }
     }
 
+    /// Passes what the session has counted and refused to the metrics and the log.
+    fn report(&mut self) {
+        let (broker, (received, sent)) = (self.caller.broker(), self.session.take_counts());
+        broker.metrics().mqtt.received.add(received);
+        broker.metrics().mqtt.sent.add(sent);
+        for (incident, reason) in self.session.take_incidents() {
+            broker.report_mqtt(incident, self.session.client(), self.peer, &reason);
+        }
+    }
+
     /// Acts on the timeouts that have passed, and returns the next deadline.
     fn check_timeouts(&mut self, now: Instant, reads: bool, writes: bool, input: &mut Input) -> Option<Instant> {
         if !reads {
@@ -254,6 +284,7 @@ impl<'a> Driver<'a> {
     /// Submits the last commands. If that fails, dropping the pipeline disconnects the session and publishes its will.
     async fn close(&mut self) {
         let commands: Vec<_> = self.queued.drain(..).chain(self.session.close()).collect();
+        self.report();
         let submitted = async {
             if let Some(earlier) = self.submitting.take() {
                 earlier.await?;

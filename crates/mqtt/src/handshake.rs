@@ -103,20 +103,28 @@ impl From<Failure> for Refused {
     }
 }
 
-/// Performs the handshake. `output` is kept up to date with the client's version, so that the caller can encode a
-/// rejection. `presented` holds what the transport knows about the client.
+/// What a client has sent to open its connection.
+struct Hello {
+    connect: v5::Connect,
+    is_bridge: bool,
+}
+
+/// Performs the handshake. `output` and `id` are kept up to date with the client's version and id, so that the caller can
+/// encode and log a rejection. `presented` holds what the transport knows about the client.
 pub(crate) async fn accept(
     broker: &Broker,
     input: &mut Input,
-    output: &mut Encoder,
+    (output, id): (&mut Encoder, &mut String),
     presented: Presented,
 ) -> Result<Accepted, Refused> {
-    let connect = read_connect(input, output).await?;
-    *output = Encoder::new(connect.protocol, &connect.properties);
-    let (presented, client) = (present(&connect, presented)?, client_id(&connect)?);
+    let hello = read_connect(input, output).await?;
+    let connect = &hello.connect;
+    *id = reason_string(&connect.client_id);
+    check_properties(&connect.properties, output)?;
+    let (presented, client) = (present(connect, presented)?, client_id(connect)?);
     let will = connect.last_will.clone().map(will_of).transpose()?;
     loop {
-        match open(broker, &connect, presented.clone(), &client, will.as_ref()).await {
+        match open(broker, &hello, presented.clone(), &client, will.as_ref()).await {
             Err(Refused::Temporarily(reason)) if broker.is_outranked() => {
                 return Err(Refused::Silently(reason.to_string()));
             }
@@ -133,7 +141,7 @@ pub(crate) async fn accept(
     }
 }
 
-async fn read_connect(input: &mut Input, output: &mut Encoder) -> Result<v5::Connect, Refused> {
+async fn read_connect(input: &mut Input, output: &mut Encoder) -> Result<Hello, Refused> {
     loop {
         match codec::packet_bytes(&input.bytes)? {
             Some(bytes) if bytes > CONNECT_BYTES_MAX => {
@@ -150,11 +158,19 @@ async fn read_connect(input: &mut Input, output: &mut Encoder) -> Result<v5::Con
     if !input.bytes.first().copied().is_some_and(crate::is_first_byte) {
         return Err(Refused::Silently("the first packet is not a CONNECT".into()));
     }
+    let is_bridge = codec::take_bridge_flag(&mut input.bytes);
     output.protocol = codec::protocol_of(&input.bytes).ok_or_else(unsupported)?;
     let Some(Packet::Connect(connect)) = codec::decode(output.protocol, &mut input.bytes)? else {
         return Err(Refused::Silently("the first packet is not a CONNECT".into()));
     };
-    let properties = &connect.properties;
+    Ok(Hello { connect, is_bridge })
+}
+
+/// Checks the properties of a CONNECT, and applies them to `output`.
+fn check_properties(properties: &v5::ConnectProperties, output: &mut Encoder) -> Result<(), Refused> {
+    if properties.max_packet_size != Some(0) {
+        *output = Encoder::new(output.protocol, properties);
+    }
     if properties.receive_max == Some(0) || properties.max_packet_size == Some(0) {
         return Err(refuse(Code::ProtocolError, "Receive Maximum and Maximum Packet Size must not be 0"));
     }
@@ -164,7 +180,7 @@ async fn read_connect(input: &mut Input, output: &mut Encoder) -> Result<v5::Con
             "there is no enhanced authentication; send a password or a token as the password",
         ));
     }
-    Ok(connect)
+    Ok(())
 }
 
 /// Adds the credentials and the namespace of a CONNECT to what the transport knows.
@@ -222,7 +238,7 @@ fn will_of(will: v5::LastWill) -> Result<(Will, bytes::Bytes), Refused> {
 /// Makes one attempt to authenticate the client and open its session.
 async fn open(
     broker: &Broker,
-    connect: &v5::Connect,
+    Hello { connect, is_bridge }: &Hello,
     presented: Presented,
     client: &Name,
     will: Option<&(Will, bytes::Bytes)>,
@@ -246,6 +262,8 @@ async fn open(
         window: window.into(),
         expiry_ms: if is_temporary { Some(0) } else { requested },
         denied_filters: settings.mqtt.denied_filters.clone(),
+        is_bridge: *is_bridge,
+        max_lease: settings.mqtt.max_lease,
         request_id: runtime::rng().random::<u128>() >> 2,
     };
     let (state, later) = open_session(&pipeline, &terms, connect.clean_start, will).await?;
@@ -263,7 +281,7 @@ async fn open(
     let aliases = connect.properties.topic_alias_max.unwrap_or(0).min(settings.mqtt.topic_aliases);
     let mut output = Encoder::new(connect.protocol, &connect.properties).with_aliases(aliases);
     output.put(v5::Connack { session_present: state.is_resumed, reason_code: Code::Success, properties });
-    let mut session = Session::new(terms, &state, output);
+    let mut session = Session::new(terms, &state, output, runtime::now());
     later.into_iter().for_each(|event| session.on_event(event, runtime::now()));
     let keep_alive = (connect.keep_alive > 0).then(|| Duration::from_secs(connect.keep_alive.into()));
     Ok(Accepted { caller, pipeline, session, keep_alive, _permit: permit })

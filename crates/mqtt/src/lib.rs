@@ -5,6 +5,7 @@
 //!
 //! * `connection`: moves bytes and events between the socket, the pipeline and the session.
 //! * `handshake`: reads the CONNECT, authenticates it and opens the session.
+//! * `statistics`: reads the values of the `$SYS` topics.
 //! * [`session`]: the protocol's rules for one connection. Pure.
 //! * `message` and `topic`: map properties to headers, and topic names to addresses. Pure.
 //! * [`codec`]: splits the input into packets, and translates MQTT 3 to and from MQTT 5. Pure.
@@ -16,6 +17,7 @@ mod handshake;
 mod message;
 pub mod session;
 mod socket;
+mod statistics;
 mod topic;
 
 pub use self::connection::serve;

@@ -49,6 +49,16 @@ pub(crate) fn source_of(filter: &TopicFilter) -> Result<Option<Source>, BadName>
     source.queue().map(|_| Some(source))
 }
 
+/// The filter that subscribes to `source`, for log lines.
+pub(crate) fn filter_of(source: &Source) -> String {
+    let spell = |filter: &Name| respell(filter, Spelling::Native).unwrap_or_else(|_| filter.to_string());
+    match source {
+        Source::Topics(filter) => spell(filter),
+        Source::Group { name, filter } => format!("$share/{name}/{}", spell(filter)),
+        Source::Queue(queue) => format!("{QUEUE_PREFIX}{}", escape_name(queue)),
+    }
+}
+
 /// Whether MQTT keeps `topic` from a `filter` that matches it: a leading wildcard never matches a leading `$`.
 pub(crate) fn is_hidden(topic: &str, filter: &str) -> bool {
     topic.starts_with('$') && filter.starts_with(['*', '>'])

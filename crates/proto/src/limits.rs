@@ -66,12 +66,15 @@ pub const FANOUT_ENTRY_MAX: usize = 2 * FANOUT_MAX;
 pub const TOPICS_MAX: u64 = 65_536;
 /// Maximum number of levels in a topic name. Each level can double the filter lookups of a publish.
 pub const TOPIC_LEVELS_MAX: usize = 12;
-/// Maximum number of subscriptions per client, topics and filters combined.
+/// Maximum number of subscriptions per client, topics and filters combined. A session may add more.
 pub const SUBSCRIPTIONS_MAX: usize = 1024;
-/// Maximum number of subscriptions of a session. Each may take two of its client's subscriptions.
-pub const SESSION_SUBSCRIPTIONS_MAX: usize = 500;
-/// Maximum number of replays and claims whose messages are still in a session's inbox.
-pub const SESSION_COPIES_MAX: usize = 4096;
+/// Maximum number of subscriptions of a session.
+pub const SESSION_SUBSCRIPTIONS_MAX: usize = 100_000;
+/// Maximum number of a session's subscriptions that are to groups or queues. Each takes a consumer.
+pub const SESSION_SHARED_MAX: usize = 500;
+/// Maximum number of replays and claims whose messages are still in a session's inbox. A client may subscribe to
+/// everything before it acks anything.
+pub const SESSION_COPIES_MAX: usize = SESSION_SUBSCRIPTIONS_MAX + 4096;
 /// Maximum number of packet ids in each list of a session's progress.
 pub const PACKET_IDS_MAX: usize = 1024;
 /// Maximum number of topics that have a last value, in all namespaces.

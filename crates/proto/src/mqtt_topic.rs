@@ -1,7 +1,7 @@
 //! Resolves MQTT topic names. The MQTT adapter and the permission check of a Response Topic must agree on them.
 
 use crate::sharing::Address;
-use crate::topic::{Levels, Spelling};
+use crate::topic::{Levels, Spelling, is_topic};
 use crate::types::{BadName, Name};
 
 /// The start of a topic name that stands for a client's inbox.
@@ -55,4 +55,11 @@ pub fn address_of(topic: &str) -> Result<Address, BadName> {
         (_, Some(queue)) => parse_name(queue).map(Address::Queue),
         _ => Name::topic(&respell(topic, Spelling::Mqtt)?).map(Address::Topic),
     }
+}
+
+/// The client id `ID` if `topic`, in the native spelling, is `$SYS/broker/connection/ID/state`. A Mosquitto bridge reports
+/// there whether it is connected.
+pub fn bridge_of(topic: &str) -> Option<String> {
+    let id = topic.strip_prefix("$SYS.broker.connection.")?.strip_suffix(".state")?;
+    respell(id, Spelling::Native).ok().filter(|_| is_topic(topic))
 }

@@ -20,6 +20,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::auth::{Actor, Subject, TokenId};
 use crate::internal::escape_segment;
+use crate::mqtt_topic::bridge_of;
 use crate::queue::kept_prefix;
 use crate::session::{group_filter, plain_filters};
 use crate::sharing::{Address, WhenFull};
@@ -307,8 +308,19 @@ impl Grants {
     /// origin, and otherwise only those that name it without a wildcard.
     ///
     /// The queue of a shared subscription holds the messages of topics, so it also needs a permission on those.
+    ///
+    /// A user who may manage a client may also publish to the [state topic](bridge_of) of a bridge with that id.
     pub fn allows(&self, action: Action, kind: Kind, name: &str) -> bool {
-        self.is_admin || (self.has_rule_for(action, kind, name) && self.missing_on_topics(action, kind, name).is_none())
+        self.is_admin
+            || (self.has_rule_for(action, kind, name) && self.missing_on_topics(action, kind, name).is_none())
+            || ((action, kind) == (Action::Publish, Kind::Topic)
+                && bridge_of(name).is_some_and(|client| self.has_rule_for(Action::Manage, Kind::Client, &client)))
+    }
+
+    /// Whether the actor may subscribe to some of the topics that match `filter`.
+    pub fn may_subscribe_within(&self, filter: &str) -> bool {
+        let mut rules = self.rules_for(Action::Subscribe, Kind::Topic);
+        self.is_admin || rules.any(|rule| topic::filters_overlap(&rule.pattern, filter))
     }
 
     /// The permission on topics that is missing, if `name` is the queue of a shared subscription or its dead-letter queue.
@@ -402,6 +414,8 @@ impl Grants {
 pub enum Need<'a> {
     /// A permission on a name or a topic filter. A reply inbox has rules of its own.
     On(Action, Kind, &'a str),
+    /// `subscribe` on some of the topics that match a filter.
+    SubscribeWithin(&'a str),
     /// A permission on all clients.
     OnAllClients(Action),
     /// A permission on all queues.

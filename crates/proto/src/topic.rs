@@ -14,6 +14,10 @@
 //!
 //! Commands and the state hold the native spelling, which can be compared and split at dots without unescaping.
 
+use std::borrow::Borrow;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
 use crate::limits;
 use crate::types::{BadName, Name, NameKind};
 
@@ -162,6 +166,59 @@ pub fn matches_filter(topic: &str, filter: &str) -> bool {
     }
 }
 
+/// Calls `visit` for each of `filters` that matches `topic`, all in the native spelling. With `includes_parents`, a filter
+/// such as `a.>` also matches `a`. Returns the number of prefixes visited, which can double with each level.
+pub fn visit_filters<'a, K: Borrow<str> + Ord, V>(
+    filters: &'a BTreeMap<K, V>,
+    topic: &str,
+    includes_parents: bool,
+    visit: &mut dyn FnMut(&'a str, &'a V),
+) -> usize {
+    Search { filters, includes_parents, visit, prefix: String::with_capacity(topic.len() + 2) }.walk(topic)
+}
+
+/// The state of [`visit_filters`].
+struct Search<'a, 'v, K, V> {
+    filters: &'a BTreeMap<K, V>,
+    includes_parents: bool,
+    visit: &'v mut dyn FnMut(&'a str, &'a V),
+    prefix: String,
+}
+
+impl<K: Borrow<str> + Ord, V> Search<'_, '_, K, V> {
+    /// Visits the filters that start with the prefix and match `rest`, the remaining levels of the topic.
+    fn walk(&mut self, rest: &str) -> usize {
+        let (level, more) = rest.split_once('.').map_or((rest, None), |(level, more)| (level, Some(more)));
+        let (length, mut prefixes_visited) = (self.prefix.len(), 1);
+        self.visit_with(">");
+        for level in [level, "*"] {
+            self.prefix.push_str(level);
+            if let Some(more) = more {
+                self.prefix.push('.');
+                let next = self.filters.range::<str, _>((Bound::Included(&*self.prefix), Bound::Unbounded)).next();
+                if next.is_some_and(|(filter, _)| filter.borrow().starts_with(&self.prefix)) {
+                    prefixes_visited += self.walk(more);
+                }
+            } else {
+                self.visit_with("");
+                if self.includes_parents {
+                    self.visit_with(".>");
+                }
+            }
+            self.prefix.truncate(length);
+        }
+        prefixes_visited
+    }
+
+    fn visit_with(&mut self, suffix: &str) {
+        self.prefix.push_str(suffix);
+        if let Some((filter, value)) = self.filters.get_key_value(&*self.prefix) {
+            (self.visit)(filter.borrow(), value);
+        }
+        self.prefix.truncate(self.prefix.len() - suffix.len());
+    }
+}
+
 /// Whether every topic that matches `filter` also matches `cover`. Both are in the native spelling.
 pub fn covers_filter(cover: &str, filter: &str) -> bool {
     let (mut levels, mut covering) = (filter.split('.'), cover.split('.'));
@@ -169,6 +226,18 @@ pub fn covers_filter(cover: &str, filter: &str) -> bool {
         match (levels.next(), covering.next()) {
             (Some(_), Some(">")) | (None, None) => return true,
             (Some(level), Some(cover)) if level != ">" && (cover == "*" || cover == level) => {}
+            _ => return false,
+        }
+    }
+}
+
+/// Whether some topic matches both filters, which are in the native spelling.
+pub fn filters_overlap(one: &str, other: &str) -> bool {
+    let (mut levels, mut others) = (one.split('.'), other.split('.'));
+    loop {
+        match (levels.next(), others.next()) {
+            (Some(">"), Some(_)) | (Some(_), Some(">")) | (None, None) => return true,
+            (Some(level), Some(other)) if level == "*" || other == "*" || level == other => {}
             _ => return false,
         }
     }

@@ -56,6 +56,8 @@ fn open(protocol: Protocol) -> Session {
         window: 4,
         expiry_ms: Some(0),
         denied_filters: vec!["denied".to_owned()],
+        is_bridge: false,
+        max_lease: std::time::Duration::MAX,
         request_id: 0,
     };
     let state = SessionState {
@@ -69,7 +71,7 @@ fn open(protocol: Protocol) -> Session {
         releasing: vec![2],
         copies: Vec::new(),
     };
-    Session::new(terms, &state, Encoder::new(protocol, &v5::ConnectProperties::default()))
+    Session::new(terms, &state, Encoder::new(protocol, &v5::ConnectProperties::default()), restante_runtime::now())
 }
 
 /// The events with which the broker answers a command.

@@ -159,13 +159,24 @@ pub struct SessionOptions {
     pub receive_maximum: Option<u16>,
     /// Maximum size of a packet to the client, in bytes.
     pub max_packet_bytes: Option<u32>,
+    /// Whether an MQTT 3 client sets the bit of a Mosquitto bridge in its protocol level.
+    pub is_bridge: bool,
 }
 
 impl SessionOptions {
     /// Resumes or starts the session of `client`, without a will or any limit.
     pub fn plain(client: Name, expiry_s: u32) -> Self {
-        let (is_clean, will, keep_alive_s, receive_maximum, max_packet_bytes) = Default::default();
-        Self { client: Some(client), is_clean, expiry_s, will, keep_alive_s, receive_maximum, max_packet_bytes }
+        let (is_clean, will, keep_alive_s, receive_maximum, max_packet_bytes, is_bridge) = Default::default();
+        Self {
+            client: Some(client),
+            is_clean,
+            expiry_s,
+            will,
+            keep_alive_s,
+            receive_maximum,
+            max_packet_bytes,
+            is_bridge,
+        }
     }
 }
 

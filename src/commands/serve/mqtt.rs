@@ -24,6 +24,10 @@ pub struct MqttArgs {
     /// How many topic aliases to send to an MQTT 5 client that allows them. Some libraries do not resolve them
     #[arg(long, value_name = "COUNT", env = "RESTANTE_MQTT_TOPIC_ALIASES", default_value = "0")]
     mqtt_topic_aliases: u16,
+    /// How long an MQTT client may work on one message from a queue. Until then, the server renews its lease
+    #[arg(long, value_name = "DURATION", env = "RESTANTE_MQTT_MAX_LEASE", default_value = "30m",
+          value_parser = values::duration)]
+    mqtt_max_lease: Duration,
 }
 
 impl MqttArgs {
@@ -35,6 +39,7 @@ impl MqttArgs {
             session_expiry: self.mqtt_session_expiry,
             denied_filters: self.mqtt_deny_filters.iter().flat_map(|list| list.split(',')).map(str::to_owned).collect(),
             topic_aliases: self.mqtt_topic_aliases,
+            max_lease: self.mqtt_max_lease,
         };
     }
 }

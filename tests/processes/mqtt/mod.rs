@@ -2,6 +2,7 @@
 //!
 //! To show that a message does not arrive, a test sends a later one and expects that first.
 
+mod applications;
 pub mod client;
 mod names;
 
@@ -151,15 +152,11 @@ fn retained_messages_survive_a_restart_and_follow_the_options() {
 }
 
 #[test]
-fn overlapping_subscriptions_deliver_once_with_one_identifier() {
+fn overlapping_subscriptions_without_identifiers_deliver_once() {
     let (_cluster, address) = single();
     let mut client = Client::connect(&address, &clean("client"), false);
-    for (id, filter, qos) in [(5, "a/+", QoS::Level0), (6, "a/#", QoS::Level1)] {
-        let mut subscribe = v5::Subscribe::new(pid(1), vec![(filter.try_into().unwrap(), options(qos))]);
-        subscribe.properties.subscription_id = v5::VarByteInt::try_from(id).ok();
-        client.send(subscribe);
-        assert!(matches!(client.next(), Packet::Suback(_)));
-    }
+    client.subscribe("a/+", QoS::Level0);
+    client.subscribe("a/#", QoS::Level1);
     client.try_subscribe("own", v5::SubscriptionOptions { no_local: true, ..options(QoS::Level1) });
     client.publish("own", "unheard");
     let mut publisher = Client::connect(&address, &clean("publisher"), false);
@@ -171,7 +168,7 @@ fn overlapping_subscriptions_deliver_once_with_one_identifier() {
     publisher.publish("own", "heard");
     for publish in [(); 2].map(|()| client.receive()) {
         let properties = (publish.properties.subscription_id.map(|id| id.value()), publish.properties.topic_alias);
-        assert_eq!((text(&publish), publish.qos_pid.qos(), properties), ("a/b x".into(), QoS::Level1, (Some(5), None)));
+        assert_eq!((text(&publish), publish.qos_pid.qos(), properties), ("a/b x".into(), QoS::Level1, (None, None)));
     }
     assert_eq!(client.take(), "own heard");
 }
@@ -371,6 +368,7 @@ fn violation_closes_only_that_connection_and_says_why() {
         (vec![0x30, 0x02, 0x00, 0x09], Code::MalformedPacket),
         (vec![0x30, 0xff, 0xff, 0xff, 0x7f], Code::PacketTooLarge),
         (encode(clean("again").into()), Code::ProtocolError),
+        (encode(v5::Publish { dup: true, ..message(QosPid::Level0, "t", "") }.into()), Code::MalformedPacket),
         (encode(aliased.into()), Code::TopicAliasInvalid),
         (encode(message(QosPid::Level0, "\u{ffff}", "").into()), Code::TopicNameInvalid),
         (encode(message(QosPid::Level0, &"x".repeat(300), "").into()), Code::TopicNameInvalid),
@@ -382,6 +380,21 @@ fn violation_closes_only_that_connection_and_says_why() {
     let mut silent = Client::connect(&address, &v5::Connect { keep_alive: 1, ..clean("silent") }, false);
     silent.expect_disconnect(Code::KeepAliveTimeout);
     bystander.publish("t", "still here");
+}
+
+#[test]
+fn refusal_of_a_connect_keeps_the_packet_rules() {
+    let (_cluster, address) = single();
+    let mut retains_no_will = Packet::from(clean("client")).encode().unwrap().as_ref().to_vec();
+    retains_no_will[9] |= 0x20;
+    let mut client = Client::open(&address);
+    client.write(&retains_no_will);
+    assert!(matches!(client.next(), Packet::Connack(it) if it.reason_code == ConnectReasonCode::MalformedPacket));
+
+    let mut connect = clean("client");
+    (connect.properties.auth_method, connect.properties.max_packet_size) = (Some("unknown".into()), Some(40));
+    let connack = Client::try_connect(&address, &connect).1;
+    assert_eq!((connack.reason_code, connack.properties.reason_string), (ConnectReasonCode::BadAuthMethod, None));
 }
 
 #[test]
@@ -440,7 +453,7 @@ fn users_have_the_same_permissions_as_elsewhere() {
     let thief = login(clean(&assigned), Some("sensor"), PASSWORD);
     assert_eq!(Client::try_connect(&address, &thief).1.reason_code, ConnectReasonCode::NotAuthorized);
 
-    for filter in ["#", "$share/g/sensors/#", "$queue/jobs", "$inbox/other"] {
+    for filter in ["doors/#", "$share/g/sensors/#", "$queue/jobs", "$inbox/other"] {
         assert_eq!(client.try_subscribe(filter, options(QoS::Level1)), SubscribeReasonCode::NotAuthorized, "{filter}");
     }
     client.subscribe("sensors/#", QoS::Level1);

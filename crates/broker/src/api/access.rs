@@ -11,7 +11,7 @@ use restante_proto::history::Subject;
 use restante_proto::permission::{Action, Authorizer, Kind, Need, check_subscription, not_for_clients, on_address};
 use restante_proto::query::Query;
 use restante_proto::session::{SessionChange, Source, is_assigned_name, is_private_name, plain_filters};
-use restante_proto::sharing::{Delivered, Recipients, Target};
+use restante_proto::sharing::{Delivered, Recipients, Target, WhenFull};
 use restante_proto::{ErrorCode, Name};
 
 use crate::api::checker::Checker;
@@ -136,6 +136,16 @@ fn check_attach(checker: &mut Checker<'_>, attach: &Attach<'_>, content: &[u8]) 
 /// The state machine accepts a change only from the connection that has opened the session.
 fn check_session_change(checker: &mut Checker<'_>, change: &SessionChange) -> Result<(), ErrorCode> {
     match change {
+        // The state machine copies only the topics that the user may read into the inbox of a session.
+        SessionChange::Subscribe { source: Source::Topics(filter), subscription, .. } => {
+            plain_filters(filter, subscription.includes_parent).try_for_each(|filter| {
+                checker.require(Need::SubscribeWithin(filter))?;
+                match subscription.when_full {
+                    WhenFull::Skip => Ok(()),
+                    WhenFull::Reject => checker.require(Need::On(Action::Manage, Kind::Topic, filter)),
+                }
+            })
+        }
         SessionChange::Subscribe { source, subscription, .. } => {
             if let Some(queue) = Source::queue(source).map_err(|bad| ErrorCode::Malformed(bad.to_string()))? {
                 checker.require(Need::On(Action::Consume, Kind::Queue, &queue))?;
@@ -145,7 +155,7 @@ fn check_session_change(checker: &mut Checker<'_>, change: &SessionChange) -> Re
             filters.try_for_each(|filter| check_subscription(checker, filter, subscription.when_full))
         }
         SessionChange::ContinueReplay { filter, includes_parent, .. } => plain_filters(filter, *includes_parent)
-            .try_for_each(|filter| checker.require(Need::On(Action::Subscribe, Kind::Topic, filter))),
+            .try_for_each(|filter| checker.require(Need::SubscribeWithin(filter))),
         SessionChange::Claim { consumer, .. } => checker.require(Need::Consumer(*consumer)),
         SessionChange::Unsubscribe(_) | SessionChange::Progress { .. } | SessionChange::Close { .. } => Ok(()),
     }

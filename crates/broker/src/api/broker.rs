@@ -13,11 +13,13 @@ use crate::api::admission::Admission;
 use crate::api::quotas::NamespaceUsage;
 use crate::api::space::DiskAllowance;
 use crate::auth::Authenticator;
+use crate::auth::incidents::IncidentLog;
 use crate::config::proxy::AllowLists;
 use crate::config::settings::Settings;
 use crate::lifecycle::node::Node;
 use crate::lifecycle::process::Process;
 use crate::metrics::Metrics;
+use crate::metrics::mqtt::Incident;
 use crate::monitoring::health::{readiness, serving};
 use crate::monitoring::usage::Usage;
 use crate::pool::{FairPool, Holder, Turns};
@@ -42,6 +44,7 @@ pub struct Broker(pub(super) Arc<Shared>, pub(super) Holder, pub(super) Option<A
 pub(crate) struct Shared {
     pub process: Process,
     pub authenticator: Authenticator,
+    pub mqtt_incidents: IncidentLog,
     pub allow_lists: Mutex<Arc<AllowLists>>,
     pub started: Instant,
     pub started_unix_ms: u64,
@@ -95,6 +98,7 @@ impl Broker {
             unauthenticated_slots: FairPool::new(process.settings.unauthenticated_connections()),
             unauthenticated_peer_slots: FairPool::new(UNAUTHENTICATED_PEERS_MAX),
             authenticator: Authenticator::new(&process.settings, process.metrics.clone()),
+            mqtt_incidents: IncidentLog::default(),
             allow_lists: Mutex::new(Arc::new(process.settings.allow_lists.clone())),
             process,
             started: runtime::now(),
@@ -135,6 +139,11 @@ impl Broker {
     /// Becomes true when shutdown begins.
     pub fn stopping(&self) -> WatchReceiver<bool> {
         self.0.stopping.clone()
+    }
+
+    /// Counts an incident of the MQTT client with the id `client` at the address `remote`, and logs it at a limited rate.
+    pub fn report_mqtt(&self, incident: Incident, client: &str, remote: &str, reason: &str) {
+        self.0.mqtt_incidents.record(&self.metrics().mqtt, incident, client, remote, reason);
     }
 
     /// The current resource usage.

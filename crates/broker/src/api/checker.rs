@@ -45,6 +45,8 @@ impl Authorizer for Checker<'_> {
             _ if grants.is_admin() => Ok(()),
             Need::On(action, Kind::Client, name) => self.require_on_client(action, name),
             Need::On(action, kind, name) => grants.require(action, kind, name),
+            Need::SubscribeWithin(filter) if grants.may_subscribe_within(filter) => Ok(()),
+            Need::SubscribeWithin(filter) => grants.require(Action::Subscribe, Kind::Topic, filter),
             Need::OnAllClients(action) | Need::OnAllQueues(action) => {
                 let kind = if need == Need::OnAllClients(action) { Kind::Client } else { Kind::Queue };
                 let permission = Permission::on_all(action, kind);

@@ -181,9 +181,7 @@ impl Session {
                 .flatten()
                 .is_some_and(|queue| state.id_of(namespace, &Address::Queue(queue)).is_some());
         };
-        let existing = state.producer(producer).and_then(|open| state.subscriptions(namespace, &open.name));
-        existing
-            .is_some_and(|(topics, filters)| topics.contains(filter) || filters.iter().any(|it| it == filter.as_str()))
+        state.producer(producer).is_some_and(|open| state.has_filter(namespace, &open.name, filter))
     }
 
     /// Whether commands must pass [`Self::admit_on_full_disk`]. Otherwise it renews the allowance.

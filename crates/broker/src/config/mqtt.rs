@@ -13,6 +13,9 @@ pub struct MqttSettings {
     pub denied_filters: Vec<String>,
     /// Maximum number of topic aliases to send to a client that allows them.
     pub topic_aliases: u16,
+    /// For how long a connection renews the lease of a message from a queue. It counts from the delivery, or from the
+    /// client's last ack of an earlier message.
+    pub max_lease: Duration,
 }
 
 impl Default for MqttSettings {
@@ -22,6 +25,7 @@ impl Default for MqttSettings {
             session_expiry: Duration::from_secs(7 * 24 * 60 * 60),
             denied_filters: Vec::new(),
             topic_aliases: 0,
+            max_lease: Duration::from_secs(30 * 60),
         }
     }
 }

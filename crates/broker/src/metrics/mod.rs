@@ -9,6 +9,7 @@ pub mod event_log;
 pub mod history;
 pub mod limits;
 pub mod logins;
+pub mod mqtt;
 pub mod page;
 pub mod sampler;
 pub mod traffic;
@@ -25,6 +26,7 @@ use self::event_log::EventLog;
 use self::history::HistoryStore;
 use self::limits::{Limit, Limits};
 use self::logins::Logins;
+use self::mqtt::MqttMetrics;
 use self::sampler::Sampler;
 use self::traffic::Traffic;
 use restante_proto::Timestamp;
@@ -60,6 +62,8 @@ pub struct Metrics {
     pub limits: Limits,
     /// Logins and denials.
     pub logins: Logins,
+    /// The connections and packets of MQTT clients.
+    pub mqtt: MqttMetrics,
     /// Bytes sent and received.
     pub traffic: Arc<Traffic>,
     /// Recent notable events.
@@ -89,6 +93,7 @@ impl Default for Metrics {
             elections_won: Counter::default(),
             limits: Limits::default(),
             logins: Logins::default(),
+            mqtt: MqttMetrics::default(),
             traffic: Arc::default(),
             events: EventLog::default(),
             sampler: Sampler::default(),

@@ -8,6 +8,7 @@ use restante_proto::{Offset, Time, limits};
 
 use crate::metrics::Metrics;
 use crate::metrics::limits::Limit;
+use crate::metrics::mqtt::{Incident, MqttMetrics};
 use crate::metrics::page::MetricsPage;
 use crate::monitoring::health::serving;
 use crate::monitoring::resources::put_resources;
@@ -37,6 +38,7 @@ pub(crate) async fn render_page(
     put_server(&mut page, status, usage);
     put_membership(&mut page, status, member.is_some_and(|(replica, registry)| serving(replica, registry).is_ok()));
     put_network(&mut page, metrics, status, usage);
+    put_mqtt(&mut page, &metrics.mqtt);
     page.text()
 }
 
@@ -157,6 +159,23 @@ fn put_network(page: &mut MetricsPage, metrics: &Metrics, status: &Status, usage
     }
     let help = "Bytes transferred on inbound connections and on outbound connections to each peer.";
     page.counters("network", help, Some(Unit::Bytes), bytes);
+}
+
+fn put_mqtt(page: &mut MetricsPage, mqtt: &MqttMetrics) {
+    page.gauge("mqtt_connections", "MQTT connections whose session is open.", None, mqtt.connections.get());
+    page.counter("mqtt_connects", "Accepted MQTT connections.", mqtt.connects.get());
+    let flows = [("received", &mqtt.received), ("sent", &mqtt.sent)];
+    let flows = flows.map(|(direction, flow)| (vec![("direction", direction.to_owned())], flow));
+    let packets = flows.clone().map(|(labels, flow)| (labels, flow.packets.get()));
+    page.counters("mqtt_packets", "Packets of open MQTT sessions.", None, packets);
+    let publishes = flows.clone().map(|(labels, flow)| (labels, flow.publishes.get()));
+    page.counters("mqtt_publishes", "PUBLISH packets.", None, publishes);
+    let bytes = flows.map(|(labels, flow)| (labels, flow.bytes.get()));
+    page.counters("mqtt", "Size of the packets of open MQTT sessions.", Some(Unit::Bytes), bytes);
+    let incidents = Incident::ALL.map(|it| (vec![("kind", it.name().to_owned())], mqtt.incidents[it as usize].get()));
+    page.counters("mqtt_incidents", "Refusals, takeovers and forced closes of MQTT clients.", None, incidents);
+    let help = "MQTT incidents that were not logged, because there were too many.";
+    page.counter("mqtt_log_lines_dropped", help, mqtt.log_lines_dropped.get());
 }
 
 fn put_membership(page: &mut MetricsPage, status: &Status, is_serving: bool) {

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use restante_proto::auth::Actor;
+use restante_proto::permission::{Action, Kind};
 use restante_proto::sharing::LastValue;
 use restante_proto::{Name, NamespaceId, RegistrationId};
 
@@ -39,12 +41,15 @@ impl Model {
         }
     }
 
-    /// Copies the last values that match into an inbox, in the order of their topics from `from` on. No message is dropped for
-    /// them, and they may use the reserve of the inbox's owner.
-    pub(super) fn replay(&mut self, id: RegistrationId, filters: &[&str], from: &str) {
+    /// Copies the last values that match and that `reader` may subscribe to into an inbox, in the order of their topics
+    /// from `from` on. No message is dropped for them, and they may use the reserve of the inbox's owner.
+    pub(super) fn replay(&mut self, id: RegistrationId, reader: &Actor, filters: &[&str], from: &str) {
         let values = self.namespaces[&self.destinations[&id].namespace].last_values.clone();
         let matches = |topic: &str| topic >= from && filters.iter().any(|filter| covers(filter, topic));
-        for (_, Kept { message, .. }) in values.iter().filter(|(topic, _)| matches(topic)) {
+        for (topic, Kept { message, .. }) in values.iter().filter(|(topic, _)| matches(topic)) {
+            if !self.permits(reader, Action::Subscribe, Kind::Topic, topic) {
+                continue;
+            }
             let Destination { namespace, account, .. } = &self.destinations[&id];
             let budget = self.budget(*namespace, None);
             if self.has_capacity(id, Load::of(message))

@@ -315,10 +315,12 @@ impl Model {
         route
     }
 
-    /// The policy of each subscription that matches `topic`, or `None` for one that is suspended.
+    /// The policy of each subscription that matches `topic`, or `None` for one that is suspended. The subscriptions of a
+    /// session match only what their user may read.
     fn policies(&self, subscriber: &Destination, topic: &str) -> Vec<Option<WhenFull>> {
         let matching = subscriber.subscriptions.iter().filter(|((filter, _), _)| covers(filter, topic));
-        matching.map(|(_, it)| self.policy(it, subscriber, topic)).collect()
+        let policies = matching.map(|(_, it)| self.policy(it, subscriber, topic));
+        policies.filter(|policy| policy.is_some() || !self.sessions.contains_key(&subscriber.id)).collect()
     }
 
     fn store(&mut self, outgoing: &Outgoing<'_>, route: &Route) -> SendOutcome {

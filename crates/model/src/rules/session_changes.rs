@@ -52,14 +52,14 @@ impl Model {
                 if let (Source::Topics(filter), (Replay::Always, _) | (Replay::IfNew, true)) =
                     (&source, (replay, is_new))
                 {
-                    self.replay(id, &with_parent(filter, subscription.includes_parent), "");
+                    self.replay(id, &call.actor, &with_parent(filter, subscription.includes_parent), "");
                 }
                 return Ok(Some(source));
             }
             SessionChange::ContinueReplay { filter, includes_parent, from } => {
                 let source = Source::Topics(filter.clone());
                 if self.sessions[&id].subscriptions.contains_key(&source) {
-                    self.replay(id, &with_parent(&filter, includes_parent), &from);
+                    self.replay(id, &call.actor, &with_parent(&filter, includes_parent), &from);
                 }
                 return Ok(Some(source));
             }
@@ -98,6 +98,11 @@ impl Model {
         let (subscriptions, limit) = (&self.sessions[&id].subscriptions, limits::SESSION_SUBSCRIPTIONS_MAX as u64);
         let previous = subscriptions.get(source).copied();
         ensure(previous.is_some() || subscriptions.count() < limit, ErrorCode::TooManySubscriptions { limit })?;
+        let (is_shared, limit) = (|it: &&Source| !matches!(it, Source::Topics(_)), limits::SESSION_SHARED_MAX as u64);
+        let fits = previous.is_some()
+            || !is_shared(&source)
+            || (subscriptions.keys().filter(is_shared).count() as u64) < limit;
+        ensure(fits, ErrorCode::TooManySubscriptions { limit })?;
         if previous.is_none() && subscriptions.size() >= limits::RESERVED_SUBSCRIPTIONS {
             self.check_storage(call, limits::OBJECT_COST_BYTES)?;
         }
@@ -111,8 +116,8 @@ impl Model {
                 )?;
             }
             subscriber = self.queue(call.namespace(), &queue)?.id;
+            self.destinations[&subscriber].check_subscriptions(2)?;
         }
-        self.destinations[&subscriber].check_subscriptions(2)?;
         self.sessions[&id].subscriptions.put(source.clone(), subscription);
         let by = if subscriber == id { call.owner() } else { self.namespace_account(call.namespace()) };
         let had_parent = subscriber == id && previous.is_some_and(|previous| previous.includes_parent);

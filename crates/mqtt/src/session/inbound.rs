@@ -46,6 +46,8 @@ pub(super) struct Inbound {
     aliases: BTreeMap<u16, TopicName>,
     /// The reason for the latest denial.
     denial: Option<String>,
+    /// The reasons for the publishes that were rejected without ending the connection.
+    pub rejections: Vec<String>,
 }
 
 impl Inbound {
@@ -63,6 +65,7 @@ impl Inbound {
             received: received.iter().map(|id| (*id, true)).collect(),
             aliases: BTreeMap::new(),
             denial: None,
+            rejections: Vec::new(),
         }
     }
 
@@ -72,7 +75,10 @@ impl Inbound {
     }
 
     pub fn on_publish(&mut self, publish: v5::Publish, output: &mut Encoder) -> Result<(), Failure> {
-        let v5::Publish { retain, qos_pid, topic_name, payload, properties, .. } = publish;
+        let v5::Publish { dup, retain, qos_pid, topic_name, payload, properties } = publish;
+        if dup && qos_pid == QosPid::Level0 {
+            return Err(Failure::new(Code::MalformedPacket, "malformed packet: a PUBLISH at QoS 0 has the DUP flag"));
+        }
         if properties.subscription_id.is_some() {
             return Err(Failure::violation("only a server may put a subscription identifier in a PUBLISH"));
         }
@@ -204,6 +210,7 @@ impl Inbound {
                 output.put(v5::Pubrec { pid, reason_code: rec, properties });
             }
         }
+        self.rejections.push(reason);
         Ok(())
     }
 

@@ -4,8 +4,10 @@
 //! broker. It answers a packet only once the cluster has committed its effect.
 
 mod inbound;
+mod leases;
 mod outbound;
 mod requests;
+mod statistics;
 mod subscriptions;
 #[cfg(test)]
 mod tests;
@@ -13,8 +15,10 @@ mod tests;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use mqtt_proto::Protocol;
 use mqtt_proto::v5::{self, DisconnectReasonCode as Code, Packet};
 use restante_broker::SessionEvent;
+use restante_broker::metrics::mqtt::{Counts, Incident};
 use restante_proto::client::{Reply, SendFailure};
 use restante_proto::permission::Grants;
 use restante_proto::session::{Replay, SessionChange, SessionState, Source};
@@ -25,7 +29,9 @@ use rustc_hash::FxHashMap;
 use self::inbound::Inbound;
 pub(crate) use self::inbound::TOPIC_ALIAS_MAX;
 use self::outbound::{OUTPUT_BYTES_MAX, Outbound};
-use self::requests::{Answer, Request};
+use self::requests::{Answer, Request, SHARED_PREFETCH_MAX};
+pub use self::statistics::Statistic;
+use self::statistics::Statistics;
 use self::subscriptions::Subscriptions;
 use crate::codec::{self, Encoder};
 use crate::failure::Failure;
@@ -48,6 +54,10 @@ pub struct Terms {
     pub expiry_ms: Option<u64>,
     /// The filters that the client may not subscribe to.
     pub denied_filters: Vec<String>,
+    /// Whether the client is a bridge, whose subscriptions have No Local and Retain As Published.
+    pub is_bridge: bool,
+    /// For how long the lease of a message that the client has not acked is renewed.
+    pub max_lease: Duration,
     /// Request ids count up from this one. It must be random, and far enough below the maximum.
     pub request_id: RequestId,
 }
@@ -74,7 +84,14 @@ pub struct Session {
     producer: ProducerId,
     expiry_ms: Option<u64>,
     denied_filters: Vec<String>,
+    is_bridge: bool,
+    max_lease: Duration,
     output: Encoder,
+    /// What has arrived since the last [`Self::take_counts`].
+    received: Counts,
+    /// The subscriptions that were refused since the last [`Self::take_incidents`], as text for the log.
+    refusals: Vec<String>,
+    statistics: Option<Box<Statistics>>,
     inbound: Inbound,
     outbound: Outbound,
     subscriptions: Subscriptions,
@@ -96,7 +113,8 @@ pub(crate) fn expiry_ms(seconds: u32) -> Option<u64> {
 
 impl Session {
     /// Continues from the `state` that the cluster has returned. `output` must hold the CONNACK.
-    pub fn new(terms: Terms, state: &SessionState, mut output: Encoder) -> Self {
+    pub fn new(terms: Terms, state: &SessionState, mut output: Encoder, now: Instant) -> Self {
+        let subscriptions = Subscriptions::new(&state.subscriptions, output.protocol == Protocol::V500);
         let mut session = Self {
             inbound: Inbound::new(state.producer, &state.received),
             outbound: Outbound::new(terms.client.clone(), state, terms.window, &mut output),
@@ -105,8 +123,13 @@ impl Session {
             producer: state.producer,
             expiry_ms: terms.expiry_ms,
             denied_filters: terms.denied_filters,
+            is_bridge: terms.is_bridge,
+            max_lease: terms.max_lease,
             output,
-            subscriptions: Subscriptions(state.subscriptions.iter().cloned().collect()),
+            received: Counts::default(),
+            refusals: Vec::new(),
+            statistics: subscriptions.has_prefix(statistics::PREFIX).then(|| Box::new(Statistics::new(now))),
+            subscriptions,
             commands: Vec::new(),
             last_request_id: terms.request_id,
             requests: FxHashMap::default(),
@@ -121,6 +144,23 @@ impl Session {
             session.change(SessionChange::Subscribe { source, subscription, replay: Replay::Never }, None);
         }
         session
+    }
+
+    /// The name of the client.
+    pub fn client(&self) -> &Name {
+        &self.client
+    }
+
+    /// Takes the counts of the packets that were received and sent.
+    pub fn take_counts(&mut self) -> (Counts, Counts) {
+        (std::mem::take(&mut self.received), std::mem::take(&mut self.output.sent))
+    }
+
+    /// Takes what was refused without ending the connection, with the reasons. Many clients do not report it.
+    pub fn take_incidents(&mut self) -> impl Iterator<Item = (Incident, String)> + use<> {
+        let refusals = std::mem::take(&mut self.refusals).into_iter().map(|it| (Incident::SubscriptionRefused, it));
+        refusals
+            .chain(std::mem::take(&mut self.inbound.rejections).into_iter().map(|it| (Incident::PublishRejected, it)))
     }
 
     fn request_id(&mut self) -> RequestId {
@@ -155,9 +195,11 @@ impl Session {
     /// `grants` returns the client's current permissions.
     pub fn on_input(&mut self, input: &mut BytesMut, budget_bytes: usize, grants: &dyn Fn() -> std::sync::Arc<Grants>) {
         while self.wants_input(budget_bytes) {
+            let before = input.len();
             match codec::decode(self.output.protocol, input).transpose() {
                 None => return,
                 Some(packet) => {
+                    self.received.add(matches!(packet, Ok(Packet::Publish(_))), before - input.len());
                     if let Err(failure) = packet.and_then(|packet| self.on_packet(packet, grants)) {
                         self.end(Ending::Failed(failure));
                     }
@@ -243,14 +285,14 @@ impl Session {
                     .zip(&contents)
                     .for_each(|(run, contents)| self.outbound.on_run(run, contents, None, now));
             }
-            Reply::Leased { consumer, deliveries, .. } => {
+            Reply::Leased { consumer, lease_ms, deliveries } => {
                 for ((tag, run), contents) in deliveries.iter().zip(&contents) {
-                    self.outbound.on_run(run, contents, Some((consumer, *tag)), now);
+                    self.outbound.on_run(run, contents, Some((consumer, *tag, lease_ms)), now);
                 }
             }
             Reply::Withdrawn { offset, .. } => self.outbound.on_withdrawn(offset),
             Reply::LeasesExpired { consumer, tags } => self.outbound.on_leases_ended(consumer, tags),
-            Reply::SessionUpdated { request_id, copied } => self.on_updated(request_id, *copied),
+            Reply::SessionUpdated { request_id, copied } => self.on_updated(request_id, *copied, now),
             Reply::Attached { request_id, attached } => self.on_consuming(request_id, attached.link.consumer),
             Reply::ConsumerDetached(link) if !link.is_queue() => return Err(ErrorCode::AttachedElsewhere.into()),
             Reply::ConsumerDetached(link) if self.outbound.consumers.contains_key(&link.consumer) => {
@@ -276,9 +318,11 @@ impl Session {
         Ok(())
     }
 
-    /// When [`Self::advance`] must be called at the latest.
+    /// When [`Self::advance`] and [`Self::send_statistics`] must be called at the latest.
     pub fn deadline(&self) -> Option<Instant> {
-        self.resend_at
+        let renewals = self.outbound.consumers.values().filter_map(|shared| shared.renew_at);
+        let while_open = renewals.chain(self.statistics.as_ref().map(|it| it.due)).filter(|_| self.ending.is_none());
+        while_open.chain(self.resend_at).min()
     }
 
     /// Encodes the messages that the client can take now. Call it after packets and events, and after writing output.
@@ -291,6 +335,8 @@ impl Session {
             while let Some((source, consumer, tag)) = self.outbound.next_claim() {
                 self.change(SessionChange::Claim { source, consumer, tag }, None);
             }
+            let withheld = if self.wants_deliveries() { 0 } else { SHARED_PREFETCH_MAX as u64 };
+            self.outbound.consumers.iter_mut().for_each(|(_, shared)| shared.renew(self.max_lease, withheld, now));
         }
     }
 

@@ -3,6 +3,9 @@
 //! The packet id of a message from the inbox is a function of its offset. So it is durable before the PUBLISH is sent,
 //! and a resend from any server has the same id and the same order, at no cost in the log.
 //!
+//! A message that matches several subscription identifiers is sent once for each. It stays in the inbox until the client
+//! has acked all of these copies, and the PUBRECs of those at QoS 2 are recorded together.
+//!
 //! A message from a queue is sent under its lease, with an id from another range, and goes to another member if the
 //! connection ends. At QoS 2 that must not happen, so it is first claimed: moved into the inbox.
 
@@ -21,6 +24,7 @@ use restante_proto::{ConsumerId, Epoch, Name, Offset, RegistrationId, Tag, limit
 use restante_runtime::Instant;
 use rustc_hash::{FxHashMap, FxHashSet};
 
+use super::leases::Shared;
 use super::subscriptions::{Match, Options, Subscriptions};
 use crate::codec::Encoder;
 use crate::message::Message;
@@ -28,6 +32,8 @@ use crate::topic::topic_name;
 
 /// Packet ids up to this one are for the inbox, and the others for leases.
 const INBOX_IDS: u16 = 49_152;
+/// Spreads packet ids. It is coprime to [`INBOX_IDS`], so its multiples differ.
+const ID_STRIDE: u64 = 4099;
 /// No more messages are encoded while this many bytes wait for the socket.
 pub(super) const OUTPUT_BYTES_MAX: usize = 64 << 10;
 /// A message is claimed only while fewer than this many are on their way to the client.
@@ -41,12 +47,23 @@ enum Place {
 }
 
 /// A message that has not been sent yet.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Waiting {
     place: Place,
     delivery: Delivery,
     content: Bytes,
     arrived: Instant,
+    /// For one of several copies of a message, its options and the number of copies that follow it.
+    copy: Option<(Options, u64)>,
+}
+
+/// The progress of a message that is sent as several copies.
+#[derive(Debug)]
+struct Copying {
+    /// Number of copies that are not sent or not acked yet.
+    open: usize,
+    /// The packet ids of those that have a PUBREC.
+    received: Vec<u16>,
 }
 
 /// The state of a packet id that is in use.
@@ -57,16 +74,6 @@ enum Flight {
     /// The PUBREC is being recorded. A PUBREL before that could lead to a second PUBLISH after a failover.
     Recording(Offset),
     AwaitingPubcomp,
-}
-
-/// The consumer of a shared subscription.
-#[derive(Debug)]
-pub(super) struct Shared {
-    pub source: Source,
-    /// The last lease that was sent to the client.
-    pub started: Tag,
-    /// The settlements that are not submitted yet.
-    pub settlements: BTreeMap<Tag, Settlement>,
 }
 
 /// The deliveries of one connection.
@@ -80,6 +87,7 @@ pub(super) struct Outbound {
     waiting: VecDeque<Waiting>,
     waiting_bytes: usize,
     in_flight: FxHashMap<u16, Flight>,
+    copying: BTreeMap<Offset, Copying>,
     /// Completed ids that the cluster may still list as releasing. Reusing one could draw a stray PUBREL after a failover.
     completing: FxHashSet<u16>,
     next_lease_id: u16,
@@ -124,6 +132,7 @@ impl Outbound {
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             in_flight: state.releasing.iter().map(|id| (*id, Flight::AwaitingPubcomp)).collect(),
+            copying: BTreeMap::new(),
             completing: FxHashSet::default(),
             // Some clients send the acks of one connection on the next, where they must not match.
             next_lease_id: (state.producer.index() as u16).wrapping_mul(4099),
@@ -150,20 +159,27 @@ impl Outbound {
         self.copies.push_back(copies);
     }
 
-    /// Queues a run from the inbox, or with `lease` from a queue.
-    pub fn on_run(&mut self, run: &DeliveryRun, contents: &[u8], lease: Option<(ConsumerId, Tag)>, now: Instant) {
+    /// Queues a run from the inbox. With `lease`, the run is from a queue: that holds its consumer, its first tag and
+    /// the duration of its leases in milliseconds.
+    pub fn on_run(&mut self, run: &DeliveryRun, contents: &[u8], lease: Option<(ConsumerId, Tag, u64)>, now: Instant) {
         // The contents share the buffer of their log entry, which a slow client must not keep in memory.
         let mut contents = Bytes::copy_from_slice(contents);
         self.waiting_bytes += contents.len();
         for (index, delivery) in (0..).zip(run.iter()) {
-            let place =
-                lease.map_or(Place::Inbox(delivery.offset), |(id, first)| Place::Lease(id, Tag(first.0 + index)));
-            if let Place::Inbox(offset) = place {
-                self.unfinished.push_back(offset);
-                self.last_arrived = offset;
-            }
+            let place = match lease {
+                Some((consumer, first, lease_ms)) => {
+                    let tag = Tag(first.0 + index);
+                    self.consumers.get_mut(&consumer).into_iter().for_each(|it| it.on_leased(tag, lease_ms, now));
+                    Place::Lease(consumer, tag)
+                }
+                None => {
+                    self.unfinished.push_back(delivery.offset);
+                    self.last_arrived = delivery.offset;
+                    Place::Inbox(delivery.offset)
+                }
+            };
             let content = contents.split_to(delivery.content_bytes as usize);
-            self.waiting.push_back(Waiting { place, delivery, content, arrived: now });
+            self.waiting.push_back(Waiting { place, delivery, content, arrived: now, copy: None });
         }
     }
 
@@ -174,21 +190,28 @@ impl Outbound {
 
     /// Drops the messages whose leases have ended, unless they were sent.
     pub fn on_leases_ended(&mut self, consumer: ConsumerId, tags: Tags) {
+        self.consumers.get_mut(&consumer).into_iter().for_each(|shared| shared.on_expired(tags));
         self.drop_waiting(
             |place| matches!(place, Place::Lease(id, tag) if id == consumer && (tags.first..=tags.last).contains(&tag)),
         );
     }
 
     fn drop_waiting(&mut self, is_dropped: impl Fn(Place) -> bool) {
+        let mut copies = Vec::new();
         self.waiting.retain(|waiting| {
-            if let Place::Inbox(offset) = waiting.place
-                && is_dropped(waiting.place)
-            {
-                remove_offset(&mut self.unfinished, offset);
+            if !is_dropped(waiting.place) {
+                return true;
             }
-            self.waiting_bytes -= if is_dropped(waiting.place) { waiting.content.len() } else { 0 };
-            !is_dropped(waiting.place)
+            self.waiting_bytes -= waiting.content.len();
+            match waiting.place {
+                Place::Inbox(offset) if waiting.copy.is_some() => copies.push(offset),
+                Place::Inbox(offset) => remove_offset(&mut self.unfinished, offset),
+                Place::Lease(..) => {}
+            }
+            false
         });
+        // The exchanges of the copies that were sent must still end.
+        copies.into_iter().for_each(|offset| self.finish_copy(offset, None));
     }
 
     /// Encodes waiting messages in order, until one must wait for an ack or the output is full.
@@ -220,6 +243,7 @@ impl Outbound {
             // The queue expires a message once its lease has ended.
             (_, Place::Lease(..)) if ttl_ms == Some(0) => return self.finish(place, Some(Nack::Release)),
             (Match::Wanted(options), _) => options,
+            (Match::Several(options), _) => return self.queue_copies(waiting, qos, options),
             (Match::Excluded, _) => return self.finish(place, None),
             (Match::Unknown, Place::Lease(..)) => return self.finish(place, Some(Nack::Release)),
             // A QoS 2 exchange that was begun before an UNSUBSCRIBE must end as one.
@@ -234,7 +258,7 @@ impl Outbound {
                 self.to_claim.push_back((consumer, tag));
                 return true;
             }
-            (qos, _) => match self.free_id(place) {
+            (qos, _) => match self.free_id(place, waiting.copy.map_or(0, |(_, following)| following)) {
                 None => return false,
                 Some(id) if qos == QoS::Level1 => QosPid::Level1(id),
                 Some(id) => QosPid::Level2(id),
@@ -259,8 +283,26 @@ impl Outbound {
         true
     }
 
+    /// Replaces a message from the inbox, which was published at `qos`, by one copy for each of `options`. Returns
+    /// `true`, as [`Self::try_send`] does for a message that is dealt with.
+    fn queue_copies(&mut self, message: &Waiting, qos: QoS, mut options: Vec<Options>) -> bool {
+        // The copies at QoS 2 come last, because they keep their places in the window until all are received. For the
+        // same reason, no more than the window holds can be at QoS 2.
+        options.sort_unstable_by_key(|it| (it.qos.min(qos), it.id));
+        options.iter_mut().rev().skip(self.window).for_each(|it| it.qos = it.qos.min(QoS::Level1));
+        self.copying.insert(message.delivery.offset, Copying { open: options.len(), received: Vec::new() });
+        self.waiting_bytes += options.len() * message.content.len();
+        for (following, options) in (0..).zip(options.into_iter().rev()) {
+            self.waiting.push_front(Waiting { copy: Some((options, following)), ..message.clone() });
+        }
+        true
+    }
+
     /// The subscriptions that a message is for, and whether it is a last value that a new one starts with.
     fn match_message(&mut self, waiting: &Waiting, subscriptions: &Subscriptions) -> (Match, bool) {
+        if let Some((options, _)) = waiting.copy {
+            return (Match::Wanted(options), false);
+        }
         let Delivery { topic, from, receipt, .. } = &waiting.delivery;
         let source = match waiting.place {
             Place::Lease(consumer, _) => match self.consumers.get(&consumer) {
@@ -299,8 +341,9 @@ impl Outbound {
         }
     }
 
-    /// The packet id for the message at `place`, or `None` if it must wait for an ack.
-    fn free_id(&mut self, place: Place) -> Option<Pid> {
+    /// The packet id for the message at `place`, or `None` if it must wait for an ack. Its last copy has the same id
+    /// however many there are, and the others are told apart by the number of `following` ones.
+    fn free_id(&mut self, place: Place, following: u64) -> Option<Pid> {
         if self.in_flight.len() >= self.window {
             return None;
         }
@@ -308,8 +351,8 @@ impl Outbound {
         let id = match place {
             // The registration moves the ids of a new session away from those of the one before.
             Place::Inbox(offset) => {
-                let position =
-                    offset.0.wrapping_add(self.registration.index().wrapping_mul(4099) % u64::from(INBOX_IDS));
+                let strides = self.registration.index().wrapping_add(following);
+                let position = offset.0.wrapping_add(strides.wrapping_mul(ID_STRIDE) % u64::from(INBOX_IDS));
                 Some((position % u64::from(INBOX_IDS)) as u16 + 1).filter(is_free)
             }
             Place::Lease(..) => (0..u16::MAX - INBOX_IDS).find_map(|_| {
@@ -340,17 +383,30 @@ impl Outbound {
     /// `true`, as [`Self::try_send`] does for a message that is dealt with.
     fn finish(&mut self, place: Place, nack: Option<Nack>) -> bool {
         match place {
-            Place::Inbox(offset) => {
-                remove_offset(&mut self.unfinished, offset);
-                self.finished.push(offset);
-            }
+            Place::Inbox(offset) => self.finish_copy(offset, None),
             Place::Lease(consumer, tag) => {
                 if let Some(shared) = self.consumers.get_mut(&consumer) {
+                    shared.close(tag);
                     shared.settlements.insert(tag, nack.map_or(Settlement::Ack, Settlement::Nack));
                 }
             }
         }
         true
+    }
+
+    /// Ends the delivery of one copy of a message from the inbox. `received` is its packet id if it has a PUBREC. After
+    /// the last copy, the message is acked, by recording the PUBRECs if there are any.
+    fn finish_copy(&mut self, offset: Offset, received: Option<u16>) {
+        if let Some(copying) = self.copying.get_mut(&offset).filter(|copying| copying.open > 1) {
+            copying.open -= 1;
+            return copying.received.extend(received);
+        }
+        let earlier = self.copying.remove(&offset).map(|copying| copying.received).unwrap_or_default();
+        if earlier.is_empty() && received.is_none() {
+            remove_offset(&mut self.unfinished, offset);
+            self.finished.push(offset);
+        }
+        self.delivered.extend(earlier.into_iter().chain(received).map(|id| (offset, id)));
     }
 
     /// Handles a PUBACK. Like the other acks it is ignored unless it is expected, because it may be from an earlier
@@ -384,7 +440,7 @@ impl Outbound {
             }
             Some(&Flight::AwaitingPubrec(offset)) => {
                 self.in_flight.insert(id, Flight::Recording(offset));
-                self.delivered.push((offset, id));
+                self.finish_copy(offset, Some(id));
             }
             Some(Flight::AwaitingPubcomp) => _ = output.put(v5::Pubrel::new_success(ack.pid)),
             _ => {}
@@ -415,7 +471,8 @@ impl Outbound {
     pub fn next_claim(&mut self) -> Option<(Source, ConsumerId, Tag)> {
         while self.in_flight.len() + self.waiting.len() + self.claiming < self.window.min(CLAIMS_MAX) {
             let (consumer, tag) = self.to_claim.pop_front()?;
-            if let Some(shared) = self.consumers.get(&consumer) {
+            if let Some(shared) = self.consumers.get_mut(&consumer) {
+                shared.close(tag);
                 self.claiming += 1;
                 return Some((shared.source.clone(), consumer, tag));
             }

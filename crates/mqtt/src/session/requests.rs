@@ -1,7 +1,5 @@
 //! SUBSCRIBE and UNSUBSCRIBE, and the replies to the commands that change the session.
 
-use std::collections::BTreeMap;
-
 use mqtt_proto::v5::{self, RetainHandling, SubscribeReasonCode as Subscribed, UnsubscribeReasonCode as Unsubscribed};
 use mqtt_proto::{Pid, QoS, TopicFilter};
 use restante_proto::command::Command;
@@ -9,18 +7,19 @@ use restante_proto::consumer::{Attach, ConsumerSource, Transport};
 use restante_proto::permission::{Action, Grants, Kind};
 use restante_proto::session::{Copied, Replay, SessionChange, SessionSubscription, Source, plain_filters};
 use restante_proto::sharing::WhenFull;
-use restante_proto::{ConsumerId, Epoch, ErrorCode, RequestId, Tag, frame, limits};
+use restante_proto::{ConsumerId, Epoch, ErrorCode, RequestId, frame, limits};
+use restante_runtime::Instant;
 
 use super::Session;
-use super::outbound::Shared;
+use super::leases::Shared;
 use super::subscriptions::Options;
 use crate::failure::{Failure, reason_string};
-use crate::topic::source_of;
+use crate::topic::{filter_of, source_of};
 
 /// Maximum number of filters in one SUBSCRIBE or UNSUBSCRIBE.
-const FILTERS_MAX: usize = 2 * limits::SESSION_SUBSCRIPTIONS_MAX;
+const FILTERS_MAX: usize = 1000;
 /// Maximum number of leases of one shared subscription.
-const SHARED_PREFETCH_MAX: usize = 64;
+pub(super) const SHARED_PREFETCH_MAX: usize = 64;
 
 /// One filter of a SUBSCRIBE or UNSUBSCRIBE: the packet's key in [`Session::answers`], and the filter's index.
 type Slot = (RequestId, usize);
@@ -50,7 +49,10 @@ fn settings(source: &Source, options: Options, grants: &Grants) -> SessionSubscr
     let allows = |action, includes_parent| {
         plain_filters(filter, includes_parent).all(|filter| grants.allows(action, Kind::Topic, filter))
     };
-    let includes_parent = allows(Action::Subscribe, true);
+    let includes_parent = match source {
+        Source::Topics(_) => plain_filters(filter, true).all(|filter| grants.may_subscribe_within(filter)),
+        _ => allows(Action::Subscribe, true),
+    };
     // A publish that a full subscriber would miss must not be acked. But rejecting it also keeps it from the other
     // subscribers, so that needs the permission to manage the topics.
     let rejects = options.qos > QoS::Level0 && allows(Action::Manage, includes_parent);
@@ -88,6 +90,9 @@ impl Session {
                     let is_at_risk = matches!(source, Source::Queue(_)) && self.expiry_ms == Some(0);
                     let qos = if is_at_risk { qos.min(QoS::Level1) } else { qos };
                     suback.topics[index] = granted(qos);
+                    // A bridge would forward its own messages back, and lose track of retained ones.
+                    let (no_local, retain_as_published) =
+                        (no_local || (self.is_bridge && !filter.is_shared()), retain_as_published || self.is_bridge);
                     let options = Options { qos, no_local, retain_as_published, id: id.unwrap_or(0) };
                     let replay = match retain_handling {
                         RetainHandling::SendAtSubscribe => Replay::Always,
@@ -99,7 +104,10 @@ impl Session {
                     missing += 1;
                 }
                 Ok(None) => suback.topics[index] = granted(qos.min(QoS::Level1)),
-                Err((code, reason)) => reject(&mut suback, index, code, reason),
+                Err((code, reason)) => {
+                    self.refusals.push(reason_string(format_args!("{filter}: {reason}")));
+                    reject(&mut suback, index, code, reason);
+                }
             }
         }
         self.answer_when_complete(key, Answer { packet: suback.into(), missing });
@@ -153,12 +161,13 @@ impl Session {
         self.answer_when_complete(key, answer);
     }
 
-    pub(super) fn on_updated(&mut self, request_id: RequestId, Copied { copies, next }: Copied) {
+    pub(super) fn on_updated(&mut self, request_id: RequestId, Copied { copies, next }: Copied, now: Instant) {
         let Some(Request::Change(change, slot)) = self.requests.remove(&request_id) else { return };
         copies.into_iter().for_each(|copies| self.outbound.on_copied(copies));
         match change {
-            SessionChange::Subscribe { source, subscription, .. } => {
-                self.subscriptions.0.insert(source.clone(), subscription);
+            SessionChange::Subscribe { source, subscription, replay } => {
+                let is_new = self.subscriptions.insert(source.clone(), subscription);
+                self.start_statistics(&source, replay == Replay::Always || (replay == Replay::IfNew && is_new), now);
                 self.fill(slot, |_, _| {});
                 if let (Source::Topics(filter), Some(from)) = (source.clone(), next) {
                     let includes_parent = subscription.includes_parent;
@@ -173,7 +182,7 @@ impl Session {
             }
             SessionChange::Unsubscribe(source) => {
                 self.stop_consuming(&source);
-                let existed = self.subscriptions.0.remove(&source).is_some();
+                let existed = self.subscriptions.remove(&source);
                 self.fill(slot, |packet, index| match packet {
                     v5::Packet::Unsuback(unsuback) if existed => unsuback.topics[index] = Unsubscribed::Success,
                     _ => {}
@@ -193,9 +202,10 @@ impl Session {
     pub(super) fn on_rejected(&mut self, request_id: RequestId, error: ErrorCode) -> Result<(), Failure> {
         match (self.requests.remove(&request_id), &error) {
             (Some(Request::Change(change, slot)), ErrorCode::Busy) => self.change(change, slot),
-            (Some(Request::Change(SessionChange::Subscribe { .. }, slot)), _)
+            (Some(Request::Change(SessionChange::Subscribe { source, .. }, slot)), _)
                 if error != ErrorCode::AttachedElsewhere =>
             {
+                self.refusals.push(reason_string(format_args!("{}: {error}", filter_of(&source))));
                 let code = match Failure::from(error.clone()).code {
                     v5::DisconnectReasonCode::NotAuthorized => Subscribed::NotAuthorized,
                     v5::DisconnectReasonCode::QuotaExceeded => Subscribed::QuotaExceeded,
@@ -208,7 +218,7 @@ impl Session {
                 });
             }
             // An UNSUBSCRIBE has overtaken it and deleted the group's queue.
-            (Some(Request::Consume(source)), _) if !self.subscriptions.0.contains_key(&source) => {}
+            (Some(Request::Consume(source)), _) if self.subscriptions.get(&source).is_none() => {}
             _ => return Err(error.into()),
         }
         Ok(())
@@ -237,10 +247,10 @@ impl Session {
     pub(super) fn on_consuming(&mut self, request_id: RequestId, consumer: ConsumerId) {
         let Some(Request::Consume(source)) = self.requests.remove(&request_id) else { return };
         // An UNSUBSCRIBE on its way may delete the group's queue, which must not close the connection.
-        let is_wanted = self.subscriptions.0.contains_key(&source)
+        let is_wanted = self.subscriptions.get(&source).is_some()
             && !self.is_unsubscribing(&source)
             && self.consumer_of(&source).is_none();
-        self.outbound.consumers.insert(consumer, Shared { source, started: Tag(0), settlements: BTreeMap::new() });
+        self.outbound.consumers.insert(consumer, Shared::new(source));
         if !is_wanted {
             self.close_consumer(consumer);
         }
@@ -266,7 +276,7 @@ impl Session {
         self.commands.push(frame::encode(&detach));
     }
 
-    /// The commands that ack and nack the finished leases. Their replies are of no interest.
+    /// The commands that ack, nack and renew leases. Their replies are of no interest.
     pub(super) fn take_settlements(&mut self) -> Vec<bytes::Bytes> {
         let mut commands = Vec::new();
         for (consumer, shared) in self.outbound.consumers.iter_mut().filter(|(_, it)| !it.settlements.is_empty()) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mqtt_proto::{Pid, Protocol, QosPid};
+use mqtt_proto::{Pid, QosPid};
 use restante_proto::client::{Delivery, OutcomeRun};
 use restante_proto::command::{Command, encode_content};
 use restante_proto::session::SessionSubscription;
@@ -23,6 +23,8 @@ fn session() -> Session {
         window: 8,
         expiry_ms: None,
         denied_filters: Vec::new(),
+        is_bridge: false,
+        max_lease: Duration::MAX,
         request_id: 0,
     };
     let subscription = SessionSubscription { includes_parent: true, when_full: WhenFull::Skip, options: 2 };
@@ -37,7 +39,7 @@ fn session() -> Session {
         releasing: Vec::new(),
         copies: Vec::new(),
     };
-    Session::new(terms, &state, Encoder::new(Protocol::V500, &Default::default()))
+    Session::new(terms, &state, Encoder::new(Protocol::V500, &Default::default()), restante_runtime::now())
 }
 
 impl Session {

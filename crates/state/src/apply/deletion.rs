@@ -105,7 +105,8 @@ pub(super) fn release_session(
 ) -> io::Result<()> {
     logs.catalog.changes.touch(DirtyKey::Session(logs.catalog.destinations.get(key).log_id()));
     wills::discard_will(logs, &mut session)?;
-    for source in session.subscriptions.keys().cloned().collect::<Vec<_>>() {
+    // From the end, because the subscriptions are in sorted vectors.
+    for source in session.subscriptions.keys().rev().cloned().collect::<Vec<_>>() {
         unsubscribe_session(logs, key, &mut session, &source, emit)?;
     }
     Ok(())

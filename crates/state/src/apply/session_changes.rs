@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::io;
 
 use restante_proto::limits::{
-    FANOUT_ENTRY_MAX, OBJECT_COST_BYTES, RESERVED_SUBSCRIPTIONS, SESSION_COPIES_MAX, SESSION_SUBSCRIPTIONS_MAX,
-    SUBSCRIPTIONS_MAX,
+    FANOUT_ENTRY_MAX, OBJECT_COST_BYTES, RESERVED_SUBSCRIPTIONS, SESSION_COPIES_MAX, SESSION_SHARED_MAX,
+    SESSION_SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_MAX,
 };
 use restante_proto::queue::{LeaseStatus, QueueSetting, RetrySetting};
 use restante_proto::session::{Copied, Copies, Replay, SessionChange, SessionSubscription, Source, plain_filters};
@@ -58,7 +58,7 @@ fn change_session(
     change: SessionChange,
     emit: EffectSink<'_>,
 ) -> Result<Copied, RequestError> {
-    let end = logs.catalog.destinations.get(key).inbox.end();
+    let (end, reader) = (logs.catalog.destinations.get(key).inbox.end(), (key, &context.acting.actor));
     let (source, next) = match change {
         SessionChange::Subscribe { source, subscription, replay } => {
             let is_new = !session.subscriptions.contains_key(&source);
@@ -67,7 +67,7 @@ fn change_session(
             subscribe_session(logs, context, key, session, &source, subscription)?;
             let next = match &source {
                 Source::Topics(filter) if replays => {
-                    logs.replay_last_values(key, (filter, subscription.includes_parent), None, emit)?
+                    logs.replay_last_values(reader, (filter, subscription.includes_parent), None, emit)?
                 }
                 _ => None,
             };
@@ -77,7 +77,7 @@ fn change_session(
             check_copying(logs, key, session)?;
             let source = Source::Topics(filter.clone());
             let next = match session.subscriptions.contains_key(&source) {
-                true => logs.replay_last_values(key, (&filter, includes_parent), Some(&from), emit)?,
+                true => logs.replay_last_values(reader, (&filter, includes_parent), Some(&from), emit)?,
                 false => None,
             };
             (source, next)
@@ -112,14 +112,15 @@ fn change_session(
 }
 
 /// Checks that the entry and the session can take more copies, and forgets the copies that have left the inbox.
-fn check_copying(logs: &Logs<'_>, key: u32, session: &mut Session) -> Result<(), RequestError> {
+fn check_copying(logs: &mut Logs<'_>, key: u32, session: &mut Session) -> Result<(), RequestError> {
     if logs.work.lookups >= FANOUT_ENTRY_MAX {
         return Err(ErrorCode::Busy.into());
     }
     let log = &logs.catalog.destinations.get(key).inbox.log;
-    session.copies.retain(|copies| copies.last.0 > log.floor());
+    session.copies.drain(..session.copies.partition_point(|copies| copies.last.0 <= log.floor()));
     // One unacked message holds the floor back, so the later copies must be looked up.
     if session.copies.len() >= SESSION_COPIES_MAX {
+        logs.work.lookups += session.copies.len();
         for copies in std::mem::take(&mut session.copies) {
             let pending = log.first(&logs.index.spans, copies.first.0, copies.last.0)?;
             session.copies.extend(pending.map(|_| copies));
@@ -143,6 +144,9 @@ fn subscribe_session(
     if previous.is_none() && session.subscriptions.len() >= SESSION_SUBSCRIPTIONS_MAX {
         return Err(ErrorCode::TooManySubscriptions { limit: SESSION_SUBSCRIPTIONS_MAX as u64 }.into());
     }
+    if previous.is_none() && !matches!(source, Source::Topics(_)) && session.shared_count() >= SESSION_SHARED_MAX {
+        return Err(ErrorCode::TooManySubscriptions { limit: SESSION_SHARED_MAX as u64 }.into());
+    }
     if previous.is_none() && session.subscriptions.len() >= RESERVED_SUBSCRIPTIONS {
         logs.catalog.check_storage(context.acting, OBJECT_COST_BYTES)?;
     }
@@ -152,14 +156,8 @@ fn subscribe_session(
         (Some(queue), _) => logs.catalog.queue_key(namespace, &queue)?,
     };
     // Nothing below can fail if both plain filters fit.
-    if logs
-        .catalog
-        .destinations
-        .get(subscriber)
-        .config
-        .as_ref()
-        .is_some_and(|config| config.len() + 2 > SUBSCRIPTIONS_MAX)
-    {
+    let config = logs.catalog.destinations.get(subscriber).config.as_ref();
+    if subscriber != key && config.is_some_and(|config| config.len() + 2 > SUBSCRIPTIONS_MAX) {
         return Err(ErrorCode::TooManySubscriptions { limit: SUBSCRIPTIONS_MAX as u64 }.into());
     }
     if previous.is_none() {

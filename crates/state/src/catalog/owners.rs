@@ -47,6 +47,13 @@ impl Catalog {
         of(subscribed.by)
     }
 
+    /// Whether the owner of a subscription to `filter` may not read it. For a session, that means none of its topics.
+    pub(crate) fn is_suspended(&self, subscribed: Subscribed, subscriber: &Destination, filter: &str) -> bool {
+        let reads_a_part = || self.standing_grants(subscribed.by).is_some_and(|it| it.may_subscribe_within(filter));
+        self.policy(subscribed, subscriber, filter).is_none()
+            && !(self.sessions.by_log.contains_key(&subscriber.log_id()) && reads_a_part())
+    }
+
     /// Whether the user who chose a destination's dead-letter queue may no longer move messages there.
     pub(crate) fn is_route_suspended(&self, of: &Destination) -> bool {
         let kind = if of.role == Role::Queue { Kind::Queue } else { Kind::Client };

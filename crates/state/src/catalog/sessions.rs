@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use litemap::LiteMap;
 use restante_proto::limits::OBJECT_COST_BYTES;
-use restante_proto::session::{Copies, SessionSubscription, Source, Will, plain_filters};
+use restante_proto::session::{Copies, SessionSubscription, Source, Will};
 use restante_proto::sharing::WhenFull;
 use restante_proto::{Epoch, Id, MessageId, Name, NamespaceId, ProducerId, Time};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -86,18 +86,20 @@ impl Session {
 
     /// The strictest policy among the subscriptions that feed the inbox through the plain `filter`, if there are any.
     pub fn policy_of(&self, filter: &str) -> Option<WhenFull> {
-        let uses = |(source, subscription): &(&Source, &SessionSubscription)| match source {
-            Source::Topics(own) => plain_filters(own, subscription.includes_parent).any(|own| own == filter),
-            _ => false,
-        };
-        self.subscriptions.iter().filter(uses).map(|(_, subscription)| subscription.when_full).min()
+        let of = |own: &str| self.subscriptions.get(&Source::Topics(Name::new(own).ok()?));
+        let as_parent = of(&format!("{filter}.>")).filter(|subscription| subscription.includes_parent);
+        of(filter).into_iter().chain(as_parent).map(|subscription| subscription.when_full).min()
+    }
+
+    /// Number of subscriptions to groups and queues.
+    pub fn shared_count(&self) -> usize {
+        self.subscriptions.keys().rev().take_while(|source| !matches!(source, Source::Topics(_))).count()
     }
 
     /// What it counts against storage quotas, in bytes. Its subscriptions to topics are objects of their own.
     pub fn stored_bytes(&self) -> u64 {
-        let shared = self.subscriptions.keys().rev().take_while(|source| !matches!(source, Source::Topics(_))).count();
         let will = self.will.as_ref().filter(|will| will.due.is_none()).map_or(0, |will| will.bytes);
-        (1 + shared as u64) * OBJECT_COST_BYTES + u64::from(will)
+        (1 + self.shared_count() as u64) * OBJECT_COST_BYTES + u64::from(will)
     }
 
     pub fn new(owner: Principal, owns_registration: bool, epoch: Epoch) -> Self {

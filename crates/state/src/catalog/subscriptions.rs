@@ -173,6 +173,8 @@ impl Catalog {
                 (clients, lookups)
             }
         };
+        // A session's filter may reach beyond its permissions, and its counters must not reveal the other topics.
+        subscribers.retain(|(key, when_full)| when_full.is_some() || self.session(*key).is_none());
         let found = subscribers.len();
         if found > FANOUT_MAX {
             // One user's subscribers must not get the messages of the others rejected.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use litemap::LiteMap;
 use restante_proto::sharing::{InboxSettings, WhenFull};
+use restante_proto::topic::visit_filters;
 use restante_proto::{Id, Name, NamespaceId, RegistrationId};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
@@ -246,9 +247,7 @@ impl Topics {
         if let Some(existing) = self.id_of(namespace, topic).and_then(|id| self.get(id)) {
             visit(&existing.name, &existing.subscribers);
         }
-        self.filters
-            .get(&namespace)
-            .map_or(0, |filters| walk(filters, &mut String::with_capacity(topic.len()), topic, visit))
+        self.filters.get(&namespace).map_or(0, |filters| visit_filters(filters, topic, false, visit))
     }
 }
 
@@ -257,39 +256,6 @@ fn remove_nested<A: Ord, B: Ord, V>(map: &mut BTreeMap<A, BTreeMap<B, V>>, outer
     if map.get_mut(outer).is_some_and(|entries| entries.remove(inner).is_some() && entries.is_empty()) {
         map.remove(outer);
     }
-}
-
-/// Visits the filters that start with `prefix` and match `rest`, the remaining levels of a topic name. Returns the
-/// number of prefixes visited, which can double with each level.
-fn walk<'a>(filters: &'a Filters, prefix: &mut String, rest: &str, visit: Visitor<'_, 'a>) -> usize {
-    let mut prefixes_visited = 1;
-    let (level, more) = rest.split_once('.').map_or((rest, None), |(level, more)| (level, Some(more)));
-    let length = prefix.len();
-    visit_filter(filters, prefix, ">", visit);
-    for level in [level, "*"] {
-        match more {
-            None => visit_filter(filters, prefix, level, visit),
-            Some(more) => {
-                prefix.push_str(level);
-                prefix.push('.');
-                let next = filters.range::<str, _>((Bound::Included(&**prefix), Bound::Unbounded)).next();
-                if next.is_some_and(|(filter, _)| filter.starts_with(&**prefix)) {
-                    prefixes_visited += walk(filters, prefix, more, visit);
-                }
-                prefix.truncate(length);
-            }
-        }
-    }
-    prefixes_visited
-}
-
-fn visit_filter<'a>(filters: &'a Filters, prefix: &mut String, level: &str, visit: Visitor<'_, 'a>) {
-    let length = prefix.len();
-    prefix.push_str(level);
-    if let Some((filter, subscribers)) = filters.get_key_value(&**prefix) {
-        visit(filter, subscribers);
-    }
-    prefix.truncate(length);
 }
 
 /// Receives a topic or filter with its subscribers.

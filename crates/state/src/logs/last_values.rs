@@ -6,6 +6,8 @@
 use std::io;
 use std::ops::Bound;
 
+use restante_proto::auth::Actor;
+use restante_proto::permission::{Action, Kind};
 use restante_proto::session::matches_subscription;
 use restante_proto::sharing::LastValue;
 use restante_proto::{Name, NamespaceId, Offset};
@@ -78,11 +80,11 @@ impl Logs<'_> {
         self.evict_retained(holder, value.message.0)
     }
 
-    /// Copies a bounded number of the last values that match a filter into the inbox at `key`, in the order of their
-    /// topics and starting at `from`. Returns the topic to continue from, if there is one.
+    /// Copies a bounded number of the last values that match a filter and that `reader` may subscribe to into the inbox
+    /// at `key`, in the order of their topics and starting at `from`. Returns the topic to continue from, if there is one.
     pub(crate) fn replay_last_values(
         &mut self,
-        key: u32,
+        (key, reader): (u32, &Actor),
         (filter, includes_parent): (&str, bool),
         from: Option<&str>,
         emit: EffectSink<'_>,
@@ -95,15 +97,18 @@ impl Logs<'_> {
         let is_candidate = |topic: &str| literal.map_or(topic == filter, |prefix| topic.starts_with(prefix));
         let start = from.unwrap_or(literal.unwrap_or(filter));
         let candidates = topics.range::<str, _>((Bound::Included(start), Bound::Unbounded));
-        let (mut matching, mut next) = (Vec::new(), None);
+        let (mut matching, mut next, grants) = (Vec::new(), None, self.catalog.access.grants_of_actor(reader));
         for (examined, (topic, value)) in candidates.take_while(|(topic, _)| is_candidate(topic)).enumerate() {
             if examined == EXAMINED_PER_STEP_MAX || matching.len() == COPIED_PER_STEP_MAX {
                 next = Some(topic.clone());
                 break;
             }
             self.work.lookups += 1;
-            matching
-                .extend(matches_subscription(topic, filter, includes_parent).then_some(Span::single(value.message)));
+            if matches_subscription(topic, filter, includes_parent)
+                && grants.allows(Action::Subscribe, Kind::Topic, topic)
+            {
+                matching.push(Span::single(value.message));
+            }
         }
         let mut budget = self.catalog.budget(self.catalog.destinations.get(key).namespace, None);
         for span in matching {

@@ -267,6 +267,13 @@ impl StateMachine {
         Some((topics, config.filters.keys().map(|filter| filter.to_string()).collect()))
     }
 
+    /// Whether the client `name` has `filter` among the filters of its [subscriptions](Self::subscriptions).
+    pub fn has_filter(&self, namespace: NamespaceId, name: &str, filter: &str) -> bool {
+        let client = self.catalog.destinations.client_key_of(namespace, name);
+        let config = client.and_then(|key| self.catalog.destinations.get(key).config.as_ref());
+        config.is_some_and(|config| config.filters.contains_key(filter))
+    }
+
     /// Up to `limit` uncollected delivery receipts after receipt index `after`, as `(receipt index, sequence,
     /// outcome)`. Returns `None` if the producer is closed.
     pub fn delivery_receipts(

@@ -334,7 +334,7 @@ impl Reader<'_> {
         found.sort_by_cached_key(order);
         let subscriptions = found.into_iter().filter_map(|(key, filter, subscribed)| {
             let (subscriber, filter) = (self.catalog.destinations.get(key), Name::new(filter).ok()?);
-            let suspended = self.catalog.policy(*subscribed, subscriber, &filter).is_none();
+            let suspended = self.catalog.is_suspended(*subscribed, subscriber, &filter);
             Some(Ok(Subscription {
                 subscriber: subscriber.address(),
                 subscriber_id: subscriber.id,

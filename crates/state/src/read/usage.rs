@@ -124,7 +124,7 @@ impl Reader<'_> {
                     true => config.topics.get(&catalog.topics.id_of(of.namespace, filter)?),
                     false => config.filters.get(filter),
                 };
-                object.is_suspended = catalog.policy(*subscribed?, of, filter).is_none();
+                object.is_suspended = catalog.is_suspended(*subscribed?, of, filter);
             }
             Resource::DeadLetterRoutes => {
                 object.detail = of.retry_policy().dead_letter_queue.clone();

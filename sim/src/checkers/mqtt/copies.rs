@@ -1,16 +1,16 @@
 //! The messages that the model holds for a connection, and what the server must do with each.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mqtt_proto::Pid;
 use mqtt_proto::v5::{Packet, Publish, PublishProperties};
-use restante_model::{Event, Removal, Stored, covers};
+use restante_model::{Ending, Event, Removal, Stored, covers};
 use restante_proto::command::{Command, decode_content};
 use restante_proto::queue::{Nack, Settlement};
 use restante_proto::session::{SessionChange, SessionSubscription, Source};
 use restante_proto::sharing::Address;
-use restante_proto::{Id, Name};
+use restante_proto::{Id, Name, Offset};
 
 use super::mapping::{publish_of, qos_pid, topic_of};
 use super::stay::Logged;
@@ -34,6 +34,8 @@ pub(super) struct Held<'a> {
     pub since: usize,
     /// The position of the entry that took it away.
     pub until: Option<usize>,
+    /// Whether its lease ran out without ever being renewed.
+    pub has_lapsed: bool,
     /// What the connection's commands did with it.
     pub disposition: Option<(&'a Logged<'a>, Disposition<'a>)>,
 }
@@ -42,8 +44,8 @@ pub(super) struct Held<'a> {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Disposition<'a> {
     Acked,
-    /// It is acked together with this packet id, for which a PUBREL is then due.
-    Recorded(u16),
+    /// It is acked together with these packet ids, for which PUBRELs are then due.
+    Recorded(&'a [(Offset, u16)]),
     Nacked(&'a Nack),
     Claimed(&'a Source),
 }
@@ -92,6 +94,7 @@ impl<'a> Pair<'a> {
     pub(super) fn held(&self) -> Checked<BTreeMap<Key, Held<'a>>> {
         let (stay, inbox, mut held) = (self.stay, self.stay.session.registration, BTreeMap::<Key, Held<'a>>::new());
         let ledger = &self.socket.audit.history.ledger;
+        let mut renewed = BTreeSet::new();
         let end = stay.end.map_or(ledger.len(), |end| end.position);
         let last = stay.commands.last().map_or(0, |it| it.position).max(end).max(self.socket.closed.applied);
         for (position, entry) in ledger.iter().enumerate().take(last + 1).skip(stay.attach.position) {
@@ -102,15 +105,22 @@ impl<'a> Pair<'a> {
                 is_redelivered: false,
                 since: position,
                 until: None,
+                has_lapsed: false,
                 disposition: None,
             };
             let mut has_arrivals = position == stay.attach.position;
             for event in entry.steps.iter().flat_map(|step| &step.events) {
-                let mut remove = |key| _ = held.entry(key).and_modify(|it| it.until = Some(position));
+                let mut remove = |key, has_lapsed| {
+                    held.entry(key).and_modify(|it| (it.until, it.has_lapsed) = (Some(position), has_lapsed));
+                };
                 match event {
                     Event::Stored { place, .. } => has_arrivals |= place.id == inbox,
-                    Event::Removed { place, offset, .. } => remove((place.id, offset.0)),
-                    Event::LeaseEnded { consumer, tag, .. } => remove((*consumer, tag.0)),
+                    Event::Removed { place, offset, .. } => remove((place.id, offset.0), false),
+                    Event::LeaseExtended { consumer, tag, .. } => _ = renewed.insert((*consumer, tag.0)),
+                    Event::LeaseEnded { consumer, tag, cause, .. } => {
+                        let key = (*consumer, tag.0);
+                        remove(key, *cause == Ending::Expired && !renewed.contains(&key));
+                    }
                     Event::Leased { consumer, tag, stored, .. } => {
                         let own = stay.consumers.iter().find(|it| it.id == *consumer);
                         held.extend(own.map(|own| ((own.id, tag.0), new(stored, own.source.as_ref()))));
@@ -149,8 +159,8 @@ impl<'a> Pair<'a> {
                 _ => None,
             })),
             Command::UpdateSession { change: SessionChange::Progress { delivered, .. }, .. } => {
-                dispositions
-                    .extend(delivered.iter().map(|(offset, id)| ((inbox, offset.0), Disposition::Recorded(*id))));
+                let messages = delivered.chunk_by(|one, other| one.0 == other.0);
+                dispositions.extend(messages.map(|ids| ((inbox, ids[0].0.0), Disposition::Recorded(ids))));
             }
             Command::UpdateSession { change: SessionChange::Claim { source, consumer, tag }, .. } => {
                 dispositions.push(((*consumer, tag.0), Disposition::Claimed(source)));
@@ -172,17 +182,22 @@ impl<'a> Pair<'a> {
 
     /// The duties that the server may have had for a message, by any of `versions` before `applied` log entries.
     pub(super) fn duties(&self, held: &Held<'_>, versions: &[Version], applied: usize) -> Vec<Duty> {
-        let first = versions.iter().rposition(|version| version.position <= held.since).unwrap_or(0);
-        let versions = versions[first..].iter().take_while(|version| version.position < applied);
-        let options = versions.map(|version| self.options(held, version));
-        let duties = options.flat_map(|options| match options {
-            Ok(options) => options.into_iter().flat_map(|options| self.duties_under(held, options)).collect(),
-            Err(duty) => vec![duty],
-        });
-        duties.collect()
+        self.copies(held, versions, applied).into_iter().flatten().flatten().collect()
     }
 
-    /// The options that a message may be sent with, or what to do with it instead.
+    /// For each of `versions` that may have applied to a message before `applied` log entries, its copies, each with the
+    /// duties that the server may have had for it.
+    pub(super) fn copies(&self, held: &Held<'_>, versions: &[Version], applied: usize) -> Vec<Vec<Vec<Duty>>> {
+        let first = versions.iter().rposition(|version| version.position <= held.since).unwrap_or(0);
+        let versions = versions[first..].iter().take_while(|version| version.position < applied);
+        let copies = versions.map(|version| match self.options(held, version) {
+            Ok(options) => options.into_iter().map(|options| self.duties_under(held, options)).collect(),
+            Err(duty) => vec![vec![duty]],
+        });
+        copies.collect()
+    }
+
+    /// The options of each copy of a message, or what to do with it instead.
     fn options(&self, held: &Held<'_>, Version { subscriptions, .. }: &Version) -> Result<Vec<Options>, Duty> {
         let (message, topic) = (&held.stored.message, held.stored.message.topic.as_ref());
         let plain = |qos| Ok(vec![Options { qos, ..Options::default() }]);
@@ -199,14 +214,16 @@ impl<'a> Pair<'a> {
         }
         let is_own = held.source.is_none() && *message.from == *self.stay.client;
         let visible = matching.iter().filter(|(source, _)| !is_hidden(topic, source));
-        let wanted: Vec<_> = visible.map(|(_, it)| Options::of(it)).filter(|it| !(is_own && it.no_local)).collect();
-        let qos = wanted.iter().map(|it| it.qos).max().ok_or(Duty::Discard)?;
-        let (keeps_retain, has_id) = (wanted.iter().any(|it| it.keeps_retain), wanted.iter().any(|it| it.id > 0));
-        Ok(wanted
-            .into_iter()
-            .filter(|it| (it.id > 0) == has_id)
-            .map(|it| Options { qos, keeps_retain, ..it })
-            .collect())
+        let mut by_id = BTreeMap::<u32, Options>::new();
+        for it in visible.map(|(_, it)| Options::of(it)).filter(|it| !(is_own && it.no_local)) {
+            // An MQTT 3 client may resume a session whose subscriptions have identifiers.
+            let merged = by_id.entry(if self.socket.is_v5() { it.id } else { 0 }).or_insert(it);
+            (merged.qos, merged.keeps_retain) = (merged.qos.max(it.qos), merged.keeps_retain || it.keeps_retain);
+        }
+        // Only as many copies as the Receive Maximum allows are at QoS 2.
+        let window = self.socket.options.receive_maximum.unwrap_or(u16::MAX).into();
+        by_id.values_mut().rev().filter(|it| it.qos == 2).skip(window).for_each(|it| it.qos = 1);
+        if by_id.is_empty() { Err(Duty::Discard) } else { Ok(by_id.into_values().collect()) }
     }
 
     fn duties_under(&self, held: &Held<'_>, options: Options) -> Vec<Duty> {

@@ -2,6 +2,8 @@
 //!
 //! A message can be in the inbox and in the queues of several groups, so a packet does not always tell which copy it
 //! is. The check follows every reading of the packets so far, and fails once none is left.
+//!
+//! A message of the inbox arrives once for each subscription identifier that it matches, before the next one does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -35,15 +37,30 @@ struct Holdings<'a, 'b> {
     versions: &'b [Version],
 }
 
+/// Tells one of several copies of a message from the others. It is the default for a message that is sent once.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Sent {
+    identifier: u32,
+    /// The identifier and the QoS of each copy.
+    all: Vec<Option<(u32, u8)>>,
+}
+
 /// One way to explain the packets so far.
 #[derive(Clone, Default)]
 struct Reading {
     /// For the inbox and each consumer, the last offset or tag that has arrived.
     last: BTreeMap<Id, u64>,
+    /// The identifiers with which the last message of the inbox has arrived.
+    identifiers: BTreeSet<u32>,
     /// Number of acks that are not in the log. Among readings that got equally far, that with the fewest is kept.
     lost_acks: usize,
     /// The message of each packet.
     keys: Vec<Key>,
+}
+
+/// The subscription identifier of a packet, or 0.
+fn identifier(publish: &Publish) -> u32 {
+    publish.properties.subscription_id.map_or(0, |id| id.value())
 }
 
 impl Reading {
@@ -93,13 +110,25 @@ impl<'a> Pair<'a> {
         let (mut extended, mut failures) = (Vec::new(), Vec::new());
         let has_payload = |held: &Held<'_>| held.stored.message.content.ends_with(&publish.payload);
         for (&key, held) in holdings.held.iter().filter(|(_, held)| held.since < moment.applied && has_payload(held)) {
-            for reading in readings.iter().filter(|reading| reading.last(key.0) < key.1) {
-                let mut skipped = holdings.held.range((key.0, reading.last(key.0) + 1)..key).map(|(_, held)| held);
+            let is_of_inbox = key.0 == self.stay.session.registration;
+            for reading in readings {
+                let last = reading.last(key.0);
+                let is_further_copy =
+                    is_of_inbox && last == key.1 && !reading.identifiers.contains(&identifier(publish));
+                if last >= key.1 && !is_further_copy {
+                    continue;
+                }
+                let mut skipped = holdings.held.range((key.0, key.1.min(last + 1))..key).map(|(_, held)| held);
+                let previous = holdings.held.get(&(key.0, last)).filter(|_| is_of_inbox && !is_further_copy);
                 // Of several failures, that of the closest match explains most.
                 if let Err(violation) = self.check_packet(holdings, held, arrival) {
                     failures.push((2, violation));
                 } else if let Some(lost) = skipped.find(|held| !self.may_skip(holdings, held, moment)) {
                     failures.push((1, self.about(lost, Durable, moment.at, "a message was skipped")));
+                } else if let Some(lost) =
+                    previous.filter(|it| !self.is_complete(holdings, it, reading, moment.applied))
+                {
+                    failures.push((1, self.about(lost, Durable, moment.at, "a subscription did not get its copy")));
                 } else if let Err(violation) =
                     self.check_timing(held, arrival).and_then(|()| self.check_disposition(held, arrival))
                 {
@@ -107,6 +136,10 @@ impl<'a> Pair<'a> {
                 } else {
                     let mut reading = reading.clone();
                     reading.last.insert(key.0, key.1);
+                    if is_of_inbox {
+                        reading.identifiers.retain(|_| is_further_copy);
+                        reading.identifiers.insert(identifier(publish));
+                    }
                     reading.lost_acks += usize::from(is_acked && held.disposition.is_none());
                     reading.keys.push(key);
                     extended.push(reading);
@@ -119,14 +152,56 @@ impl<'a> Pair<'a> {
             return Err(failures.into_iter().min_by_key(|(rank, _)| *rank).map_or(unknown, |(_, violation)| violation));
         };
         if key.0 == self.stay.session.registration && extended.iter().all(|reading| reading.keys.ends_with(&[key])) {
-            self.packet_ids.extend(publish.qos_pid.pid().map(|id| (Offset(key.1), id.value(), moment.at)));
+            // The packet ids of several copies depend on which others there are.
+            let mut sets = self.copies(&holdings.held[&key], holdings.versions, moment.applied);
+            sets.dedup();
+            let sent = |duties: &Vec<Duty>| match duties.first() {
+                Some(Duty::Send(publish)) => Some((identifier(publish), publish.qos_pid.qos() as u8)),
+                _ => None,
+            };
+            let copy = match &sets[..] {
+                _ if sets.iter().all(|copies| copies.len() == 1) => Some(Sent::default()),
+                [copies] => Some(Sent { identifier: identifier(publish), all: copies.iter().map(sent).collect() }),
+                _ => None,
+            };
+            let ids = copy.zip(publish.qos_pid.pid());
+            self.packet_ids.extend(ids.map(|(copy, id)| (Offset(key.1), copy, id.value(), moment.at)));
         }
-        extended.sort_by(|one, other| (&one.last, one.lost_acks).cmp(&(&other.last, other.lost_acks)));
-        extended.dedup_by(|one, other| one.last == other.last);
+        let state = |it: &Reading| (it.last.clone(), it.identifiers.clone());
+        extended.sort_by_cached_key(|reading| (state(reading), reading.lost_acks));
+        extended.dedup_by_key(|reading| state(reading));
         Ok(extended)
     }
 
-    /// A packet follows the subscriptions that the server has confirmed before it, or later ones.
+    /// Whether every copy of `held`, which is the last message of the inbox in `reading`, has arrived or may be left out.
+    fn is_complete(&self, holdings: &Holdings<'_, '_>, held: &Held<'_>, reading: &Reading, applied: usize) -> bool {
+        let settled = held.disposition.map(|(logged, _)| logged.position);
+        let is_withdrawn = held.until.is_some_and(|until| until < applied && settled != Some(until));
+        let is_done = |duty: &Duty| match duty {
+            Duty::Send(publish) => reading.identifiers.contains(&identifier(publish)),
+            _ => true,
+        };
+        let has_all = |copies: &Vec<Vec<Duty>>| {
+            copies.len() >= reading.identifiers.len() && copies.iter().all(|duties| duties.iter().any(is_done))
+        };
+        is_withdrawn || self.copies(held, holdings.versions, applied).iter().any(has_all)
+    }
+
+    /// A connection renews a lease within a third of its duration.
+    fn check_renewal(&self, held: &Held<'_>, arrived: Duration) -> Checked {
+        let Some(until) = held.until.filter(|_| held.has_lapsed && held.disposition.is_none()) else { return Ok(()) };
+        let ledger = &self.socket.audit.history.ledger;
+        let (leased, lapsed) = (ledger[held.since].at, ledger[until].at);
+        let is_excused = lapsed <= arrived + (lapsed - leased) / 3 + self.socket.round_trip
+            || lapsed >= self.socket.closed.at
+            || self.is_throttled
+            || self.socket.is_disturbed(leased..lapsed)
+            || self.may_end(until, lapsed);
+        if is_excused { Ok(()) } else { Err(self.about(held, OnTime, lapsed, "a lease was not renewed")) }
+    }
+
+    /// A packet follows the subscriptions that the server has confirmed before it, or later ones. Several copies are
+    /// buffered together, and MQTT lets a server send what it has buffered after the subscriptions have changed.
     fn check_packet(
         &self,
         Holdings { versions, .. }: &Holdings<'_, '_>,
@@ -134,6 +209,8 @@ impl<'a> Pair<'a> {
         (moment, publish): Arrival<'_>,
     ) -> Checked {
         let first = versions.iter().rposition(|it| it.confirmed.is_some_and(|at| at < moment)).unwrap_or(0);
+        let has_several = self.copies(held, versions, moment.applied).iter().any(|copies| copies.len() > 1);
+        let first = if has_several { 0 } else { first };
         let mut actual = Publish { qos_pid: qos_pid(publish.qos_pid.qos() as u8, Pid::default()), ..publish.clone() };
         actual.properties.message_expiry_interval = publish.properties.message_expiry_interval.map(|_| 0);
         let (duties, actual) = (self.duties(held, &versions[first..], moment.applied), Duty::Send(Box::new(actual)));
@@ -172,9 +249,18 @@ impl<'a> Pair<'a> {
         let Some((logged, disposition)) = held.disposition else { return Ok(()) };
         let ack = ack_of(&self.socket.sent, arrival).filter(|(sent, _)| sent.applied <= logged.position).map(|it| it.1);
         let is_plain_queue = matches!(held.source, Some(Source::Queue(_)));
+        let is_recorded =
+            |ids: &[(Offset, u16)]| ids.iter().any(|(_, id)| Some(*id) == arrival.1.qos_pid.pid().map(Pid::value));
+        // The record of another copy's PUBREC acks this one too.
+        let disposition = match disposition {
+            Disposition::Recorded(ids) if held.source.is_none() && !is_recorded(ids) => Disposition::Acked,
+            other => other,
+        };
         let is_right = match (arrival.1.qos_pid, ack, disposition) {
             (QosPid::Level0, ..) | (QosPid::Level1(_), Some((0, _)), _) => disposition == Disposition::Acked,
-            (QosPid::Level2(id), Some((0, _)), _) => disposition == Disposition::Recorded(id.value()),
+            (QosPid::Level2(_), Some((0, _)), _) => {
+                matches!(disposition, Disposition::Recorded(ids) if is_recorded(ids))
+            }
             (_, Some(_), Disposition::Acked) => !held.is_leased,
             (_, Some((_, given)), Disposition::Nacked(Nack::Retry { delay_ms: None, error: Some(reason) }))
                 if is_plain_queue =>
@@ -198,7 +284,8 @@ impl<'a> Pair<'a> {
         let has_expired = held.is_leased && self.ttl_range(held, moment.at).is_some_and(|(least, _)| least <= 0);
         (held.disposition.is_none() && held.until.is_some_and(|until| until < moment.applied))
             || (has_expired && held.follows(&Duty::Release))
-            || self.duties(held, holdings.versions, moment.applied).iter().any(|duty| held.follows(duty))
+            || (self.copies(held, holdings.versions, moment.applied).iter())
+                .any(|copies| copies.iter().all(|duties| duties.iter().any(|duty| held.follows(duty))))
     }
 
     /// Checks the messages after the last that has arrived, and what the server reports as sent when it closes.
@@ -219,6 +306,13 @@ impl<'a> Pair<'a> {
                 return Err(self.about(held, Durable, logged.at, "a message was settled without being sent"));
             }
             self.owe("a PUBLISH at QoS 0", logged.at, None)?;
+        }
+        let inbox = self.stay.session.registration;
+        if let Some(held) = holdings.held.get(&(inbox, reading.last(inbox))).filter(|_| has_read_all)
+            && let Some((logged, _)) = held.disposition
+            && !self.is_complete(holdings, held, reading, logged.position + 1)
+        {
+            return Err(self.about(held, Durable, logged.at, "a message was settled before all its copies were sent"));
         }
         // Too little hides a redelivery. Too much counts attempts, and drops messages at QoS 0.
         for logged in &self.stay.commands {
@@ -248,18 +342,33 @@ impl<'a> Pair<'a> {
         full: &[Range<Duration>],
     ) -> Checked {
         let (socket, ledger) = (self.socket, &self.socket.audit.history.ledger);
-        let arrived: BTreeMap<_, _> = reading.keys.iter().zip(arrivals).collect();
+        let mut arrived = BTreeMap::<Key, Vec<Arrival<'_>>>::new();
+        reading.keys.iter().zip(arrivals).for_each(|(key, arrival)| arrived.entry(*key).or_default().push(*arrival));
+        let inbox = self.stay.session.registration;
         for (key, held) in &holdings.held {
-            let (arrival, gone) = (arrived.get(key), held.until.map(|position| ledger[position].at));
+            let copies = arrived.get(key).map_or(&[][..], Vec::as_slice);
+            // If the subscriptions have changed meanwhile, it is unknown whether further copies were due.
+            let sets = self.copies(held, holdings.versions, copies.first().map_or(0, |(moment, _)| moment.applied));
+            let is_last = *key == (inbox, reading.last(inbox));
+            let may_lack_copies = is_last && sets.iter().any(|all| all.len() > copies.len());
+            let lacks_copies = is_last && !self.is_complete(holdings, held, reading, socket.closed.applied);
+            let (arrival, gone) =
+                (copies.last().filter(|_| !lacks_copies), held.until.map(|position| ledger[position].at));
             let done = arrival.map(|it| it.0.at).or(gone).map_or(socket.closed.at, |at| at.min(socket.closed.at));
             let room = full.iter().rfind(|period| period.start < done).map(|period| period.end);
             let previous = arrivals.iter().map(|it| it.0.at).rfind(|at| *at < done);
             let since = room.max(previous).unwrap_or_default().max(ledger[held.since].at);
             self.owe("the delivery of a message", since, Some(done))?;
 
-            let Some(&&(moment, publish)) = arrival else { continue };
-            let ack = ack_of(&socket.sent, (moment, publish)).map(|(sent, _)| sent);
-            let Some(acked) = ack.or((publish.qos_pid == QosPid::Level0).then_some(moment)) else { continue };
+            let Some((moment, _)) = arrival.filter(|_| !may_lack_copies) else { continue };
+            self.check_renewal(held, moment.at)?;
+            let acks = copies.iter().map(|&(moment, publish)| {
+                let ack = ack_of(&socket.sent, (moment, publish)).map(|(sent, _)| sent);
+                ack.or((publish.qos_pid == QosPid::Level0).then_some(moment))
+            });
+            let Some(acked) = acks.collect::<Option<Vec<_>>>().and_then(|acks| acks.into_iter().max()) else {
+                continue;
+            };
             // Closing the connection ends its leases too, but must settle those that were acked.
             let is_unsubscribed = held.source.is_some_and(|source| self.unsubscribes(source).any(|sent| sent < acked));
             let closed = self.stay.detach_of(key.0).map(|it| it.position).or(self.stay.end.map(|end| end.position));

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use restante_proto::Offset;
 
+use self::deliveries::Sent;
 use self::socket::Socket;
 use self::stay::Stay;
 use super::audit::Audit;
@@ -56,8 +57,8 @@ fn judge(audit: &Audit<'_>) -> Checked<Vec<Wait>> {
     let pairs = pair_up(&sockets, &stays)?;
     pairs.iter().try_for_each(|pair| pair.check_connection_quota(&pairs))?;
     for pair in pairs {
-        for &(offset, id, at) in &pair.packet_ids {
-            let first = *packet_ids.entry((pair.stay.session.registration, offset)).or_insert(id);
+        for &(offset, ref copy, id, at) in &pair.packet_ids {
+            let first = *packet_ids.entry((pair.stay.session.registration, offset, copy.clone())).or_insert(id);
             if first != id {
                 let details = format!("offset {offset} had {first} and then {id}");
                 return Err(pair.violation(Guarantee::Deduplicated, at, "a resend has another packet id", details));
@@ -131,8 +132,8 @@ struct Pair<'a> {
     /// Whether its namespace has a rate quota, which may hold its commands back for any time.
     is_throttled: bool,
     waits: Vec<Wait>,
-    /// The packet id under which each message of the inbox arrived, and when.
-    packet_ids: Vec<(Offset, u16, Duration)>,
+    /// The packet id under which each copy of a message of the inbox arrived, and when.
+    packet_ids: Vec<(Offset, Sent, u16, Duration)>,
 }
 
 impl<'a> Pair<'a> {

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use mqtt_proto::v5::{Packet, RetainHandling};
-use restante_model::{Model, needs};
+use restante_model::{Model, Need, needs};
 use restante_proto::ErrorCode;
+use restante_proto::permission::{Action, Kind};
 use restante_proto::session::{Replay, SessionChange, SessionSubscription, Source};
 use restante_proto::sharing::WhenFull;
 
@@ -102,13 +103,14 @@ impl<'a> Pair<'a> {
             }
             _ => return Vec::new(),
         };
+        let is_bridge = self.socket.options.is_bridge;
         let changes = packet.topics.iter().map(|(filter, wanted)| {
             let source = source(filter);
             let qos_max = if matches!(source, Source::Queue(_)) && self.stay.expiry_ms == Some(0) { 1 } else { 2 };
             let options = Options {
                 qos: (wanted.max_qos as u8).min(qos_max),
-                no_local: wanted.no_local,
-                keeps_retain: wanted.retain_as_published,
+                no_local: wanted.no_local || (is_bridge && !matches!(source, Source::Group { .. })),
+                keeps_retain: wanted.retain_as_published || is_bridge,
                 id: packet.properties.subscription_id.map_or(0, |id| id.value()),
             };
             let replay = match wanted.retain_handling {
@@ -210,7 +212,14 @@ impl<'a> Pair<'a> {
         };
         let has_settings = |state: &Model| {
             let needs = |parent, when_full| needs::session_change(&with_settings(&topics, parent, when_full));
-            let includes_parent = state.authorize(logged.actor, &needs(true, WhenFull::Skip)).is_ok();
+            // A group's queue is read by all its members, so each needs the whole filter.
+            let for_parent = needs(true, WhenFull::Skip).into_iter().map(|need| match (need, source) {
+                (Need::SubscribeWithin(filter), Source::Group { .. }) => {
+                    Need::On(Action::Subscribe, Kind::Topic, filter)
+                }
+                (need, _) => need,
+            });
+            let includes_parent = state.authorize(logged.actor, &Vec::from_iter(for_parent)).is_ok();
             // The permission to subscribe may have been granted only by the time of the admission.
             let mut to_reject = needs(includes_parent, WhenFull::Reject);
             to_reject.retain(|need| !needs(includes_parent, WhenFull::Skip).contains(need));

@@ -9,6 +9,15 @@ pub(super) fn encode(version: Protocol, packet: &Packet) -> VarBytes {
     encoded.expect("the client builds valid packets")
 }
 
+/// Encodes a CONNECT. That of a bridge has the highest bit of its protocol level set.
+pub(super) fn encode_connect(connect: &v5::Connect, is_bridge: bool) -> Vec<u8> {
+    let mut bytes = encode(connect.protocol, &connect.clone().into()).as_ref().to_vec();
+    let header = 2 + bytes[1..].iter().take_while(|byte| **byte >= 0x80).count();
+    let level = header + 2 + usize::from(bytes[header + 1]);
+    bytes[level] |= u8::from(is_bridge) << 7;
+    bytes
+}
+
 /// The size of the packet at the start of `input`, in bytes, once all of it is there.
 pub(super) fn packet_bytes(input: &[u8]) -> Option<usize> {
     let digits = 1 + input.iter().skip(1).position(|byte| byte & 0x80 == 0)?;

@@ -58,7 +58,7 @@ impl Driver {
     pub async fn run(mut self, connect: Connect, sessions: Sessions, connected: oneshot::Sender<Outcome>) {
         let session = connect.session.as_ref().expect("an MQTT connection has a session");
         let packet = packets::connect(&connect, session, &mut self.ctx.rng);
-        let (mut socket, connack) = match self.find_server(&packet).await {
+        let (mut socket, connack) = match self.find_server(&packet, session.is_bridge).await {
             Ok(accepted) => accepted,
             Err(failure) => return drop(connected.send(Err(failure))),
         };
@@ -91,7 +91,7 @@ impl Driver {
     }
 
     /// Sends the CONNECT to one server after another, until one answers it.
-    async fn find_server(&mut self, connect: &v5::Connect) -> Result<(Socket, v5::Connack), Failure> {
+    async fn find_server(&mut self, connect: &v5::Connect, is_bridge: bool) -> Result<(Socket, v5::Connack), Failure> {
         let round_trip = self.ctx.plan.round_trip();
         let started = runtime::now();
         let deadline = started + self.ctx.plan.liveness_bound() + round_trip;
@@ -105,7 +105,7 @@ impl Driver {
                 let has_timed_out = runtime::now() >= started + self.ctx.plan.connect_time();
                 let next = if has_timed_out { first_alive(&self.ctx, &addresses).await } else { Some(0) };
                 let Some(address) = next.map(|index| addresses.remove(index)) else { break };
-                let opening = Socket::open(self.ctx.fork(), self.id, &address, connect);
+                let opening = Socket::open(self.ctx.fork(), self.id, &address, (connect, is_bridge));
                 let Ok(Ok(mut socket)) = runtime::timeout(round_trip, opening).await else { continue };
                 match runtime::timeout(round_trip, socket.read()).await.unwrap_or(Err(Hangup::Timeout)) {
                     Ok(Packet::Connack(connack)) if connack.reason_code as u8 == 0 => return Ok((socket, connack)),

@@ -81,6 +81,7 @@ fn restrict_session(is_v5: bool, session: SessionOptions) -> SessionOptions {
         will,
         receive_maximum: session.receive_maximum.filter(|count| is_v5 && *count > 0),
         max_packet_bytes: session.max_packet_bytes.filter(|_| is_v5).map(|bytes| bytes.max(PACKET_BYTES_MIN)),
+        is_bridge: session.is_bridge && !is_v5,
         ..session
     }
 }

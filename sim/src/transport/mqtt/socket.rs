@@ -36,7 +36,12 @@ pub(super) struct Socket {
 
 impl Socket {
     /// Connects to `address` for the connection `id`, and queues `connect`.
-    pub async fn open(mut ctx: ClientContext, id: CallId, address: &str, connect: &v5::Connect) -> io::Result<Self> {
+    pub async fn open(
+        mut ctx: ClientContext,
+        id: CallId,
+        address: &str,
+        (connect, is_bridge): (&v5::Connect, bool),
+    ) -> io::Result<Self> {
         let mut connection =
             restante_runtime::timeout(ctx.plan.connect_time(), ctx.host.network.connect(address)).await??;
         let frames = ctx.rng.random_bool(0.25).then(BytesMut::new);
@@ -48,7 +53,7 @@ impl Socket {
         let mut socket =
             Self { ctx, id, connection, version, limits, frames, input, output, own_aliases, server_aliases };
         socket.record(Wire::Opened(address.split(':').next().unwrap_or_default().to_owned(), version));
-        socket.encode(&connect.clone().into());
+        socket.queue(&codec::encode_connect(connect, is_bridge));
         Ok(socket)
     }
 
@@ -75,17 +80,16 @@ impl Socket {
                 publish.topic_name = "".try_into().expect("a topic name may be empty");
             }
         }
-        self.encode(&packet);
+        self.queue(codec::encode(self.version, &packet).as_ref());
     }
 
-    fn encode(&mut self, packet: &Packet) {
-        let encoded = codec::encode(self.version, packet);
+    fn queue(&mut self, encoded: &[u8]) {
         if self.frames.is_none() {
-            return self.output.extend_from_slice(encoded.as_ref());
+            return self.output.extend_from_slice(encoded);
         }
         // The boundaries of messages need not be those of packets.
-        let bytes = encoded.as_ref().len().min(8 << 10);
-        for part in encoded.as_ref().chunks(self.ctx.rng.random_range(bytes / 2..2 * bytes)) {
+        let bytes = encoded.len().min(8 << 10);
+        for part in encoded.chunks(self.ctx.rng.random_range(bytes / 2..2 * bytes)) {
             let mut frame = Frame::message(part.to_vec(), OpCode::Data(Data::Binary), true);
             frame.header_mut().mask = Some(self.ctx.rng.random());
             frame.format(&mut (&mut self.output).writer()).expect("a buffer takes any frame");

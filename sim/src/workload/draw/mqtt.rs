@@ -23,8 +23,11 @@ impl Draw<'_> {
         // Takeovers must leave sessions enough time to receive something.
         let ids = (1..=6).map(|n| name(&format!("ann/device{n}")));
         let free = ids.clone().find(|id| self.find(Role::Client, id).is_none_or(|it| it.connected_to().is_none()));
+        let kind = self.between(0..=9);
         SessionOptions {
-            client: match self.between(0..=9) {
+            // A bridge has a fixed id.
+            is_bridge: kind >= 8,
+            client: match kind {
                 0 => None,
                 1..=3 => Some(self.client()),
                 4..=6 => self.any(ids),
