@@ -278,10 +278,10 @@ impl Encoder {
         }
         let is_publish = matches!(packet, Packet::Publish(_));
         let encoded = match self.protocol {
-            Protocol::V500 => match packet.encode().ok().filter(|it| it.as_ref().len() <= self.packet_bytes_max) {
-                None if remove_reason(&mut packet) => return self.put(packet),
-                encoded => encoded,
-            },
+            Protocol::V500 if packet.encode_len().is_ok_and(|bytes| bytes <= self.packet_bytes_max) => {
+                packet.encode().ok()
+            }
+            Protocol::V500 => return remove_reason(&mut packet) && self.put(packet),
             protocol => downgrade(packet, protocol).and_then(|packet| encode_v3(&packet)),
         };
         let Some(encoded) = encoded else { return false };

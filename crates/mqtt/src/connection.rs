@@ -144,7 +144,7 @@ impl<'a> Driver<'a> {
             let now = runtime::now();
             let may_have_events = self.take_events(now);
             let reads = self.take_input(input);
-            self.session.advance(now);
+            let is_interrupted = self.session.advance(now);
             self.session.send_statistics(now, || statistics::read(self.caller));
             self.submit();
             self.report();
@@ -164,7 +164,7 @@ impl<'a> Driver<'a> {
                 timer.set(runtime::sleep_until(deadline));
             }
             let is_timed = fires_at > now;
-            let has_more = may_have_events && self.session.wants_deliveries();
+            let has_more = is_interrupted || (may_have_events && self.session.wants_deliveries());
             tokio::select! {
                 biased;
                 submitted = finish(&mut self.submitting) => if let Err(SubmitError::Rejected(code)) = submitted {

@@ -72,6 +72,9 @@ pub const SUBSCRIPTIONS_MAX: usize = 1024;
 pub const SESSION_SUBSCRIPTIONS_MAX: usize = 100_000;
 /// Maximum number of a session's subscriptions that are to groups or queues. Each takes a consumer.
 pub const SESSION_SHARED_MAX: usize = 500;
+/// Maximum number of a session's filters that also match topics which its user may not read. Each costs the publishers
+/// of those topics a lookup.
+pub const SESSION_PARTIAL_FILTERS_MAX: usize = 16;
 /// Maximum number of replays and claims whose messages are still in a session's inbox. A client may subscribe to
 /// everything before it acks anything.
 pub const SESSION_COPIES_MAX: usize = SESSION_SUBSCRIPTIONS_MAX + 4096;

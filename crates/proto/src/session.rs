@@ -230,7 +230,8 @@ pub struct Copies {
 pub struct Copied {
     /// The messages, if there are any.
     pub copies: Option<Copies>,
-    /// Set if a replay has reached its limit of work. Continue it with [`SessionChange::ContinueReplay`].
+    /// Set if a replay has reached its limit of work. Continue it with [`SessionChange::ContinueReplay`]. It may name a
+    /// topic that the user cannot read, so it never leaves the server.
     pub next: Option<Name>,
 }
 

@@ -2,7 +2,7 @@
 
 use mqtt_proto::v5::{self, ConnectReasonCode, DisconnectReasonCode as Code, Packet, SubscribeReasonCode};
 use mqtt_proto::{Protocol, QoS, QosPid, v3};
-use restante_proto::limits::SESSION_SUBSCRIPTIONS_MAX;
+use restante_proto::limits::{SESSION_PARTIAL_FILTERS_MAX, SESSION_SUBSCRIPTIONS_MAX};
 use serde_json::json;
 
 use super::client::{Client, clean, message, options, persistent, pid, text};
@@ -155,6 +155,13 @@ fn user_of_one_subtree_may_run_a_bridge_and_subscribe_to_everything() {
     bridge.subscribe("#", QoS::Level1);
     ["private/b", "site/b"].into_iter().for_each(|topic| writer.publish(topic, "new"));
     assert_eq!([(); 2].map(|()| bridge.take()), ["site/a old", "site/b new"]);
+
+    let mut codes = (0..100).map(|number| bridge.try_subscribe(&format!("+/{number}"), options(QoS::Level0)));
+    assert_eq!(
+        codes.position(|code| code == SubscribeReasonCode::QuotaExceeded),
+        Some(SESSION_PARTIAL_FILTERS_MAX - 1)
+    );
+    bridge.subscribe("site/+/more", QoS::Level0);
 }
 
 /// Health checks of Mosquitto's images wait for one value under `$SYS`, and mqtt-exporter 1.12.1 (PyPI) reads all.

@@ -90,7 +90,7 @@ impl Model {
     pub(super) fn deliver(&mut self, key: u64) {
         let mut delayed = self.scheduled.take(&key).expect("the copy is scheduled");
         let Some(route) = self.late_route(&delayed) else {
-            let overdue_ms = delayed.was_due.get_or_insert(delayed.due).remaining_ms(self.now).unsigned_abs() as u64;
+            let overdue_ms = delayed.was_due.get_or_insert(delayed.due).remaining_ms(self.now).unsigned_abs();
             let (least, most) = limits::POSTPONE_MS;
             delayed.due = Deadline::Elapsed(later(self.now.elapsed, overdue_ms.clamp(least, most)));
             return self.scheduled.put(key, delayed);

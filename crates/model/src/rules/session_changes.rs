@@ -1,5 +1,6 @@
 //! What a connection does with its session: subscriptions, shared groups and exactly-once exchanges.
 
+use restante_proto::permission::{Action, Kind};
 use restante_proto::queue::{QueueSetting, RetrySetting};
 use restante_proto::session::{Copied, Copies, Replay, SessionChange, SessionSubscription, Source};
 use restante_proto::sharing::WhenFull;
@@ -103,6 +104,10 @@ impl Model {
             || !is_shared(&source)
             || (subscriptions.keys().filter(is_shared).count() as u64) < limit;
         ensure(fits, ErrorCode::TooManySubscriptions { limit })?;
+        let is_partial = |source: &&Source| matches!(source, Source::Topics(it) if !self.permits(&call.actor, Action::Subscribe, Kind::Topic, it));
+        let (count, limit) = (subscriptions.keys().filter(is_partial).count(), limits::SESSION_PARTIAL_FILTERS_MAX);
+        let fits = previous.is_some() || !is_partial(&source) || count < limit;
+        ensure(fits, ErrorCode::TooManySubscriptions { limit: limit as u64 })?;
         if previous.is_none() && subscriptions.size() >= limits::RESERVED_SUBSCRIPTIONS {
             self.check_storage(call, limits::OBJECT_COST_BYTES)?;
         }

@@ -30,13 +30,15 @@ pub(super) struct Shared {
     last_arrived: Tag,
     /// The first lease that was closed since the last call of [`Self::renew`].
     first_closed: Option<Tag>,
+    /// Since when the connection has had no room for further leases, without one arriving.
+    withheld_since: Option<Instant>,
     lease_ms: u64,
     /// When to renew the open leases.
     pub renew_at: Option<Instant>,
 }
 
 impl Shared {
-    pub fn new(source: Source) -> Self {
+    pub fn new(source: Source, lease_ms: u64) -> Self {
         Self {
             source,
             started: Tag(0),
@@ -44,7 +46,8 @@ impl Shared {
             open: BTreeMap::new(),
             last_arrived: Tag(0),
             first_closed: None,
-            lease_ms: 0,
+            withheld_since: None,
+            lease_ms,
             renew_at: None,
         }
     }
@@ -56,7 +59,7 @@ impl Shared {
     /// Records a new lease that lasts for `lease_ms`.
     pub fn on_leased(&mut self, tag: Tag, lease_ms: u64, now: Instant) {
         self.open.insert(tag, now);
-        (self.last_arrived, self.lease_ms) = (tag, lease_ms);
+        (self.last_arrived, self.lease_ms, self.withheld_since) = (tag, lease_ms, None);
         let due = now + self.interval();
         self.renew_at = Some(self.renew_at.map_or(due, |at| at.min(due)));
     }
@@ -77,16 +80,18 @@ impl Shared {
         if let Some(closed) = self.first_closed.take() {
             self.open.range_mut(closed..).for_each(|(_, since)| *since = now);
         }
-        if self.renew_at.take_if(|at| *at <= now).is_none() || self.open.is_empty() {
+        self.withheld_since = (withheld > 0).then(|| self.withheld_since.unwrap_or(now));
+        let is_due = self.renew_at.take_if(|at| *at <= now).is_some();
+        if self.open.is_empty() && withheld == 0 {
             return;
         }
-        self.renew_at = Some(now + self.interval());
-        let current = self.open.iter().filter(|(_, since)| now.saturating_duration_since(**since) < max);
-        let mut tags = Vec::from_iter(current.map(|(tag, _)| *tag));
-        if !tags.is_empty() {
-            tags.extend((1..=withheld).map(|ahead| Tag(self.last_arrived.0 + ahead)));
+        self.renew_at = self.renew_at.or(Some(now + self.interval()));
+        if !is_due {
+            return;
         }
-        for tag in tags {
+        let unseen = (1..=withheld).map(|ahead| (Tag(self.last_arrived.0 + ahead), self.withheld_since.unwrap_or(now)));
+        let all = self.open.iter().map(|(tag, since)| (*tag, *since)).chain(unseen);
+        for (tag, _) in all.filter(|(_, since)| now.saturating_duration_since(*since) < max) {
             self.settlements.entry(tag).or_insert(Settlement::Extend { lease_ms: Some(self.lease_ms) });
         }
     }
@@ -100,7 +105,8 @@ mod tests {
 
     #[test]
     fn lease_is_renewed_until_the_maximum_after_the_last_earlier_ack() {
-        let (mut shared, start) = (Shared::new(Source::Queue(Name::new("jobs").unwrap())), restante_runtime::now());
+        let (mut shared, start) =
+            (Shared::new(Source::Queue(Name::new("jobs").unwrap()), 3000), restante_runtime::now());
         (1..=3).for_each(|tag| shared.on_leased(Tag(tag), 3000, start));
         let renewed_at = |shared: &mut Shared, seconds, withheld| {
             shared.renew(Duration::from_secs(10), withheld, start + Duration::from_secs(seconds));
@@ -111,6 +117,10 @@ mod tests {
         shared.close(Tag(2));
         assert_eq!(renewed_at(&mut shared, 8, 0), [1, 3]);
         assert_eq!(renewed_at(&mut shared, 10, 0), [3], "the ack of a later message does not keep a stuck one");
-        assert!(renewed_at(&mut shared, 18, 2).is_empty());
+        assert!(renewed_at(&mut shared, 18, 0).is_empty());
+        shared.on_expired(Tags { first: Tag(1), last: Tag(3) });
+        assert!(renewed_at(&mut shared, 19, 0).is_empty() && renewed_at(&mut shared, 20, 1).is_empty());
+        assert_eq!(renewed_at(&mut shared, 21, 1), [4], "a lease may wait in the broker while none is open");
+        assert!(renewed_at(&mut shared, 30, 1).is_empty());
     }
 }

@@ -293,7 +293,9 @@ impl Session {
             Reply::Withdrawn { offset, .. } => self.outbound.on_withdrawn(offset),
             Reply::LeasesExpired { consumer, tags } => self.outbound.on_leases_ended(consumer, tags),
             Reply::SessionUpdated { request_id, copied } => self.on_updated(request_id, *copied, now),
-            Reply::Attached { request_id, attached } => self.on_consuming(request_id, attached.link.consumer),
+            Reply::Attached { request_id, attached } => {
+                self.on_consuming(request_id, attached.link.consumer, attached.lease_ms)
+            }
             Reply::ConsumerDetached(link) if !link.is_queue() => return Err(ErrorCode::AttachedElsewhere.into()),
             Reply::ConsumerDetached(link) if self.outbound.consumers.contains_key(&link.consumer) => {
                 return Err(Failure::new(
@@ -326,18 +328,21 @@ impl Session {
     }
 
     /// Encodes the messages that the client can take now. Call it after packets and events, and after writing output.
-    pub fn advance(&mut self, now: Instant) {
+    /// Returns whether it has more to do, and must be called again without such a cause.
+    pub fn advance(&mut self, now: Instant) -> bool {
         if self.resend_at.take_if(|at| *at <= now).is_some() {
             self.inbound.resume();
         }
-        if self.ending.is_none() {
-            self.outbound.send(&self.subscriptions, &mut self.output, now);
-            while let Some((source, consumer, tag)) = self.outbound.next_claim() {
-                self.change(SessionChange::Claim { source, consumer, tag }, None);
-            }
-            let withheld = if self.wants_deliveries() { 0 } else { SHARED_PREFETCH_MAX as u64 };
-            self.outbound.consumers.iter_mut().for_each(|(_, shared)| shared.renew(self.max_lease, withheld, now));
+        if self.ending.is_some() {
+            return false;
         }
+        let has_more = self.outbound.send(&self.subscriptions, &mut self.output, now);
+        while let Some((source, consumer, tag)) = self.outbound.next_claim() {
+            self.change(SessionChange::Claim { source, consumer, tag }, None);
+        }
+        let withheld = if self.wants_deliveries() { 0 } else { SHARED_PREFETCH_MAX as u64 };
+        self.outbound.consumers.iter_mut().for_each(|(_, shared)| shared.renew(self.max_lease, withheld, now));
+        has_more
     }
 
     /// Takes the commands that record acks. They may overtake the others, and so get through under backpressure.

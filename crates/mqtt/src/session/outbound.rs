@@ -36,6 +36,8 @@ const INBOX_IDS: u16 = 49_152;
 const ID_STRIDE: u64 = 4099;
 /// No more messages are encoded while this many bytes wait for the socket.
 pub(super) const OUTPUT_BYTES_MAX: usize = 64 << 10;
+/// Maximum number of messages and copies that one call handles. Those that are discarded do not fill the output.
+const SENT_PER_CALL_MAX: usize = 1024;
 /// A message is claimed only while fewer than this many are on their way to the client.
 const CLAIMS_MAX: usize = 64;
 
@@ -214,16 +216,20 @@ impl Outbound {
         copies.into_iter().for_each(|offset| self.finish_copy(offset, None));
     }
 
-    /// Encodes waiting messages in order, until one must wait for an ack or the output is full.
-    pub fn send(&mut self, subscriptions: &Subscriptions, output: &mut Encoder, now: Instant) {
-        while output.bytes.len() < OUTPUT_BYTES_MAX
-            && let Some(waiting) = self.waiting.pop_front()
-        {
+    /// Encodes waiting messages in order, until one must wait for an ack or the output is full. Returns whether it has
+    /// stopped before that, to let other connections run.
+    pub fn send(&mut self, subscriptions: &Subscriptions, output: &mut Encoder, now: Instant) -> bool {
+        for _ in 0..SENT_PER_CALL_MAX {
+            let Some(waiting) = self.waiting.pop_front_if(|_| output.bytes.len() < OUTPUT_BYTES_MAX) else {
+                return false;
+            };
             if !self.try_send(&waiting, subscriptions, output, now) {
-                return self.waiting.push_front(waiting);
+                self.waiting.push_front(waiting);
+                return false;
             }
             self.waiting_bytes -= waiting.content.len();
         }
+        true
     }
 
     /// Sends, claims or discards a message. Returns `false` if it must wait.

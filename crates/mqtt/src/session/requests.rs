@@ -183,6 +183,7 @@ impl Session {
             SessionChange::Unsubscribe(source) => {
                 self.stop_consuming(&source);
                 let existed = self.subscriptions.remove(&source);
+                self.statistics.iter_mut().for_each(|statistics| statistics.forget(&source));
                 self.fill(slot, |packet, index| match packet {
                     v5::Packet::Unsuback(unsuback) if existed => unsuback.topics[index] = Unsubscribed::Success,
                     _ => {}
@@ -244,13 +245,13 @@ impl Session {
         self.outbound.consumers.iter().find(|(_, shared)| shared.source == *source).map(|(id, _)| *id)
     }
 
-    pub(super) fn on_consuming(&mut self, request_id: RequestId, consumer: ConsumerId) {
+    pub(super) fn on_consuming(&mut self, request_id: RequestId, consumer: ConsumerId, lease_ms: u64) {
         let Some(Request::Consume(source)) = self.requests.remove(&request_id) else { return };
         // An UNSUBSCRIBE on its way may delete the group's queue, which must not close the connection.
         let is_wanted = self.subscriptions.get(&source).is_some()
             && !self.is_unsubscribing(&source)
             && self.consumer_of(&source).is_none();
-        self.outbound.consumers.insert(consumer, Shared::new(source));
+        self.outbound.consumers.insert(consumer, Shared::new(source, lease_ms));
         if !is_wanted {
             self.close_consumer(consumer);
         }

@@ -3,6 +3,7 @@
 //! They describe the server that the client is connected to, so they do not pass through the log. As with Mosquitto, a new
 //! subscription gets every value as a retained message, and later the values that have changed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mqtt_proto::v5::{self, VarByteInt};
@@ -31,12 +32,19 @@ pub(super) struct Statistics {
     /// The values as of the last time.
     previous: Vec<Statistic>,
     /// The subscriptions that must get every value.
-    new: Vec<Name>,
+    new: BTreeSet<Name>,
 }
 
 impl Statistics {
     pub fn new(due: Instant) -> Self {
-        Self { due, previous: Vec::new(), new: Vec::new() }
+        Self { due, previous: Vec::new(), new: BTreeSet::new() }
+    }
+
+    /// Drops the values that a subscription which has ended is still to get.
+    pub fn forget(&mut self, source: &Source) {
+        if let Source::Topics(filter) = source {
+            self.new.remove(filter);
+        }
     }
 }
 
@@ -45,7 +53,7 @@ impl Session {
     pub(super) fn start_statistics(&mut self, source: &Source, replays: bool, now: Instant) {
         if matches!(source, Source::Topics(filter) if filter.starts_with(PREFIX)) {
             let statistics = self.statistics.get_or_insert_with(|| Box::new(Statistics::new(now + INTERVAL)));
-            statistics.new.extend(source.filter().filter(|it| replays && !statistics.new.contains(it)).cloned());
+            statistics.new.extend(source.filter().filter(|_| replays).cloned());
         }
     }
 

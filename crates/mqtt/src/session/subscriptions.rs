@@ -124,7 +124,7 @@ impl Subscriptions {
             }
             if is_hidden(topic, filter) || (is_own && options.no_local) {
                 is_excluded = true;
-            } else if let Some(same) = first.iter_mut().chain(&mut others).find(|it| it.id == options.id) {
+            } else if let Some(same) = first.as_mut().filter(|it| it.id == options.id) {
                 same.merge(options);
             } else {
                 others.extend(first.replace(options));
@@ -137,7 +137,12 @@ impl Subscriptions {
         }
         match first {
             Some(only) if others.is_empty() => Match::Wanted(only),
-            Some(last) => Match::Several([others, vec![last]].concat()),
+            Some(last) => {
+                others.push(last);
+                others.sort_by_key(|options| options.id);
+                others.dedup_by(|next, kept| (next.id == kept.id).then(|| kept.merge(*next)).is_some());
+                Match::Several(others)
+            }
             None if is_excluded => Match::Excluded,
             None => Match::Unknown,
         }

@@ -5,7 +5,7 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use restante_broker::raft::link::FrameWriter;
 use restante_broker::{Pipeline, SessionEvent};
-use restante_proto::client::REPLY_KIND;
+use restante_proto::client::{REPLY_KIND, Reply};
 use restante_proto::frame;
 use restante_runtime as runtime;
 
@@ -31,7 +31,11 @@ pub(crate) async fn write_events(pipeline: &Pipeline, mut writer: FrameWriter) -
             pipeline.woken().await;
             continue;
         }
-        for event in std::mem::take(&mut batch.events) {
+        for mut event in std::mem::take(&mut batch.events) {
+            if let Reply::SessionUpdated { copied, .. } = &mut event.reply {
+                // The continuation of a replay may name a topic that the client must not know of.
+                copied.next = None;
+            }
             encode(&event, &mut buffer);
         }
         let timeout = WRITE_TIMEOUT * (1 + buffer.len() / MIN_PROGRESS_BYTES) as u32;

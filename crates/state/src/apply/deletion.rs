@@ -105,9 +105,13 @@ pub(super) fn release_session(
 ) -> io::Result<()> {
     logs.catalog.changes.touch(DirtyKey::Session(logs.catalog.destinations.get(key).log_id()));
     wills::discard_will(logs, &mut session)?;
-    // From the end, because the subscriptions are in sorted vectors.
-    for source in session.subscriptions.keys().rev().cloned().collect::<Vec<_>>() {
-        unsubscribe_session(logs, key, &mut session, &source, emit)?;
+    // All subscriptions end together, so none keeps a filter that it shares with another.
+    while let Some(entry) = session.subscriptions.first_entry() {
+        match entry.key().clone() {
+            Source::Topics(filter) => plain_filters(&filter, entry.remove().includes_parent)
+                .for_each(|it| logs.catalog.remove_filter(key, it)),
+            shared => unsubscribe_session(logs, key, &mut session, &shared, emit)?,
+        }
     }
     Ok(())
 }

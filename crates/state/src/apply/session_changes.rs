@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::io;
 
 use restante_proto::limits::{
-    FANOUT_ENTRY_MAX, OBJECT_COST_BYTES, RESERVED_SUBSCRIPTIONS, SESSION_COPIES_MAX, SESSION_SHARED_MAX,
-    SESSION_SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_MAX,
+    FANOUT_ENTRY_MAX, OBJECT_COST_BYTES, RESERVED_SUBSCRIPTIONS, SESSION_COPIES_MAX, SESSION_PARTIAL_FILTERS_MAX,
+    SESSION_SHARED_MAX, SESSION_SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_MAX,
 };
+use restante_proto::permission::{Action, Kind};
 use restante_proto::queue::{LeaseStatus, QueueSetting, RetrySetting};
 use restante_proto::session::{Copied, Copies, Replay, SessionChange, SessionSubscription, Source, plain_filters};
 use restante_proto::{ConsumerId, ErrorCode, Name, Offset, ProducerId, Tag};
@@ -147,6 +148,9 @@ fn subscribe_session(
     if previous.is_none() && !matches!(source, Source::Topics(_)) && session.shared_count() >= SESSION_SHARED_MAX {
         return Err(ErrorCode::TooManySubscriptions { limit: SESSION_SHARED_MAX as u64 }.into());
     }
+    if previous.is_none() {
+        check_partial_filters(logs, context, session, source)?;
+    }
     if previous.is_none() && session.subscriptions.len() >= RESERVED_SUBSCRIPTIONS {
         logs.catalog.check_storage(context.acting, OBJECT_COST_BYTES)?;
     }
@@ -171,6 +175,25 @@ fn subscribe_session(
         match if subscriber == key { session.policy_of(filter) } else { Some(subscription.when_full) } {
             Some(when_full) => logs.catalog.add_filter(subscriber, filter, Subscribed { when_full, by }),
             None => logs.catalog.remove_filter(subscriber, filter),
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a session can have a new `source`, if that is a filter which its user may read only in part.
+fn check_partial_filters(
+    logs: &mut Logs<'_>,
+    context: CommandContext<'_>,
+    session: &Session,
+    source: &Source,
+) -> Result<(), ErrorCode> {
+    let grants = logs.catalog.access.grants_of_actor(&context.acting.actor);
+    let is_partial =
+        |source: &&Source| matches!(source, Source::Topics(it) if !grants.allows(Action::Subscribe, Kind::Topic, it));
+    if is_partial(&source) {
+        logs.work.lookups += session.subscriptions.len();
+        if session.subscriptions.keys().filter(is_partial).count() >= SESSION_PARTIAL_FILTERS_MAX {
+            return Err(ErrorCode::TooManySubscriptions { limit: SESSION_PARTIAL_FILTERS_MAX as u64 });
         }
     }
     Ok(())

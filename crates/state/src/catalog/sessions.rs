@@ -6,12 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use litemap::LiteMap;
 use restante_proto::limits::OBJECT_COST_BYTES;
 use restante_proto::session::{Copies, SessionSubscription, Source, Will};
 use restante_proto::sharing::WhenFull;
 use restante_proto::{Epoch, Id, MessageId, Name, NamespaceId, ProducerId, Time};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use crate::entry::actor::Principal;
 use crate::index::log::LogId;
@@ -55,18 +54,10 @@ pub(crate) struct Session {
     /// How long it outlives a connection; `None` for ever.
     pub expiry_ms: Option<u64>,
     pub will: Option<Box<StoredWill>>,
-    /// The subscriptions, in a sorted vector. Most sessions have only a few, and a B-tree node would take three times
-    /// the memory.
-    #[serde(deserialize_with = "decode_subscriptions")]
-    pub subscriptions: LiteMap<Source, SessionSubscription>,
+    pub subscriptions: BTreeMap<Source, SessionSubscription>,
     pub received: BTreeSet<u16>,
     pub releasing: Vec<u16>,
     pub copies: Vec<Copies>,
-}
-
-/// `LiteMap`'s own decoder allocates for the stated length, so a corrupt record would abort the process.
-fn decode_subscriptions<'de, D: Deserializer<'de>>(from: D) -> Result<LiteMap<Source, SessionSubscription>, D::Error> {
-    Ok(BTreeMap::deserialize(from)?.into_iter().collect())
 }
 
 impl Session {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use litemap::LiteMap;
 use restante_proto::sharing::{InboxSettings, WhenFull};
 use restante_proto::topic::visit_filters;
 use restante_proto::{Id, Name, NamespaceId, RegistrationId};
@@ -104,7 +103,7 @@ type Filters = BTreeMap<Filter, Subscribers>;
 #[derive(Debug, Default)]
 pub(crate) struct ClientConfig {
     pub topics: BTreeMap<TopicId, Subscribed>,
-    pub filters: LiteMap<Filter, Subscribed>,
+    pub filters: BTreeMap<Filter, Subscribed>,
     pub settings: InboxSettings,
 }
 
