@@ -255,7 +255,20 @@ async fn one_full_disk_of_three_does_not_block_traffic() {
     eprintln!("{}", problems(&status));
     cluster.wait_until("c to redirect its clients", |status| status["servers"][2]["sessions"] == 0);
     let admin = client(&cluster.addresses(), None).await;
-    let error = admin.admin().transfer_leadership("c").await.unwrap_err();
+    // A checkpoint can give c space for a moment, and a transfer then rightly succeeds.
+    let mut transfer = Ok(());
+    for _ in 0..50 {
+        cluster.wait_until("c to follow with a full disk", |status| {
+            problems(status).contains("the disk of c is full")
+                && status["leader"].is_string()
+                && status["leader"] != "c"
+        });
+        transfer = admin.admin().transfer_leadership("c").await;
+        if transfer.is_err() {
+            break;
+        }
+    }
+    let error = transfer.unwrap_err();
     assert!(matches!(error, restante_client::Error::Rejected(restante_proto::ErrorCode::CannotLead(_))), "{error}");
     let grown = Command::new("mount").args(["-o", "remount,size=2g"]).arg(&small.0).status();
     assert!(grown.expect("mount can be run").success());
