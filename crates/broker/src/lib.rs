@@ -19,7 +19,7 @@
 //! | module | responsibility |
 //! |---|---|
 //! | `api` | [`Broker`], [`Caller`], [`Session`], [`Pipeline`] and the gate |
-//! | `auth` | verifies credentials; the audit log, and the log of what MQTT clients are refused |
+//! | `auth` | verifies credentials; the audit log, and the log of MQTT incidents |
 //! | `lifecycle` | assembles and runs the parts; restarts them after a quarantine |
 //! | `health` | exchanges statuses with the other servers, and runs the controller |
 //! | `maintenance` | checkpoints, scrubbing and cleanup |

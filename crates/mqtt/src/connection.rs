@@ -81,7 +81,7 @@ async fn accept(
         Err(Refused::Temporarily(error)) => error.to_string(),
         Err(Refused::Silently(reason)) => reason,
     };
-    broker.report_mqtt(Incident::ConnectRefused, &id, peer, &reason);
+    broker.report_mqtt(Incident::ConnectRejected, &id, peer, &reason);
     Err(output.bytes)
 }
 
@@ -233,7 +233,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Passes what the session has counted and refused to the metrics and the log.
+    /// Passes what the session has counted and rejected to the metrics and the log.
     fn report(&mut self) {
         let (broker, (received, sent)) = (self.caller.broker(), self.session.take_counts());
         broker.metrics().mqtt.received.add(received);

@@ -188,7 +188,7 @@ fn statistics_arrive_at_once_within_the_permissions() {
 
 /// MQTT 3.1.1 gives a client no reason, and Home Assistant 2026.12.2 (PyPI) logs nothing for a refused subscription.
 #[test]
-fn refusals_takeovers_and_forced_closes_are_logged_and_counted() {
+fn rejections_takeovers_and_forced_closes_are_logged_and_counted() {
     let cluster = ready_cluster(1, &[], &["--mqtt-deny-filters", "denied/#"]);
     let address = cluster.address(0);
     let mut first = Client::connect(&address, &clean("twin"), false);
@@ -206,10 +206,10 @@ fn refusals_takeovers_and_forced_closes_are_logged_and_counted() {
     let metrics = ask(&address, "GET", "/metrics", None).text;
     for (kind, reason) in [
         ("taken_over", "another connection"),
-        ("subscription_refused", "denied/#"),
+        ("subscription_rejected", "denied/#"),
         ("publish_rejected", "queue"),
         ("closed", "only one CONNECT"),
-        ("connect_refused", "enhanced authentication"),
+        ("connect_rejected", "enhanced authentication"),
     ] {
         let is_reported = |line: &str| [kind, "twin", reason].iter().all(|part| line.contains(part));
         wait_for(kind, || cluster.log(0).lines().any(is_reported).then_some(()));

@@ -383,7 +383,7 @@ fn violation_closes_only_that_connection_and_says_why() {
 }
 
 #[test]
-fn refusal_of_a_connect_keeps_the_packet_rules() {
+fn rejection_of_a_connect_keeps_the_packet_rules() {
     let (_cluster, address) = single();
     let mut retains_no_will = Packet::from(clean("client")).encode().unwrap().as_ref().to_vec();
     retains_no_will[9] |= 0x20;

@@ -1,4 +1,4 @@
-//! Logs what the server refuses to MQTT clients. MQTT 3 gives a client no reason, and many applications ignore those of
+//! Logs the rejections and forced closes of MQTT clients. MQTT 3 gives a client no reason, and many applications ignore those of
 //! MQTT 5, so the log is often the only place to find it.
 
 use std::time::Duration;

@@ -9,9 +9,9 @@ use prometheus_client::metrics::gauge::Gauge;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Incident {
     /// It has not accepted a CONNECT.
-    ConnectRefused,
-    /// It has refused one filter of a SUBSCRIBE.
-    SubscriptionRefused,
+    ConnectRejected,
+    /// It has rejected one filter of a SUBSCRIBE.
+    SubscriptionRejected,
     /// It has rejected a publish, and kept the connection open.
     PublishRejected,
     /// It has closed a connection, because another has the same client id.
@@ -23,13 +23,13 @@ pub enum Incident {
 impl Incident {
     /// Every incident, in declaration order.
     pub const ALL: [Self; 5] =
-        [Self::ConnectRefused, Self::SubscriptionRefused, Self::PublishRejected, Self::TakenOver, Self::Closed];
+        [Self::ConnectRejected, Self::SubscriptionRejected, Self::PublishRejected, Self::TakenOver, Self::Closed];
 
     /// The name in metrics and log lines.
     pub fn name(self) -> &'static str {
         match self {
-            Self::ConnectRefused => "connect_refused",
-            Self::SubscriptionRefused => "subscription_refused",
+            Self::ConnectRejected => "connect_rejected",
+            Self::SubscriptionRejected => "subscription_rejected",
             Self::PublishRejected => "publish_rejected",
             Self::TakenOver => "taken_over",
             Self::Closed => "closed",
@@ -39,8 +39,8 @@ impl Incident {
     /// The message of its log line.
     pub(crate) fn message(self) -> &'static str {
         match self {
-            Self::ConnectRefused => "refused an MQTT connection",
-            Self::SubscriptionRefused => "refused an MQTT subscription",
+            Self::ConnectRejected => "rejected an MQTT connection",
+            Self::SubscriptionRejected => "rejected an MQTT subscription",
             Self::PublishRejected => "rejected an MQTT publish",
             Self::TakenOver => "an MQTT session was taken over",
             Self::Closed => "closed an MQTT connection",

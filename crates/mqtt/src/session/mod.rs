@@ -89,8 +89,8 @@ pub struct Session {
     output: Encoder,
     /// What has arrived since the last [`Self::take_counts`].
     received: Counts,
-    /// The subscriptions that were refused since the last [`Self::take_incidents`], as text for the log.
-    refusals: Vec<String>,
+    /// The subscriptions that were rejected since the last [`Self::take_incidents`], as text for the log.
+    rejections: Vec<String>,
     statistics: Option<Box<Statistics>>,
     inbound: Inbound,
     outbound: Outbound,
@@ -127,7 +127,7 @@ impl Session {
             max_lease: terms.max_lease,
             output,
             received: Counts::default(),
-            refusals: Vec::new(),
+            rejections: Vec::new(),
             statistics: subscriptions.has_prefix(statistics::PREFIX).then(|| Box::new(Statistics::new(now))),
             subscriptions,
             commands: Vec::new(),
@@ -156,10 +156,10 @@ impl Session {
         (std::mem::take(&mut self.received), std::mem::take(&mut self.output.sent))
     }
 
-    /// Takes what was refused without ending the connection, with the reasons. Many clients do not report it.
+    /// Takes what was rejected without ending the connection, with the reasons. Many clients do not report it.
     pub fn take_incidents(&mut self) -> impl Iterator<Item = (Incident, String)> + use<> {
-        let refusals = std::mem::take(&mut self.refusals).into_iter().map(|it| (Incident::SubscriptionRefused, it));
-        refusals
+        let filters = std::mem::take(&mut self.rejections).into_iter().map(|it| (Incident::SubscriptionRejected, it));
+        filters
             .chain(std::mem::take(&mut self.inbound.rejections).into_iter().map(|it| (Incident::PublishRejected, it)))
     }
 

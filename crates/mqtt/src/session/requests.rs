@@ -105,7 +105,7 @@ impl Session {
                 }
                 Ok(None) => suback.topics[index] = granted(qos.min(QoS::Level1)),
                 Err((code, reason)) => {
-                    self.refusals.push(reason_string(format_args!("{filter}: {reason}")));
+                    self.rejections.push(reason_string(format_args!("{filter}: {reason}")));
                     reject(&mut suback, index, code, reason);
                 }
             }
@@ -206,7 +206,7 @@ impl Session {
             (Some(Request::Change(SessionChange::Subscribe { source, .. }, slot)), _)
                 if error != ErrorCode::AttachedElsewhere =>
             {
-                self.refusals.push(reason_string(format_args!("{}: {error}", filter_of(&source))));
+                self.rejections.push(reason_string(format_args!("{}: {error}", filter_of(&source))));
                 let code = match Failure::from(error.clone()).code {
                     v5::DisconnectReasonCode::NotAuthorized => Subscribed::NotAuthorized,
                     v5::DisconnectReasonCode::QuotaExceeded => Subscribed::QuotaExceeded,
