@@ -6,7 +6,9 @@ use restante_proto::auth::AuthFailure;
 use restante_proto::client::SendFailure;
 use restante_proto::permission::BadPermission;
 use restante_proto::queue::LeaseStatus;
-use restante_proto::{BadName, ClusterId, Epoch, ErrorCode, ExceededQuota, Name, Offset, SendRejection, limits};
+use restante_proto::{
+    AccessKind, BadName, ClusterId, Epoch, ErrorCode, ExceededQuota, Name, Offset, SendRejection, limits,
+};
 use restante_runtime::tls::TlsError;
 
 /// Why a request failed.
@@ -239,6 +241,7 @@ impl Error {
                 | Self::Send(SendError::PermissionDenied { .. })
                 | Self::Rejected(
                     ErrorCode::PermissionDenied { .. }
+                        | ErrorCode::NotFound { kind: AccessKind::Namespace, .. }
                         | ErrorCode::DiskFull
                         | ErrorCode::QuotaExceeded(ExceededQuota::MessagesPerSecond(_))
                 )
